@@ -1,7 +1,7 @@
 //! Build script: sets `BUILD_COMMIT` in release builds, for `larder --version` and INFO.
 //!
-//! Set `BUILD_COMMIT` yourself where there is no repository, as in an image build. Development builds have none,
-//! so that a commit causes no rebuild.
+//! Set `BUILD_COMMIT` yourself where there is no repository, as in an image build. Development
+//! builds have none, so that a commit causes no rebuild.
 
 use std::env;
 use std::path::Path;
@@ -18,12 +18,15 @@ fn main() {
 }
 
 fn name_commit() {
-    // Changes to these files rebuild the program anyway and can make the working tree dirty or clean.
+    // Changes to these files rebuild the program anyway and can make the working tree dirty or
+    // clean.
     for path in ["src", "Cargo.toml", "Cargo.lock"] {
         println!("cargo::rerun-if-changed={path}");
     }
     // Each commit and checkout appends to the reflog.
-    if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
+    if let Some(log) =
+        git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists())
+    {
         println!("cargo::rerun-if-changed={log}");
     }
     if let Some(commit) = git(&["describe", "--always", "--dirty", "--tags"]) {
@@ -35,5 +38,9 @@ fn name_commit() {
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| text.trim().to_owned()).filter(|text| !text.is_empty())
+    output
+        .status
+        .success()
+        .then(|| text.trim().to_owned())
+        .filter(|text| !text.is_empty())
 }

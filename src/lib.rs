@@ -1,7 +1,8 @@
-//! Larder: a sharded in-memory cache server with the Redis protocol, and a cluster that manages itself.
+//! Larder: a sharded in-memory cache server with the Redis protocol, and a cluster that manages
+//! itself.
 //!
-//! Each folder of `src` is a crate, and `docs/architecture.md` explains how they work together. This library gives them their
-//! short names, for the program and for the integration tests.
+//! Each folder of `src` is a crate, and `docs/architecture.md` explains how they work together.
+//! This library gives them their short names, for the program and for the integration tests.
 
 pub use larder_app as app;
 pub use larder_base as base;

@@ -59,8 +59,13 @@ use larder_store::keyspace::Keyspace;
 /// The error is one line with the reason why the start failed, or why the process had to stop.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     // This precedes the warnings, one of which advises removing the file.
-    let new_hub =
-        |config, clock| build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::from_entropy());
+    let new_hub = |config, clock| {
+        build_with(
+            Arc::new(ConfigStore::new(config, None)),
+            clock,
+            Rng::from_entropy(),
+        )
+    };
     append_only::check_keys(store.append_only(), &store.load(), new_hub)?;
     for warning in store.warnings() {
         tracing::warn!("{warning}");
@@ -92,7 +97,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     systemd::start(&hub).context("cannot start a thread")?;
     let node = if config.is_clustered() {
         let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node(&hub));
-        let reports = saved.and_then(|saved| ProgressReports::of_load(&hub, server.local_addrs(), saved));
+        let reports =
+            saved.and_then(|saved| ProgressReports::of_load(&hub, server.local_addrs(), saved));
         let restored = restart::load(&hub, snapshot)?;
         drop(reports);
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
@@ -106,13 +112,17 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     restart::end_load(&hub);
     let jobs = JobRunner::start(&hub)?;
-    // This thread now sleeps until the shutdown. A failure only leaves some of the start's memory in use.
+    // This thread now sleeps until the shutdown. A failure only leaves some of the start's memory
+    // in use.
     let _ = allocator::flush_cache_of_thread();
     systemd::report_ready();
     announce_as_redis(&hub);
-    let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);
+    let stopped = node
+        .as_ref()
+        .and_then(cluster::NodeThread::wait_until_stopped);
     let saved = stopped.as_ref().map(|(saved, _)| saved.clone());
-    let _reports = saved.and_then(|saved| ProgressReports::of_save(&hub, server.local_addrs(), saved));
+    let _reports =
+        saved.and_then(|saved| ProgressReports::of_save(&hub, server.local_addrs(), saved));
     let wait_for_clients = || {
         server.wait();
         systemd::report_stopping();
@@ -124,15 +134,24 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     drop(http);
     hub.record_floods(true);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
-    hub.shutdown_signal.failure().map_or(ended, |reason| Err(anyhow::Error::msg(reason)))
+    hub.shutdown_signal
+        .failure()
+        .map_or(ended, |reason| Err(anyhow::Error::msg(reason)))
 }
 
 /// Logs the settings that matter to an operator at the start.
 fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
     let addresses: Vec<String> = clients.iter().map(SocketAddr::to_string).collect();
     let pages = http.map_or(&[][..], HttpServer::local_addrs);
-    let scheme = if hub.config.load().tls_metrics { "https" } else { "http" };
-    let page = pages.first().map_or_else(|| "none".to_owned(), |address| format!("{scheme}://{address}/"));
+    let scheme = if hub.config.load().tls_metrics {
+        "https"
+    } else {
+        "http"
+    };
+    let page = pages.first().map_or_else(
+        || "none".to_owned(),
+        |address| format!("{scheme}://{address}/"),
+    );
     let maxmemory = match hub.keyspace.limit_bytes() {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
@@ -144,7 +163,11 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
     };
     // A cluster node logs that it is ready when it has joined.
-    let state = if config.is_clustered() { "looking for the cluster" } else { "ready to serve" };
+    let state = if config.is_clustered() {
+        "looking for the cluster"
+    } else {
+        "ready to serve"
+    };
     tracing::info!(
         version = %version::with_commit(),
         addresses = %addresses.join(","),
@@ -158,15 +181,18 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
     );
 }
 
-/// Logs the line for which scripts and test libraries wait when they start a Redis. Some of them need its `*`, too.
+/// Logs the line for which scripts and test libraries wait when they start a Redis. Some of them
+/// need its `*`, too.
 fn announce_as_redis(hub: &Hub) {
     if hub.config.dialect() != Dialect::Redis {
         return;
     }
     let config = hub.config.load();
-    for (kind, is_open) in
-        [("tcp", config.port != 0), ("unix", !config.unixsocket.is_empty()), ("tls", config.tls_port != 0)]
-    {
+    for (kind, is_open) in [
+        ("tcp", config.port != 0),
+        ("unix", !config.unixsocket.is_empty()),
+        ("tls", config.tls_port != 0),
+    ] {
         if is_open {
             tracing::info!("* Ready to accept connections {kind}");
         }
@@ -178,7 +204,9 @@ fn maxmemory_warning(maxmemory_bytes: u64, available_bytes: Option<u64>) -> Opti
     /// A smaller limit probably lacks a unit. Redis warns at the same threshold.
     const PLAUSIBLE_BYTES: u64 = 1 << 20;
     if (1..PLAUSIBLE_BYTES).contains(&maxmemory_bytes) {
-        return Some(format!("maxmemory is only {maxmemory_bytes} bytes; add a unit, as in 64mb"));
+        return Some(format!(
+            "maxmemory is only {maxmemory_bytes} bytes; add a unit, as in 64mb"
+        ));
     }
     let available_bytes =
         available_bytes.filter(|available| safe_limit_bytes(*available) < maxmemory_bytes)?;
@@ -197,8 +225,8 @@ fn warn_of_maxmemory(config: &Config) {
     }
 }
 
-/// Binds the HTTP port. If the port is in use and `metrics-port` has its default, the start continues without it,
-/// as for a second server on one machine.
+/// Binds the HTTP port. If the port is in use and `metrics-port` has its default, the start
+/// continues without it, as for a second server on one machine.
 fn http_port(store: &ConfigStore, config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     HttpServer::bind(config).or_else(|why| {
         if store.is_explicit("metrics-port") {
@@ -220,23 +248,44 @@ pub fn build(store: Arc<ConfigStore>) -> Arc<Hub> {
 pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hub> {
     let config = store.load();
     let layout = ShardMap::new(config.shard_count().ilog2());
-    let layout = if config.is_clustered() { layout.with_databases() } else { layout };
+    let layout = if config.is_clustered() {
+        layout.with_databases()
+    } else {
+        layout
+    };
     let policy = policy_of(config.maxmemory_policy);
     let limit_bytes = config.maxmemory.bytes();
     let seed = rng.next_u64();
-    let keyspace = Arc::new(Keyspace::new(layout, policy, limit_bytes, seed, clock.wall_ms()));
+    let keyspace = Arc::new(Keyspace::new(
+        layout,
+        policy,
+        limit_bytes,
+        seed,
+        clock.wall_ms(),
+    ));
     keyspace.set_compression(compression_of(&config));
     let events = Arc::new(EventDispatcher::default());
     events.configure(&keyspace, config.notify_keyspace_events);
     apply_config_changes(&store, &keyspace, &events);
-    let pubsub =
-        keyspace_notifications::create_pubsub(&store, &keyspace, &events, &clock, config.worker_count());
+    let pubsub = keyspace_notifications::create_pubsub(
+        &store,
+        &keyspace,
+        &events,
+        &clock,
+        config.worker_count(),
+    );
     let tracking = Tracking::new(keyspace.shards());
     let replication = Replication::new(keyspace.shard_map());
-    let run_id = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
+    let run_id = (0..5)
+        .map(|_| format!("{:08x}", rng.next_u64() as u32))
+        .collect();
     let users = Users::new(config.requirepass.expose());
     // The thread for long scripts follows the workers.
-    let rules = Rules::new(config.rules(), config.worker_count() + 1, Arc::clone(&keyspace));
+    let rules = Rules::new(
+        config.rules(),
+        config.worker_count() + 1,
+        Arc::clone(&keyspace),
+    );
     let hub = Arc::new(Hub {
         config: store,
         keyspace,
@@ -258,19 +307,29 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         sentinel: Sentinel::default(),
         replication,
         persistence: Default::default(),
-        security: Security { users, ..Security::default() },
+        security: Security {
+            users,
+            ..Security::default()
+        },
         stats: Stats::new(config.worker_count(), families::table().count()),
         events: Default::default(),
         process: ProcessState::new(run_id, clock.wall_ms()),
         shutdown_signal: Default::default(),
         clock,
     });
-    hub.persistence.set(Restriction::MissingDatabases, hub.config.promised_databases() != 0);
+    hub.persistence.set(
+        Restriction::MissingDatabases,
+        hub.config.promised_databases() != 0,
+    );
     security::follow_config(&hub);
     hub
 }
 
-fn apply_config_changes(store: &ConfigStore, keyspace: &Arc<Keyspace>, events: &Arc<EventDispatcher>) {
+fn apply_config_changes(
+    store: &ConfigStore,
+    keyspace: &Arc<Keyspace>,
+    events: &Arc<EventDispatcher>,
+) {
     let keyspace = Arc::clone(keyspace);
     let events = Arc::clone(events);
     store.on_change(Box::new(move |before: &Config, after: &Config| {
@@ -333,7 +392,13 @@ mod tests {
 
     #[test]
     fn a_full_store_refuses_to_move_a_value_and_keeps_it() {
-        let hub = build(Arc::new(ConfigStore::new(Config { shards: 1, ..Config::default() }, None)));
+        let hub = build(Arc::new(ConfigStore::new(
+            Config {
+                shards: 1,
+                ..Config::default()
+            },
+            None,
+        )));
         let new = NewClient {
             peer: String::new(),
             local: String::new(),
@@ -342,7 +407,10 @@ mod tests {
             descriptor: 0,
             now_ms: hub.clock.wall_ms(),
         };
-        let mut session = Session::new(hub.clients.register(new, 1).expect("a free client slot"), true);
+        let mut session = Session::new(
+            hub.clients.register(new, 1).expect("a free client slot"),
+            true,
+        );
         let mut worker = WorkerLocal::new(Arc::clone(&hub), 0);
         let mut check = |words: &[&str], expected: &str| {
             worker.refresh_now();
@@ -354,8 +422,15 @@ mod tests {
             );
             let mut slices = [IoSlice::new(&[]); 8];
             let filled = reply.slices(&mut slices);
-            let text: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).collect();
-            assert!(text.starts_with(expected.as_bytes()), "{words:?}: {}", text.escape_ascii());
+            let text: Vec<u8> = slices[..filled]
+                .iter()
+                .flat_map(|slice| slice.to_vec())
+                .collect();
+            assert!(
+                text.starts_with(expected.as_bytes()),
+                "{words:?}: {}",
+                text.escape_ascii()
+            );
         };
         check(&["SET", "k", "v"], "+OK");
         for number in 0..2 {
@@ -378,7 +453,12 @@ mod tests {
                 .is_some_and(|text| text.contains("100.00G") && text.contains("8.00G"))
         );
         assert!(maxmemory_warning(7 << 30, machine).is_some_and(|text| text.contains("to 6118mb")));
-        for sound in [(0, machine), (64 << 20, machine), (6118 << 20, machine), (100 << 30, None)] {
+        for sound in [
+            (0, machine),
+            (64 << 20, machine),
+            (6118 << 20, machine),
+            (100 << 30, None),
+        ] {
             assert_eq!(maxmemory_warning(sound.0, sound.1), None, "{sound:?}");
         }
     }
@@ -387,12 +467,24 @@ mod tests {
     fn a_metrics_port_in_use_is_an_error_only_where_it_was_given() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let metrics_port = taken.local_addr().expect("an address").port();
-        let store = ConfigStore::new(Config { metrics_port, ..Config::default() }, None);
+        let store = ConfigStore::new(
+            Config {
+                metrics_port,
+                ..Config::default()
+            },
+            None,
+        );
         assert!(http_port(&store, &store.load()).is_ok_and(|bound| bound.is_empty()));
         let config = Config::clone(&store.load());
-        let startup = Startup { config, explicit: vec!["metrics-port"], ..Startup::default() };
+        let startup = Startup {
+            config,
+            explicit: vec!["metrics-port"],
+            ..Startup::default()
+        };
         let store = ConfigStore::of_startup(startup, None);
-        let why = http_port(&store, &store.load()).expect_err("it is in use").to_string();
+        let why = http_port(&store, &store.load())
+            .expect_err("it is in use")
+            .to_string();
         assert!(why.contains(&metrics_port.to_string()), "{why}");
     }
 }

@@ -19,31 +19,45 @@ use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::security::reloads::Reloaded;
 
-/// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
+/// Time between two looks at the files. Their contents are compared, because a mounted secret
+/// changes by a link.
 pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);
 
 /// Applies CONFIG SET to the default user and to TLS.
 pub(crate) fn follow_config(hub: &Arc<Hub>) {
     let weak = Arc::downgrade(hub);
-    hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
-        let Some(hub) = weak.upgrade() else { return Ok(()) };
-        let tls = |c: &Config| {
-            (c.tls_cert_file.clone(), c.tls_key_file.clone(), c.tls_ca_cert_file.clone(), c.tls_auth_clients)
-        };
-        if tls(before) != tls(after) {
-            load_certificates(&hub, after).map_err(|error| ("tls-cert-file", error.0))?;
-        }
-        Ok(())
-    }));
+    hub.config
+        .on_change(Box::new(move |before: &Config, after: &Config| {
+            let Some(hub) = weak.upgrade() else {
+                return Ok(());
+            };
+            let tls = |c: &Config| {
+                (
+                    c.tls_cert_file.clone(),
+                    c.tls_key_file.clone(),
+                    c.tls_ca_cert_file.clone(),
+                    c.tls_auth_clients,
+                )
+            };
+            if tls(before) != tls(after) {
+                load_certificates(&hub, after).map_err(|error| ("tls-cert-file", error.0))?;
+            }
+            Ok(())
+        }));
     let weak = Arc::downgrade(hub);
-    hub.config.after_change(Box::new(move |before: &Config, after: &Config| {
-        if let Some(hub) = weak.upgrade().filter(|_| before.requirepass != after.requirepass) {
-            sources::set_default_password(&hub, after.requirepass.expose());
-        }
-    }));
+    hub.config
+        .after_change(Box::new(move |before: &Config, after: &Config| {
+            if let Some(hub) = weak
+                .upgrade()
+                .filter(|_| before.requirepass != after.requirepass)
+            {
+                sources::set_default_password(&hub, after.requirepass.expose());
+            }
+        }));
 }
 
-/// Loads the files, and starts the thread that reloads them. A message to it also loads the changes of `aclfile`.
+/// Loads the files, and starts the thread that reloads them. A message to it also loads the changes
+/// of `aclfile`.
 ///
 /// # Errors
 /// One line with the parameter or the line at fault.
@@ -58,40 +72,67 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     warn_if_open(hub, &config);
     let (sender, requests) = sync_channel(1);
     if !config.uses_tls()
-        && [&config.aclfile, &config.requirepass_file, &config.masterauth_file]
-            .iter()
-            .all(|path| path.is_empty())
+        && [
+            &config.aclfile,
+            &config.requirepass_file,
+            &config.masterauth_file,
+        ]
+        .iter()
+        .all(|path| path.is_empty())
     {
         return Ok(sender);
     }
     let weak = Arc::downgrade(hub);
     let mut last_errors = Vec::new();
     let run = move || {
-        while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
-            let Some(hub) = Weak::upgrade(&weak) else { return };
-            let users = if request.is_ok() { reload_users(&hub) } else { Ok(()) };
+        while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) =
+            requests.recv_timeout(FILE_CHECK)
+        {
+            let Some(hub) = Weak::upgrade(&weak) else {
+                return;
+            };
+            let users = if request.is_ok() {
+                reload_users(&hub)
+            } else {
+                Ok(())
+            };
             let reloads = &hub.security.reloads;
             let results = [
                 reloads.record(Reloaded::Certificates, reload_certificates(&hub)),
-                reloads.record(Reloaded::Passwords, hub.config.reload_passwords().map_err(Into::into)),
+                reloads.record(
+                    Reloaded::Passwords,
+                    hub.config.reload_passwords().map_err(Into::into),
+                ),
                 users,
             ];
-            let errors: Vec<String> =
-                results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-            for why in errors.iter().filter(|why| request.is_ok() || !last_errors.contains(*why)) {
+            let errors: Vec<String> = results
+                .into_iter()
+                .filter_map(Result::err)
+                .map(|error| format!("{error:#}"))
+                .collect();
+            for why in errors
+                .iter()
+                .filter(|why| request.is_ok() || !last_errors.contains(*why))
+            {
                 error!("{why}; the previous contents stay in use");
             }
             last_errors = errors;
         }
     };
-    let spawned = thread::Builder::new().name("larder-reload".to_owned()).spawn(run);
+    let spawned = thread::Builder::new()
+        .name("larder-reload".to_owned())
+        .spawn(run);
     spawned.map(|_| sender).context("cannot start a thread")
 }
 
 fn warn_if_open(hub: &Hub, config: &Config) {
-    let is_reachable = !config.protected_mode && config.bind.iter().any(|address| !address.ip.is_loopback());
+    let is_reachable =
+        !config.protected_mode && config.bind.iter().any(|address| !address.ip.is_loopback());
     if is_reachable && config.port != 0 && hub.security.users.default_user().is_open() {
-        warn!("every client that reaches port {} may read and change all keys; set requirepass", config.port);
+        warn!(
+            "every client that reaches port {} may read and change all keys; set requirepass",
+            config.port
+        );
     }
     if config.tls_auth_clients_user == CertificateUser::CommonName
         && hub.security.users.default_user().is_open()
@@ -110,7 +151,9 @@ fn warn_if_open(hub: &Hub, config: &Config) {
 fn reload_users(hub: &Hub) -> anyhow::Result<()> {
     let path = &hub.config.load().aclfile;
     if !path.is_empty() {
-        hub.security.reloads.record(Reloaded::Users, sources::load_changes(hub))?;
+        hub.security
+            .reloads
+            .record(Reloaded::Users, sources::load_changes(hub))?;
         info!("loaded the users that have changed in {path}");
     }
     Ok(())
@@ -123,7 +166,11 @@ fn load_certificates(hub: &Hub, config: &Config) -> Result<(), SettingError> {
     for expiry in hub.security.certificate_expiries() {
         let left_ms = expiry.at_ms.saturating_sub(now_ms);
         if left_ms < EXPIRY_WARNING_MS {
-            warn!("the certificate of {} expires in {}; renew it", expiry.parameter, text::duration(left_ms));
+            warn!(
+                "the certificate of {} expires in {}; renew it",
+                expiry.parameter,
+                text::duration(left_ms)
+            );
         }
     }
     Ok(())
@@ -131,7 +178,9 @@ fn load_certificates(hub: &Hub, config: &Config) -> Result<(), SettingError> {
 
 /// Open connections keep their sessions.
 fn reload_certificates(hub: &Hub) -> anyhow::Result<()> {
-    let Some(known) = hub.security.tls.read().clone() else { return Ok(()) };
+    let Some(known) = hub.security.tls.read().clone() else {
+        return Ok(());
+    };
     let config = hub.config.load();
     if TlsFiles::read(&config)? != known.files {
         load_certificates(hub, &config)?;

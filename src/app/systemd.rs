@@ -1,11 +1,15 @@
-//! Notifications for a systemd unit with `Type=notify`. Without `NOTIFY_SOCKET` nothing is sent, and no thread starts.
+//! Notifications for a systemd unit with `Type=notify`. Without `NOTIFY_SOCKET` nothing is sent,
+//! and no thread starts.
 //!
-//! - `READY=1`: the ports are open and the snapshot is loaded. A cluster node does not wait for its cluster, or the start
-//!   of the first host would time out. `/readyz` tells when it has joined and has its slots.
-//! - `STATUS=`: what the server does or waits for, until it is ready as for `/readyz`, and again during a shutdown. In
-//!   between, the thread sleeps.
-//! - `EXTEND_TIMEOUT_USEC=`: a load, a drain or a save has made progress. One that hangs still runs into the timeout.
-//! - `STOPPING=1`: the last client has gone. systemd cannot take it back, and until then SHUTDOWN ABORT may come.
+//! - `READY=1`: the ports are open and the snapshot is loaded. A cluster node does not wait for its
+//!   cluster, or the start of the first host would time out. `/readyz` tells when it has joined and
+//!   has its slots.
+//! - `STATUS=`: what the server does or waits for, until it is ready as for `/readyz`, and again
+//!   during a shutdown. In between, the thread sleeps.
+//! - `EXTEND_TIMEOUT_USEC=`: a load, a drain or a save has made progress. One that hangs still runs
+//!   into the timeout.
+//! - `STOPPING=1`: the last client has gone. systemd cannot take it back, and until then SHUTDOWN
+//!   ABORT may come.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -22,7 +26,8 @@ use larder_monitor::{NotReady, readiness};
 
 /// Time between two looks at a server that starts or stops.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
-/// Time that each progress requests for the next one. It is systemd's default timeout, and covers the sync of a snapshot.
+/// Time that each progress requests for the next one. It is systemd's default timeout, and covers
+/// the sync of a snapshot.
 const EXTENSION_US: u32 = 90_000_000;
 /// The status of a ready server. It stays until the shutdown, so it promises no health.
 const RUNNING: &str = "running; `larder status` shows its health";
@@ -39,7 +44,11 @@ impl Progress {
     fn of(hub: &Hub) -> Self {
         let table_version = hub.cluster.router.view().table.version;
         let status = hub.persistence.status();
-        Self { loaded_bytes: status.load.loaded_bytes, saved_keys: status.final_saved_keys, table_version }
+        Self {
+            loaded_bytes: status.load.loaded_bytes,
+            saved_keys: status.final_saved_keys,
+            table_version,
+        }
     }
 }
 
@@ -50,7 +59,9 @@ pub(crate) fn start(hub: &Arc<Hub>) -> io::Result<()> {
     }
     let runtime = Builder::new_current_thread().enable_time().build()?;
     let hub = Arc::clone(hub);
-    thread::Builder::new().name("larder-systemd".to_owned()).spawn(move || runtime.block_on(report(&hub)))?;
+    thread::Builder::new()
+        .name("larder-systemd".to_owned())
+        .spawn(move || runtime.block_on(report(&hub)))?;
     Ok(())
 }
 
@@ -79,7 +90,9 @@ async fn report(hub: &Hub) {
             known_progress = progress;
         }
         if known_status == RUNNING {
-            hub.shutdown_signal.wait_requested(ShutdownMode::Graceful).await;
+            hub.shutdown_signal
+                .wait_requested(ShutdownMode::Graceful)
+                .await;
         } else {
             sleep(REPORT_PERIOD).await;
         }
@@ -92,7 +105,10 @@ fn status(hub: &Hub) -> String {
     }
     let is_in_cluster = hub.cluster.is_enabled() && !hub.cluster.router.is_stopped();
     match hub.persistence.status().final_saved_keys {
-        Some(keys) => format!("stopping: saving the snapshot, {} so far", counted(keys, "key")),
+        Some(keys) => format!(
+            "stopping: saving the snapshot, {} so far",
+            counted(keys, "key")
+        ),
         None if is_in_cluster => "stopping: handing over the slots".to_owned(),
         None => "stopping: closing the connections".to_owned(),
     }
@@ -103,7 +119,9 @@ fn notify(state: NotifyState<'_>) {
     static FIRST_FAILURE: Once = Once::new();
     if let Err(error) = sd_notify::notify(&[state]) {
         FIRST_FAILURE.call_once(|| {
-            tracing::warn!("cannot notify systemd: {error}; NOTIFY_SOCKET must be the path of its socket");
+            tracing::warn!(
+                "cannot notify systemd: {error}; NOTIFY_SOCKET must be the path of its socket"
+            );
         });
     }
 }

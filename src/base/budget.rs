@@ -1,6 +1,8 @@
-//! The rules of memory, as pure functions of one ledger, one limit and one ceiling. `docs/memory.md` explains the model.
+//! The rules of memory, as pure functions of one ledger, one limit and one ceiling.
+//! `docs/memory.md` explains the model.
 //!
-//! This file has all constants of these rules. Sizes are in bytes, and signed so that they can be subtracted freely.
+//! This file has all constants of these rules. Sizes are in bytes, and signed so that they can be
+//! subtracted freely.
 
 /// The *margin* between the limit and the ceiling is the limit divided by this,
 const MARGIN_DIVISOR: i64 = 8;
@@ -12,21 +14,25 @@ const PROGRAM_BYTES: u64 = 8 << 20;
 const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
 const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
-/// Pinned keys, the databases 1 to 15 of a node and one request may each take this *share* of the limit.
+/// Pinned keys, the databases 1 to 15 of a node and one request may each take this *share* of the
+/// limit.
 pub const SHARE_PERCENT: i64 = 50;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
 const FREE_CELLS_DIVISOR: i64 = 64;
-/// One part in this many of the allocator's slabs may be free. Defragmentation works this many bytes for each byte of further growth.
+/// One part in this many of the allocator's slabs may be free. Defragmentation works this many
+/// bytes for each byte of further growth.
 pub const WASTE_SHARE: u64 = 32;
 /// Less waste is not worth a pass, however little data there is.
 pub const WASTE_MIN_BYTES: u64 = 2 << 20;
 /// A smaller write does not ask for memory first. The next write frees it.
 pub const SMALL_WRITE_BYTES: usize = 4096;
-/// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas follow with a delay.
+/// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas
+/// follow with a delay.
 const DRAIN_DIVISOR: i64 = 8;
 /// Buffers come and go, so the data of a full node dips by up to its allowance divided by this.
 const DIP_DIVISOR: i64 = 8;
-/// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then it evicts for them.
+/// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then
+/// it evicts for them.
 pub const COPY_WAIT_MS: u64 = 30_000;
 /// A missing node is expected back for this time. No key is evicted to replace its copies.
 pub const MISSING_NODE_WAIT_MS: u64 = 5 * 60_000;
@@ -36,14 +42,17 @@ const KERNEL_DIVISOR: u64 = 16;
 /// Stands for no limit. Sums of it do not overflow.
 pub const UNLIMITED: i64 = i64::MAX >> 4;
 
-/// The largest limit with which the promised bound on resident memory fits into a container or machine.
+/// The largest limit with which the promised bound on resident memory fits into a container or
+/// machine.
 ///
-/// That bound is the limit, twice the margin and the program. If no limit is safe, a quarter of the memory is the best guess.
+/// That bound is the limit, twice the margin and the program. If no limit is safe, a quarter of the
+/// memory is the best guess.
 pub fn safe_limit_bytes(container_bytes: u64) -> u64 {
     let usable_bytes = container_bytes - container_bytes / KERNEL_DIVISOR;
     let parts = MARGIN_DIVISOR.cast_unsigned();
-    let limit_bytes =
-        usable_bytes.saturating_sub(2 * MARGIN_BYTES.cast_unsigned() + PROGRAM_BYTES) / (parts + 2) * parts;
+    let limit_bytes = usable_bytes.saturating_sub(2 * MARGIN_BYTES.cast_unsigned() + PROGRAM_BYTES)
+        / (parts + 2)
+        * parts;
     limit_bytes.max(container_bytes / 4)
 }
 
@@ -57,18 +66,20 @@ fn portion(whole: i64, part: i64, parts: i64) -> i64 {
 pub struct Budget {
     /// `maxmemory`, or [`UNLIMITED`].
     pub limit: i64,
-    /// The size of the data above which a client's write evicts. It differs from the limit only while there is an excess, here
-    /// or at a replica.
+    /// The size of the data above which a client's write evicts. It differs from the limit only
+    /// while there is an excess, here or at a replica.
     pub level: i64,
     /// Keys, copies, the replication backlog and dictionaries.
     pub data: i64,
     /// The part of the data that only other nodes may evict.
     pub copies: i64,
-    /// The part of the data that goes away without an eviction: sparse slabs, and slots that are being purged.
+    /// The part of the data that goes away without an eviction: sparse slabs, and slots that are
+    /// being purged.
     pub leaving: i64,
     /// The buffers of clients, held requests, Lua and the plain copies of hot values.
     pub clients: i64,
-    /// The part of `clients` for which keys are evicted: the requests and replies of clients that have authenticated.
+    /// The part of `clients` for which keys are evicted: the requests and replies of clients that
+    /// have authenticated.
     pub in_flight: i64,
 }
 
@@ -111,7 +122,11 @@ impl Budget {
             0 => UNLIMITED,
             bytes => bytes.min(UNLIMITED.cast_unsigned()).cast_signed(),
         };
-        Self { limit, level: limit, ..Self::default() }
+        Self {
+            limit,
+            level: limit,
+            ..Self::default()
+        }
     }
 
     /// The room above the limit. Clients together may always have this much.
@@ -126,13 +141,15 @@ impl Budget {
         self.limit + self.margin()
     }
 
-    /// The part of the margin that replication, loads and sweeps may use without an eviction. The rest is for clients.
+    /// The part of the margin that replication, loads and sweeps may use without an eviction. The
+    /// rest is for clients.
     #[inline]
     pub fn overdraft(&self) -> i64 {
         (self.margin() / 2).min(self.last_eighth())
     }
 
-    /// The bytes that a transaction or script may add whatever other clients do, so that it does not fail halfway.
+    /// The bytes that a transaction or script may add whatever other clients do, so that it does
+    /// not fail halfway.
     #[inline]
     pub fn allowance(&self) -> i64 {
         (self.limit / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN_BYTES)
@@ -162,7 +179,8 @@ impl Budget {
         self.data - self.limit
     }
 
-    /// Whether the data alone exceeds the ceiling. It gets there only by allowances, if no key can be evicted.
+    /// Whether the data alone exceeds the ceiling. It gets there only by allowances, if no key can
+    /// be evicted.
     pub fn is_above_ceiling(&self) -> bool {
         self.data > self.ceiling()
     }
@@ -172,19 +190,24 @@ impl Budget {
         self.excess() >= -self.last_eighth()
     }
 
-    /// The size above which data is evicted at once, whoever has added it. Of the memory of clients, only requests and replies in
-    /// flight can push it below the limit.
+    /// The size above which data is evicted at once, whoever has added it. Of the memory of
+    /// clients, only requests and replies in flight can push it below the limit.
     #[inline]
     pub fn data_max(&self) -> i64 {
-        let clients = self.clients.min(self.margin() + self.in_flight.min(self.share()));
+        let clients = self
+            .clients
+            .min(self.margin() + self.in_flight.min(self.share()));
         (self.limit + self.overdraft()).min(self.ceiling() - clients)
     }
 
-    /// The size to which a client's write evicts before it adds `wanted`. It frees as much as it adds and what a small write
-    /// before it may have left, but not the excess of others.
+    /// The size to which a client's write evicts before it adds `wanted`. It frees as much as it
+    /// adds and what a small write before it may have left, but not the excess of others.
     #[inline]
     pub fn goal_before_write(&self, wanted: i64) -> i64 {
-        let level = self.level.max(self.data - SMALL_WRITE_BYTES as i64).min(self.limit + self.overdraft());
+        let level = self
+            .level
+            .max(self.data - SMALL_WRITE_BYTES as i64)
+            .min(self.limit + self.overdraft());
         (level - wanted).min(self.data_max())
     }
 
@@ -193,55 +216,80 @@ impl Budget {
         self.level.max(self.data - added).min(self.data_max())
     }
 
-    /// Whether a client's write may go on although no key can be evicted. Under a policy for all keys, the primaries of the
-    /// copies will make room.
+    /// Whether a client's write may go on although no key can be evicted. Under a policy for all
+    /// keys, the primaries of the copies will make room.
     pub fn admits_without_victim(&self, wanted: i64, evicts_any_key: bool) -> bool {
-        let lasting = if evicts_any_key { self.data - self.copies } else { self.data };
+        let lasting = if evicts_any_key {
+            self.data - self.copies
+        } else {
+            self.data
+        };
         lasting + wanted <= self.limit && self.data + wanted <= self.ceiling()
     }
 
-    /// The bytes that a write may add under its locks, where it cannot evict. Its transaction or script has added `earlier`.
+    /// The bytes that a write may add under its locks, where it cannot evict. Its transaction or
+    /// script has added `earlier`.
     pub fn room_for_write(&self, earlier: i64, is_script: bool) -> i64 {
         // The heap of a script may grow after its writes, so half of the margin stays free for it.
         let heap = if is_script { self.margin() / 2 } else { 0 };
         let taken = self.data + heap + (self.clients - self.margin() / 2).max(0);
         // A result that is larger than the limit could never stay.
-        (self.ceiling() - taken).min(self.limit).max(self.allowance() - earlier).max(0)
+        (self.ceiling() - taken)
+            .min(self.limit)
+            .max(self.allowance() - earlier)
+            .max(0)
     }
 
-    /// The level after a load or a new copy has added `wanted`, so that clients' writes do not evict for it.
+    /// The level after a load or a new copy has added `wanted`, so that clients' writes do not
+    /// evict for it.
     pub fn level_after_load(&self, wanted: i64) -> i64 {
-        (self.level.min(self.data) + wanted).min(self.limit + self.overdraft()).max(self.level)
+        (self.level.min(self.data) + wanted)
+            .min(self.limit + self.overdraft())
+            .max(self.level)
     }
 
-    /// The level of a node that is [at its level](Self::is_at_level), after a primary's change has added `growth` to the copies;
-    /// negative if they have shrunk. So the node's own keys keep their room, until the timer decides whose debt the excess is.
+    /// The level of a node that is [at its level](Self::is_at_level), after a primary's change has
+    /// added `growth` to the copies; negative if they have shrunk. So the node's own keys keep
+    /// their room, until the timer decides whose debt the excess is.
     pub fn level_after_change(&self, growth: i64) -> i64 {
         // Only pressure holds a node below its limit. Any other one may use the room at once.
-        let floor = if self.level < self.limit { 0 } else { self.limit };
+        let floor = if self.level < self.limit {
+            0
+        } else {
+            self.limit
+        };
         (self.level + growth).clamp(floor, self.limit + self.overdraft())
     }
 
-    /// Whether a new copy fits without an eviction. It may use the overdraft only if all `planned` copies fit into half of that.
+    /// Whether a new copy fits without an eviction. It may use the overdraft only if all `planned`
+    /// copies fit into half of that.
     pub fn admits_copy(&self, bytes: i64, planned: i64) -> bool {
-        // The data of a full node dips now and then. Copies that filled each dip would displace its keys little by little.
+        // The data of a full node dips now and then. Copies that filled each dip would displace its
+        // keys little by little.
         bytes + self.allowance() <= -self.excess()
             || bytes.max(planned) <= self.overdraft() / 2 - self.excess()
     }
 
-    /// Whether the copies would soon be dropped if they grew further. This node may evict `evictable`, or nothing by its policy.
+    /// Whether the copies would soon be dropped if they grew further. This node may evict
+    /// `evictable`, or nothing by its policy.
     pub fn is_full_as_replica(&self, evictable: Option<i64>) -> bool {
         self.excess() > evictable.map_or(0, |evictable| evictable + self.overdraft() / 2)
     }
 
-    /// The bytes by which each holding exceeds its *grant*; negative if it is below. Databases get what they have, up to their
-    /// share, and each hash slot gets an equal part of the rest. The surpluses add up to the lasting excess, apart from rounding.
+    /// The bytes by which each holding exceeds its *grant*; negative if it is below. Databases get
+    /// what they have, up to their share, and each hash slot gets an equal part of the rest. The
+    /// surpluses add up to the lasting excess, apart from rounding.
     pub fn surpluses(&self, holdings: &[Holding]) -> Vec<i64> {
         let sum = |part: fn(&Holding) -> i64| holdings.iter().map(part).sum::<i64>();
         let slots = sum(|holding| holding.hash_slots);
         let databases = sum(|holding| holding.database_bytes);
-        let available = sum(|holding| holding.hash_bytes) + databases - (self.excess() - self.leaving);
-        let for_databases = if slots == 0 { available } else { databases.min(self.share()) };
+        let available =
+            sum(|holding| holding.hash_bytes) + databases - (self.excess() - self.leaving);
+        let for_databases = if slots == 0 {
+            available
+        } else {
+            databases.min(self.share())
+        };
         let surplus = |holding: &Holding| {
             let grant = portion(for_databases, holding.database_bytes, databases)
                 + portion(available - for_databases, holding.hash_slots, slots);
@@ -250,9 +298,14 @@ impl Budget {
         holdings.iter().map(surplus).collect()
     }
 
-    /// The part of the lasting excess that a primary with this surplus must free. The positive ones add up to `all_surpluses`.
+    /// The part of the lasting excess that a primary with this surplus must free. The positive ones
+    /// add up to `all_surpluses`.
     pub fn debt(&self, surplus: i64, all_surpluses: i64) -> i64 {
-        portion((self.excess() - self.leaving).max(0), surplus.max(0), all_surpluses)
+        portion(
+            (self.excess() - self.leaving).max(0),
+            surplus.max(0),
+            all_surpluses,
+        )
     }
 
     /// Whether the data has reached the level, apart from a dip.
@@ -260,25 +313,38 @@ impl Budget {
         self.level - self.data <= self.allowance() / DIP_DIVISOR
     }
 
-    /// The level at which the data stops growing. It does not follow a mere dip, or each one would cost keys for as long as a
-    /// replica reports pressure.
+    /// The level at which the data stops growing. It does not follow a mere dip, or each one would
+    /// cost keys for as long as a replica reports pressure.
     pub fn level_without_growth(&self) -> i64 {
-        if self.is_at_level() { self.level } else { self.data }
+        if self.is_at_level() {
+            self.level
+        } else {
+            self.data
+        }
     }
 
-    /// One tick of the timer. `pressure` is the largest debt that a replica has reported since the last one.
+    /// One tick of the timer. `pressure` is the largest debt that a replica has reported since the
+    /// last one.
     pub fn adjust(&self, situation: Situation, pressure: i64) -> Adjustment {
         let level = if pressure == 0 {
-            // A node below its own grant exceeds its limit by the allowance, which the primaries of its copies then free.
-            let granted =
-                (self.data - situation.own_surplus).min(self.data.max(self.limit + self.allowance()));
+            // A node below its own grant exceeds its limit by the allowance, which the primaries of
+            // its copies then free.
+            let granted = (self.data - situation.own_surplus)
+                .min(self.data.max(self.limit + self.allowance()));
             self.level.min(self.data).max(self.limit).max(granted)
         } else {
             self.level_without_growth()
         };
-        let overdraft = if situation.evicts { self.overdraft() } else { 0 };
-        let own_debt =
-            if situation.is_settled { self.debt(situation.own_surplus, situation.all_surpluses) } else { 0 };
+        let overdraft = if situation.evicts {
+            self.overdraft()
+        } else {
+            0
+        };
+        let own_debt = if situation.is_settled {
+            self.debt(situation.own_surplus, situation.all_surpluses)
+        } else {
+            0
+        };
         Adjustment {
             level: level.min(self.limit + overdraft),
             drain: (own_debt + DRAIN_DIVISOR - 1).max(pressure) / DRAIN_DIVISOR,
@@ -290,14 +356,16 @@ impl Budget {
         self.share().max(self.margin())
     }
 
-    /// The limit for the Lua heap of a script. A running script can neither wait nor evict, so it may pass the ceiling by half of the margin.
+    /// The limit for the Lua heap of a script. A running script can neither wait nor evict, so it
+    /// may pass the ceiling by half of the margin.
     #[inline]
     pub fn heap_max(&self) -> i64 {
         let room = (self.ceiling() - self.data - self.clients).max(0);
         (room + self.margin() / 2).min(self.margin())
     }
 
-    /// The most memory of all clients together without an eviction. It includes memory that the data leaves free.
+    /// The most memory of all clients together without an eviction. It includes memory that the
+    /// data leaves free.
     #[inline]
     pub fn clients_max(&self) -> i64 {
         (self.ceiling() - self.data).clamp(self.margin(), self.clients_max_by_eviction())
@@ -309,11 +377,12 @@ impl Budget {
         self.margin() + self.share()
     }
 
-    /// The bytes that clients may take until connections stop reading ahead. The last half of the margin is for
-    /// memory that cannot wait, such as messages and the replies of writes.
+    /// The bytes that clients may take until connections stop reading ahead. The last half of the
+    /// margin is for memory that cannot wait, such as messages and the replies of writes.
     #[inline]
     pub fn room_for_clients(&self) -> i64 {
-        // The replies of writes are built without asking, so most of the free memory stays free for that.
+        // The replies of writes are built without asking, so most of the free memory stays free for
+        // that.
         self.margin() / 2 + self.free() / 4 - self.clients
     }
 

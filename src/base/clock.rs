@@ -1,8 +1,9 @@
 //! Time: the only file that reads the system clocks.
 //!
-//! All other code receives the time as an argument, so tests control it. Wall time is Unix milliseconds and serves
-//! expirations. Monotonic time is nanoseconds from an arbitrary origin and serves durations. Reading it costs one
-//! time-stamp counter read where the CPU has an invariant one (quanta), so every command can be timed.
+//! All other code receives the time as an argument, so tests control it. Wall time is Unix
+//! milliseconds and serves expirations. Monotonic time is nanoseconds from an arbitrary origin and
+//! serves durations. Reading it costs one time-stamp counter read where the CPU has an invariant
+//! one (quanta), so every command can be timed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -50,12 +51,20 @@ impl Clock {
     pub fn system() -> Self {
         let monotonic = quanta::Clock::new();
         let origin = monotonic.now();
-        Self { monotonic, origin, manual: None, stopped_wall_us: Arc::default() }
+        Self {
+            monotonic,
+            origin,
+            manual: None,
+            stopped_wall_us: Arc::default(),
+        }
     }
 
     /// A manual clock for tests, which starts at `start_ms` (Unix milliseconds).
     pub fn manual(start_ms: u64) -> Self {
-        let manual = Manual { ms: AtomicU64::new(start_ms), wall_offset_ms: AtomicI64::new(0) };
+        let manual = Manual {
+            ms: AtomicU64::new(start_ms),
+            wall_offset_ms: AtomicI64::new(0),
+        };
         let (monotonic, _) = quanta::Clock::mock();
         Self {
             origin: monotonic.now(),
@@ -72,20 +81,26 @@ impl Clock {
         }
     }
 
-    /// Sets how far a manual clock's wall time is ahead of its monotonic time. A system clock ignores it.
+    /// Sets how far a manual clock's wall time is ahead of its monotonic time. A system clock
+    /// ignores it.
     pub fn set_wall_offset_ms(&self, ahead_ms: i64) {
         if let Some(manual) = &self.manual {
             manual.wall_offset_ms.store(ahead_ms, Ordering::Relaxed);
         }
     }
 
-    /// Stops the wall time of this clock and its clones for good, and moves it forward. Monotonic time runs on, and
-    /// with it timeouts and leases. For tests of TTLs on a real server.
+    /// Stops the wall time of this clock and its clones for good, and moves it forward. Monotonic
+    /// time runs on, and with it timeouts and leases. For tests of TTLs on a real server.
     pub fn stop_and_advance_wall_ms(&self, by_ms: u32) {
         // Fails if the clock is stopped already.
-        let _ =
-            self.stopped_wall_us.compare_exchange(0, self.wall_us(), Ordering::Relaxed, Ordering::Relaxed);
-        self.stopped_wall_us.fetch_add(u64::from(by_ms) * 1000, Ordering::Relaxed);
+        let _ = self.stopped_wall_us.compare_exchange(
+            0,
+            self.wall_us(),
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+        self.stopped_wall_us
+            .fetch_add(u64::from(by_ms) * 1000, Ordering::Relaxed);
     }
 
     /// Unix time in milliseconds; 0 if the system clock is set before 1970.
@@ -104,16 +119,20 @@ impl Clock {
         match &self.manual {
             Some(manual) => {
                 let ahead_ms = manual.wall_offset_ms.load(Ordering::Relaxed);
-                manual.ms.load(Ordering::Relaxed).saturating_add_signed(ahead_ms) * 1000
+                manual
+                    .ms
+                    .load(Ordering::Relaxed)
+                    .saturating_add_signed(ahead_ms)
+                    * 1000
             }
-            None => {
-                SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_micros() as u64)
-            }
+            None => SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |elapsed| elapsed.as_micros() as u64),
         }
     }
 
-    /// Nanoseconds since the machine booted, suspension included. Leases use this clock. Every call reads the
-    /// kernel's clock, so a process that was stopped notices the lost time.
+    /// Nanoseconds since the machine booted, suspension included. Leases use this clock. Every call
+    /// reads the kernel's clock, so a process that was stopped notices the lost time.
     #[inline]
     pub fn boot_ns(&self) -> u64 {
         match &self.manual {

@@ -1,11 +1,11 @@
 //! Cooperative yielding of the CPU between steps of long work: migrations, purges and snapshots.
 //!
-//! A busy thread may use its time slice of one to three milliseconds, while a worker on the same CPU has a
-//! request to answer. With these pauses the p99.9 latency of clients falls from 3.3 to 1.5 ms during a
-//! migration, which takes a quarter longer.
+//! A busy thread may use its time slice of one to three milliseconds, while a worker on the same
+//! CPU has a request to answer. With these pauses the p99.9 latency of clients falls from 3.3 to
+//! 1.5 ms during a migration, which takes a quarter longer.
 //!
-//! A pause that takes long means that other busy threads compete for the CPU. Yielding to them at each step
-//! would starve this thread, so it does not yield for a while after that.
+//! A pause that takes long means that other busy threads compete for the CPU. Yielding to them at
+//! each step would starve this thread, so it does not yield for a while after that.
 
 use std::cell::Cell;
 

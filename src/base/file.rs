@@ -1,7 +1,8 @@
 //! Creates all files and directories of the program, and reads small files.
 //!
-//! Files may hold keys, passwords or hashes of passwords, so only their owner can read them. In a shared directory,
-//! another user may have put a link or a file at their path, so an existing file never receives their contents.
+//! Files may hold keys, passwords or hashes of passwords, so only their owner can read them. In a
+//! shared directory, another user may have put a link or a file at their path, so an existing file
+//! never receives their contents.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Read, Write};
@@ -24,24 +25,36 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 fn options(flags: OFlags) -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.mode(FILE_MODE).custom_flags(flags.bits().cast_signed());
+    options
+        .mode(FILE_MODE)
+        .custom_flags(flags.bits().cast_signed());
     options
 }
 
-/// Creates an empty file, which is locked until it is closed. A file or link at this path is removed first.
+/// Creates an empty file, which is locked until it is closed. A file or link at this path is
+/// removed first.
 ///
 /// # Errors
 /// Those of the system, or another process still writes a file at this path.
 pub fn create(path: &Path) -> io::Result<File> {
     let lock = |file: &File| match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(io::Error::other("another process saves the same file")),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other("another process saves the same file"))
+        }
         // Some file systems have no locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
     };
-    let create_new = || options(OFlags::empty()).write(true).create_new(true).open(path);
+    let create_new = || {
+        options(OFlags::empty())
+            .write(true)
+            .create_new(true)
+            .open(path)
+    };
     let file = match create_new() {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let existing = options(OFlags::NOFOLLOW | OFlags::NONBLOCK).write(true).open(path);
+            let existing = options(OFlags::NOFOLLOW | OFlags::NONBLOCK)
+                .write(true)
+                .open(path);
             if let Ok(existing) = &existing {
                 lock(existing)?;
             }
@@ -54,13 +67,16 @@ pub fn create(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Opens a log for appending, and creates it if it is missing. An existing one keeps its mode. The path may be a link
-/// of this user or of root, such as `/dev/stderr`.
+/// Opens a log for appending, and creates it if it is missing. An existing one keeps its mode. The
+/// path may be a link of this user or of root, such as `/dev/stderr`.
 ///
 /// # Errors
 /// Those of the system, or the path is a link of another user.
 pub fn append(path: &Path) -> io::Result<File> {
-    let flags = match fs::symlink_metadata(path).ok().filter(fs::Metadata::is_symlink) {
+    let flags = match fs::symlink_metadata(path)
+        .ok()
+        .filter(fs::Metadata::is_symlink)
+    {
         None => OFlags::NOFOLLOW,
         Some(link) if link.uid() == 0 || link.uid() == geteuid().as_raw() => OFlags::empty(),
         Some(_) => return Err(io::Error::other("it is a link of another user")),
@@ -68,12 +84,16 @@ pub fn append(path: &Path) -> io::Result<File> {
     options(flags).create(true).append(true).open(path)
 }
 
-/// Creates a directory and its missing parents. Existing ones, such as mounted volumes, keep their mode.
+/// Creates a directory and its missing parents. Existing ones, such as mounted volumes, keep their
+/// mode.
 ///
 /// # Errors
 /// Those of the system.
 pub fn create_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
+    DirBuilder::new()
+        .recursive(true)
+        .mode(DIRECTORY_MODE)
+        .create(path)
 }
 
 /// Atomically replaces a small file by one with this mode. It then survives a power failure.
@@ -114,8 +134,14 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Those of the system, or it is another kind of file.
 pub fn open(path: &Path) -> io::Result<File> {
-    let file = options(OFlags::NONBLOCK | OFlags::NOCTTY).read(true).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
+    let file = options(OFlags::NONBLOCK | OFlags::NOCTTY)
+        .read(true)
+        .open(path)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("not a regular file"))
+    }
 }
 
 /// Reads a regular file of at most `max_bytes`.
@@ -125,7 +151,9 @@ pub fn open(path: &Path) -> io::Result<File> {
 pub fn read(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut contents = Vec::new();
     // Files below /proc report a size of 0, whatever they hold.
-    open(path)?.take(max_bytes as u64 + 1).read_to_end(&mut contents)?;
+    open(path)?
+        .take(max_bytes as u64 + 1)
+        .read_to_end(&mut contents)?;
     if contents.len() > max_bytes {
         return Err(io::Error::other(format!("longer than {max_bytes} bytes")));
     }

@@ -1,17 +1,18 @@
 //! Glob patterns of KEYS, SCAN, PSUBSCRIBE and ACL rules.
 //!
-//! `*` matches any sequence, `?` any byte, `[abc]` `[a-z]` `[^x]` one byte of a class, and `\` escapes the next
-//! byte. Patterns work on bytes, not characters. As in Redis, an unclosed class extends to the end of the pattern,
-//! a range may be reversed, and an escaped byte inside a class is case-sensitive. Unlike Redis, `**` matches the
-//! empty text, as `*` does.
+//! `*` matches any sequence, `?` any byte, `[abc]` `[a-z]` `[^x]` one byte of a class, and `\`
+//! escapes the next byte. Patterns work on bytes, not characters. As in Redis, an unclosed class
+//! extends to the end of the pattern, a range may be reversed, and an escaped byte inside a class
+//! is case-sensitive. Unlike Redis, `**` matches the empty text, as `*` does.
 //!
-//! Matching is iterative and backtracks only to the last `*`. Naive backtracking takes `pattern.len() ×
-//! text.len()` steps on repetitive input. After `STEPS_A_BYTE` steps for each byte of the text, `matches_runs`
-//! takes over: it compares 64 pattern elements at a time.
+//! Matching is iterative and backtracks only to the last `*`. Naive backtracking takes
+//! `pattern.len() × text.len()` steps on repetitive input. After `STEPS_A_BYTE` steps for each byte
+//! of the text, `matches_runs` takes over: it compares 64 pattern elements at a time.
 
 /// Backtracking steps for each byte of the text before the algorithm changes.
 const STEPS_A_BYTE: usize = 16;
-/// Backtracking steps that any text may take: preparing the other algorithm does not pay for short texts.
+/// Backtracking steps that any text may take: preparing the other algorithm does not pay for short
+/// texts.
 const STEPS_MIN: usize = 1024;
 
 /// Whether `pattern` matches all of `text`. With `nocase`, ASCII letters match in either case.
@@ -19,7 +20,8 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     matches_counted(pattern, text, nocase).0
 }
 
-/// Whether `pattern` matches every text that starts with `prefix`: it matches the prefix, and ends with a star.
+/// Whether `pattern` matches every text that starts with `prefix`: it matches the prefix, and ends
+/// with a star.
 pub fn matches_all_with_prefix(pattern: &[u8], prefix: &[u8]) -> bool {
     // The last byte may be an escaped star, or part of an unclosed class.
     let mut at = 0;
@@ -34,7 +36,8 @@ pub fn matches_all_with_prefix(pattern: &[u8], prefix: &[u8]) -> bool {
 fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
     let mut at = 0;
     let mut position = 0;
-    // Where to resume when the present attempt fails: behind the last star, which then covers one more byte.
+    // Where to resume when the present attempt fails: behind the last star, which then covers one
+    // more byte.
     let mut retry: Option<(usize, usize)> = None;
     let mut steps = 0;
     while position < text.len() {
@@ -56,9 +59,17 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
         let Some((star, from)) = retry else {
             return (false, steps);
         };
-        steps += at - star + if pattern.get(at) == Some(&b'[') { element_bytes(pattern, at) } else { 1 };
+        steps += at - star
+            + if pattern.get(at) == Some(&b'[') {
+                element_bytes(pattern, at)
+            } else {
+                1
+            };
         if steps > STEPS_MIN + STEPS_A_BYTE * position {
-            return (matches_runs(pattern, star, text, from + 1, nocase, &mut steps), steps);
+            return (
+                matches_runs(pattern, star, text, from + 1, nocase, &mut steps),
+                steps,
+            );
         }
         retry = Some((star, from + 1));
         at = star;
@@ -67,8 +78,9 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
     (pattern[at..].iter().all(|&byte| byte == b'*'), steps)
 }
 
-/// Whether the pattern from `at` on, which follows a star, matches the text from `from` or any later byte on. The
-/// elements between two stars form a run. Each run is searched behind the previous match.
+/// Whether the pattern from `at` on, which follows a star, matches the text from `from` or any
+/// later byte on. The elements between two stars form a run. Each run is searched behind the
+/// previous match.
 #[cold]
 fn matches_runs(
     pattern: &[u8],
@@ -84,14 +96,24 @@ fn matches_runs(
             run.push(at);
             at += element_bytes(pattern, at);
         }
-        let is_match = |element: usize, byte: u8| match_one(pattern, element, byte, nocase).is_some();
-        let Some(last) = text.len().checked_sub(run.len()).filter(|&last| last >= from) else {
+        let is_match =
+            |element: usize, byte: u8| match_one(pattern, element, byte, nocase).is_some();
+        let Some(last) = text
+            .len()
+            .checked_sub(run.len())
+            .filter(|&last| last >= from)
+        else {
             return false;
         };
         if at == pattern.len() {
-            return run.iter().zip(&text[last..]).all(|(&element, &byte)| is_match(element, byte));
+            return run
+                .iter()
+                .zip(&text[last..])
+                .all(|(&element, &byte)| is_match(element, byte));
         }
-        let Some(end) = find_run(&run, &text[from..], is_match, steps) else { return false };
+        let Some(end) = find_run(&run, &text[from..], is_match, steps) else {
+            return false;
+        };
         from += end;
         while pattern.get(at) == Some(&b'*') {
             at += 1;
@@ -101,16 +123,17 @@ fn matches_runs(
 
 /// The end of the first match of a run in the text.
 ///
-/// The Shift-And algorithm (Baeza-Yates and Gonnet, 1992): bit `i` of the state is set if the elements up to `i`
-/// match the text up to the present byte. Each byte of the text takes one step for 64 elements. Each distinct byte
-/// value takes one step for every element.
+/// The Shift-And algorithm (Baeza-Yates and Gonnet, 1992): bit `i` of the state is set if the
+/// elements up to `i` match the text up to the present byte. Each byte of the text takes one step
+/// for 64 elements. Each distinct byte value takes one step for every element.
 fn find_run(
     run: &[usize],
     text: &[u8],
     is_match: impl Fn(usize, u8) -> bool,
     steps: &mut usize,
 ) -> Option<usize> {
-    // For each byte value, one bit for each element that matches it; built when the value first occurs.
+    // For each byte value, one bit for each element that matches it; built when the value first
+    // occurs.
     let mut masks = vec![Vec::new(); 256];
     let mut state = vec![0u64; run.len().div_ceil(64)];
     let last_bit = 1 << ((run.len() - 1) % 64);
@@ -118,7 +141,10 @@ fn find_run(
         let mask = &mut masks[usize::from(byte)];
         if mask.is_empty() {
             let bit = |&element: &usize| u64::from(is_match(element, byte));
-            mask.extend(run.chunks(64).map(|part| part.iter().rev().fold(0, |word, at| word << 1 | bit(at))));
+            mask.extend(
+                run.chunks(64)
+                    .map(|part| part.iter().rev().fold(0, |word, at| word << 1 | bit(at))),
+            );
             *steps += run.len();
         }
         let mut carry = 1;
@@ -135,8 +161,8 @@ fn find_run(
     None
 }
 
-/// Matches one byte against the pattern element at `at`, which is no star. Returns the position behind the
-/// element.
+/// Matches one byte against the pattern element at `at`, which is no star. Returns the position
+/// behind the element.
 fn match_one(pattern: &[u8], at: usize, byte: u8, nocase: bool) -> Option<usize> {
     let (matched, next) = match *pattern.get(at)? {
         b'?' => (true, at + 1),
@@ -156,7 +182,8 @@ fn element_bytes(pattern: &[u8], at: usize) -> usize {
     }
 }
 
-/// Reads the class whose body starts at `at`: whether it contains `byte`, and the position behind the class.
+/// Reads the class whose body starts at `at`: whether it contains `byte`, and the position behind
+/// the class.
 fn match_class(pattern: &[u8], mut at: usize, byte: u8, nocase: bool) -> (bool, usize) {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);
@@ -280,9 +307,8 @@ mod tests {
                     || rest.is_some_and(|(_, rest)| naive(pattern, rest, nocase))
             }
             (Some(_), None) => false,
-            (Some(_), Some((&byte, rest))) => {
-                match_one(pattern, 0, byte, nocase).is_some_and(|next| naive(&pattern[next..], rest, nocase))
-            }
+            (Some(_), Some((&byte, rest))) => match_one(pattern, 0, byte, nocase)
+                .is_some_and(|next| naive(&pattern[next..], rest, nocase)),
         }
     }
 

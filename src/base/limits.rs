@@ -1,13 +1,14 @@
-//! Fixed bounds of loops, queues, buffers and tables. Relations between them are checked at compile time. Other bounds
-//! stand beside the code that enforces them.
+//! Fixed bounds of loops, queues, buffers and tables. Relations between them are checked at compile
+//! time. Other bounds stand beside the code that enforces them.
 //! Parameters that an operator may change live in `config`.
 
 /// Replies at least this long are appended to the output by reference, not copied.
 pub const SHARED_REPLY_MIN: usize = 16 * 1024;
 /// Longest inline (non-RESP) request line, as in Redis.
 pub const INLINE_MAX: usize = 64 * 1024;
-/// Most arguments of a request, as in Redis. A count reserves no memory: `client-query-buffer-limit` bounds what
-/// arrives, and the positions of the arguments take up to three times as much.
+/// Most arguments of a request, as in Redis. A count reserves no memory:
+/// `client-query-buffer-limit` bounds what arrives, and the positions of the arguments take up to
+/// three times as much.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 /// Most arguments before authentication, as in Redis.
 pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
@@ -15,7 +16,8 @@ pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
 pub const BULK_MAX_UNAUTHENTICATED: usize = 16_384;
 /// Most shards: replication names a shard by one byte.
 pub const SHARDS_MAX: usize = 256;
-/// Most shards for the hash slots of a cluster node, which has another shard for each of the databases 1 to 15.
+/// Most shards for the hash slots of a cluster node, which has another shard for each of the
+/// databases 1 to 15.
 pub const CLUSTER_HASH_SHARDS_MAX: usize = SHARDS_MAX / 2;
 /// Logical databases: Redis's default.
 pub const DATABASES_MAX: usize = 16;
@@ -29,20 +31,22 @@ pub const BULK_LIMIT_MIN: u64 = 1 << 20;
 pub const INLINE_WORDS_RETAINED_BYTES: usize = 1024;
 /// Output buffer that a connection keeps once its replies are sent.
 pub const REPLY_RETAINED_BYTES: usize = 64 * 1024;
-/// Replies of unknown length get their header as a segment of its own from this length on. Shorter ones are moved
-/// up to make room for it.
+/// Replies of unknown length get their header as a segment of its own from this length on. Shorter
+/// ones are moved up to make room for it.
 pub const REPLY_MOVE_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(INLINE_MAX < REQUEST_MAX_BYTES);
-const _: () = assert!(ARGS_MAX_UNAUTHENTICATED <= ARGS_RETAINED_MAX && ARGS_RETAINED_MAX <= ARGS_MAX);
-/// Unread input that is discarded before a connection is closed, so that the client receives the last reply.
+const _: () =
+    assert!(ARGS_MAX_UNAUTHENTICATED <= ARGS_RETAINED_MAX && ARGS_RETAINED_MAX <= ARGS_MAX);
+/// Unread input that is discarded before a connection is closed, so that the client receives the
+/// last reply.
 pub const CLOSE_DISCARD_MAX: usize = 64 * 1024;
 /// Accepted sockets queued for one worker. Further connections wait in the kernel's backlog.
 pub const HANDOFF_MAX: usize = 1024;
 /// Shortest and longest pause after `accept` failed for lack of descriptors or memory.
 pub const ACCEPT_BACKOFF_MS: std::ops::RangeInclusive<u64> = 5..=1000;
-/// Size of a read. A connection without an unfinished request reads into its worker's shared buffer of this size.
-/// A request that has arrived in it as a whole is not copied before it runs.
+/// Size of a read. A connection without an unfinished request reads into its worker's shared buffer
+/// of this size. A request that has arrived in it as a whole is not copied before it runs.
 pub const READ_BYTES: usize = 128 * 1024;
 /// A connection's own input buffer grows if less than this is free before a read.
 pub const READ_MIN_BYTES: usize = 4 * 1024;
@@ -50,20 +54,21 @@ pub const READ_MIN_BYTES: usize = 4 * 1024;
 pub const READ_GROWTH_BYTES: usize = 16 * 1024;
 /// Requests of one connection that run before its worker serves others.
 pub const YIELD_AFTER_REQUESTS: usize = 256;
-/// Execution time after which a connection yields to others. It may be exceeded by the requests of one prefetch
-/// batch. [`YIELD_AFTER_REQUESTS`] simple requests take less.
+/// Execution time after which a connection yields to others. It may be exceeded by the requests of
+/// one prefetch batch. [`YIELD_AFTER_REQUESTS`] simple requests take less.
 pub const YIELD_AFTER_NS: u64 = 250_000;
-/// Yields of a connection with a long pipeline between two maintenance ticks. Both together take about as long as
-/// a tick.
+/// Yields of a connection with a long pipeline between two maintenance ticks. Both together take
+/// about as long as a tick.
 pub const YIELDS_PER_TICK: usize = 4;
 /// Reads of one connection before its worker serves others.
 pub const YIELD_AFTER_READS: usize = 8;
 /// Consecutive writes of one connection before its worker serves others.
 pub const YIELD_AFTER_WRITES: usize = 8;
-/// Request bytes of a worker's connections that are gathered before any is executed: some two hundred look-ups.
-/// With more, the first prefetched lines would leave the cache again.
+/// Request bytes of a worker's connections that are gathered before any is executed: some two
+/// hundred look-ups. With more, the first prefetched lines would leave the cache again.
 pub const BATCHING_BYTES: usize = 8 * 1024;
-/// Longest input that is gathered. Longer input is a pipeline, or a request for which prefetching does not matter.
+/// Longest input that is gathered. Longer input is a pipeline, or a request for which prefetching
+/// does not matter.
 pub const BATCHING_REQUEST_MAX_BYTES: usize = 512;
 /// Requests that must have arrived together before the worker gathers the next ones.
 pub const BATCHING_REQUESTS_MIN: usize = 3;
@@ -71,14 +76,14 @@ pub const BATCHING_REQUESTS_MIN: usize = 3;
 pub const BATCHING_RETRY_READS: u32 = 31;
 /// Highest value of `Config::backlog_bytes`.
 pub const BACKLOG_MAX_BYTES: usize = 16 * 1024 * 1024;
-/// A client that writes its pipeline before it reads the replies blocks when this backlog is full. If then neither
-/// side makes progress for this long, the server reads the rest of the pipeline.
+/// A client that writes its pipeline before it reads the replies blocks when this backlog is full.
+/// If then neither side makes progress for this long, the server reads the rest of the pipeline.
 pub const DEADLOCK_MS: u64 = 1000;
-/// Unsent replies above which nothing is read from a client that has not authenticated. Otherwise anyone could fill
-/// the memory by not reading the errors.
+/// Unsent replies above which nothing is read from a client that has not authenticated. Otherwise
+/// anyone could fill the memory by not reading the errors.
 pub const UNAUTHENTICATED_OUTPUT_BYTES: u64 = 16 * 1024;
-/// Unsent bytes that `client-output-buffer-limit` does not count: the size of Redis's static reply buffer. So an
-/// operator can undo a limit that is too low.
+/// Unsent bytes that `client-output-buffer-limit` does not count: the size of Redis's static reply
+/// buffer. So an operator can undo a limit that is too low.
 pub const OUTPUT_UNCOUNTED_BYTES: u64 = 16 * 1024;
 /// Buffers in one vectored write.
 pub const WRITE_SLICES: usize = 32;
@@ -104,7 +109,8 @@ pub const LABEL_MAX_BYTES: usize = 4096;
 pub const CLIENT_CHECK_PERIOD_MS: u64 = 100;
 /// Connections to `admin-port`. A further one displaces the oldest.
 pub const ADMIN_CLIENTS_MAX: usize = 8;
-/// Most mentions of one key in a command that reads its whole value for each. Also the most GET options of SORT.
+/// Most mentions of one key in a command that reads its whole value for each. Also the most GET
+/// options of SORT.
 pub const REPEATS_MAX: usize = 128;
 /// Longest glob pattern of a client. Matching takes time in proportion to it, for each name.
 pub const PATTERN_MAX_BYTES: usize = 4096;
@@ -112,7 +118,9 @@ pub const PATTERN_MAX_BYTES: usize = 4096;
 pub const CLIENT_CHECK_SLICES: usize = 10;
 
 const _: () = assert!(
-    READ_MIN_BYTES <= READ_GROWTH_BYTES && READ_GROWTH_BYTES <= READ_BYTES && READ_BYTES <= BACKLOG_MAX_BYTES
+    READ_MIN_BYTES <= READ_GROWTH_BYTES
+        && READ_GROWTH_BYTES <= READ_BYTES
+        && READ_BYTES <= BACKLOG_MAX_BYTES
 );
 /// Concurrent connections to the HTTP port. A further one displaces the oldest.
 pub const HTTP_CONNECTIONS_MAX: usize = 128;
@@ -134,16 +142,18 @@ pub const CLUSTER_NODES_MAX: usize = 1024;
 pub const CLUSTER_NODES_SUPPORTED: usize = 32;
 /// Most replicas of a slot.
 pub const REPLICAS_MAX: usize = 3;
-/// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about 10 ms. With more keys
-/// it drops the copies, too, in constant time.
+/// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about
+/// 10 ms. With more keys it drops the copies, too, in constant time.
 pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 /// Longest pause of a command during a migration's commit. The command then fails.
 pub const MIGRATION_PAUSE_MAX_MS: u64 = 5_000;
 /// Retry interval of a paused command that is not woken.
 pub const MIGRATION_PAUSE_RETRY_MS: u64 = 20;
-/// Requests with scripts queued for the thread that runs long ones. Further requests are retried later.
+/// Requests with scripts queued for the thread that runs long ones. Further requests are retried
+/// later.
 pub const OFFLOADED_SCRIPTS_MAX: usize = 4096;
-/// Threads that were replaced because a command held them for longer than `busy-reply-threshold`, and have not ended.
+/// Threads that were replaced because a command held them for longer than `busy-reply-threshold`,
+/// and have not ended.
 pub const REPLACED_THREADS_MAX: usize = SHARDS_MAX;
 /// Total size of all function libraries.
 pub const LIBRARIES_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -197,7 +207,8 @@ pub const PEER_QUEUE_BYTES: usize = 16 * 1024 * 1024;
 pub const PEER_CALLS_MAX: usize = 4096;
 /// Bytes of requests and replies in progress for one link. Further requests are answered as busy.
 pub const PEER_INFLIGHT_BYTES: usize = 16 * 1024 * 1024;
-/// Least size that a request counts in [`PEER_INFLIGHT_BYTES`], which bounds the number of requests.
+/// Least size that a request counts in [`PEER_INFLIGHT_BYTES`], which bounds the number of
+/// requests.
 pub const PEER_INFLIGHT_MIN_BYTES: usize = 32 * 1024;
 /// Size of a read at the start of a message: there are many links, and most are idle.
 pub const PEER_READ_BYTES: usize = 4 * 1024;
@@ -210,13 +221,16 @@ pub const PEER_FAULT_RECENT_MS: u64 = 10_000;
 /// Shortest interval between two log lines about link errors.
 pub const PEER_LOG_PERIOD_MS: u64 = 60_000;
 
-const _: () =
-    assert!(PEER_CONTROL_MAX_BYTES <= PEER_BULK_MAX_BYTES && PEER_BULK_MAX_BYTES <= PEER_QUEUE_BYTES);
-const _: () =
-    assert!(PEER_BULK_MAX_BYTES <= PEER_INFLIGHT_BYTES && PEER_INFLIGHT_MIN_BYTES <= PEER_INFLIGHT_BYTES);
+const _: () = assert!(
+    PEER_CONTROL_MAX_BYTES <= PEER_BULK_MAX_BYTES && PEER_BULK_MAX_BYTES <= PEER_QUEUE_BYTES
+);
+const _: () = assert!(
+    PEER_BULK_MAX_BYTES <= PEER_INFLIGHT_BYTES && PEER_INFLIGHT_MIN_BYTES <= PEER_INFLIGHT_BYTES
+);
 const _: () = assert!(PEER_TICK_MS < PEER_PROBE_TIMEOUT_MS && PEER_IDLE_MS < PEER_INBOUND_IDLE_MS);
 const _: () = assert!(PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS < PEER_IDLE_MS);
-/// Longest published message, channel included, that is sent to other nodes. The rest is reserved for headers.
+/// Longest published message, channel included, that is sent to other nodes. The rest is reserved
+/// for headers.
 pub const PUBSUB_MESSAGE_MAX_BYTES: usize = PEER_PUBLISH_MAX_BYTES - 1024;
 /// Published messages sent in one batch. A longer message is sent alone.
 pub const PUBSUB_BATCH_BYTES: usize = 64 * 1024;
@@ -232,22 +246,27 @@ pub const PUBSUB_COALESCE_MS: u64 = 1;
 pub const PUBSUB_PEER_QUEUE_BYTES: usize = 32 * 1024 * 1024;
 /// Published messages that a worker delivers before it serves other connections.
 pub const PUBSUB_DELIVERY_MESSAGES: usize = 64;
-/// Subscribers that receive these messages before that. Those of the last message may exceed the bound.
+/// Subscribers that receive these messages before that. Those of the last message may exceed the
+/// bound.
 pub const PUBSUB_DELIVERY_SUBSCRIBERS: usize = 2048;
 
-const _: () =
-    assert!(PEER_PUBLISH_MAX_BYTES <= PEER_QUEUE_BYTES && PEER_PUBLISH_MAX_BYTES <= PUBSUB_PEER_QUEUE_BYTES);
-const _: () =
-    assert!(PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES);
+const _: () = assert!(
+    PEER_PUBLISH_MAX_BYTES <= PEER_QUEUE_BYTES && PEER_PUBLISH_MAX_BYTES <= PUBSUB_PEER_QUEUE_BYTES
+);
+const _: () = assert!(
+    PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES
+);
 /// Longest wait of a departing node until the others do without its vote and its leadership.
 pub const DEMOTION_TIMEOUT_MS: u64 = 5_000;
 /// Longest wait of the leader until former voters know of their demotion.
 pub const DEMOTION_NOTICE_MAX_MS: u64 = 2_000;
-// The voters cannot change during that wait. If the only voter departed in that time, the cluster would lose its quorum.
+// The voters cannot change during that wait. If the only voter departed in that time, the cluster
+// would lose its quorum.
 const _: () = assert!(2 * DEMOTION_NOTICE_MAX_MS < DEMOTION_TIMEOUT_MS);
 /// Raft log entries after which a snapshot is saved and the log truncated.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 64;
-/// Size of the Raft log at which that happens, too. Changes of settings wait until the log is shorter.
+/// Size of the Raft log at which that happens, too. Changes of settings wait until the log is
+/// shorter.
 pub const RAFT_SNAPSHOT_BYTES: usize = 256 * 1024;
 /// Largest Raft log entry.
 pub const RAFT_ENTRY_MAX_BYTES: usize = 768 * 1024;
@@ -272,16 +291,18 @@ pub const GOSSIP_BLOCKS_MAX: usize = 64;
 pub const GOSSIP_INBOX_MAX: usize = 256;
 /// Interval of gossip rounds. A round wakes an idle node about six times.
 pub const GOSSIP_PERIOD_MS: u64 = 384;
-/// In clusters larger than this, each node contacts fewer peers a round, so that a node's traffic stays constant.
+/// In clusters larger than this, each node contacts fewer peers a round, so that a node's traffic
+/// stays constant.
 pub const GOSSIP_FULL_NODES: u64 = 20;
-/// A silent node is forgotten after this long, and no longer gossiped about after half of it. Every restart of a
-/// node without a disk leaves one dead entry, which counts towards the node limit.
+/// A silent node is forgotten after this long, and no longer gossiped about after half of it. Every
+/// restart of a node without a disk leaves one dead entry, which counts towards the node limit.
 pub const GOSSIP_DEAD_RETENTION_MS: u64 = 600_000;
 /// Longest value of a node's gossip state.
 pub const GOSSIP_VALUE_MAX_BYTES: usize = 255;
 /// Seeds contacted at once while no other node is known.
 pub const GOSSIP_SEEDS_TRIED: usize = 16;
-/// Interval at which a seed is contacted once other nodes are known, so that separated parts find each other.
+/// Interval at which a seed is contacted once other nodes are known, so that separated parts find
+/// each other.
 pub const GOSSIP_SEED_PERIOD_MS: u64 = 2000;
 /// Silent members of the slot table that are contacted at the same interval, in turns.
 pub const GOSSIP_RECONNECTS_MAX: usize = 4;
@@ -307,37 +328,45 @@ pub const ADVERTISED_ADDRESS_PEERS_MAX: usize = 8;
 pub const BOOTSTRAP_MESSAGES_MAX: usize = 1024;
 /// Requests of one gateway connection that await replies of other nodes.
 pub const GATEWAY_PENDING_MAX: usize = 512;
-/// Requests of one gateway connection that may be in flight whatever the expected size of their replies.
+/// Requests of one gateway connection that may be in flight whatever the expected size of their
+/// replies.
 pub const GATEWAY_PENDING_MIN: usize = 4;
-/// Least expected size of a reply at the beginning of a pipeline, because earlier pipelines say little about it.
+/// Least expected size of a reply at the beginning of a pipeline, because earlier pipelines say
+/// little about it.
 pub const GATEWAY_REPLY_RESET_BYTES: usize = 16 * 1024;
-/// Least room in `maxmemory-clients` that a request in flight takes, because a large reply may follow many small ones.
-/// It is also the expected size of a connection's first reply.
+/// Least room in `maxmemory-clients` that a request in flight takes, because a large reply may
+/// follow many small ones. It is also the expected size of a connection's first reply.
 pub const GATEWAY_REPLY_ROOM_BYTES: usize = 32 * 1024;
-/// Links for scripts from one worker to one node, for each protocol. Beyond that, scripts share links.
+/// Links for scripts from one worker to one node, for each protocol. Beyond that, scripts share
+/// links.
 pub const GATEWAY_SCRIPT_UPSTREAMS: usize = 32;
 /// Scripts that share a link as long as it answers, so that short ones are sent together.
 pub const GATEWAY_SCRIPTS_PER_UPSTREAM: usize = 16;
-/// A script link that has been silent for this long gets further scripts only if all links are silent.
+/// A script link that has been silent for this long gets further scripts only if all links are
+/// silent.
 pub const GATEWAY_SCRIPT_SLOW_NS: u64 = 1_000_000;
-/// Scripts and libraries that a link remembers as loaded. Beyond that, it forgets them all and loads them again.
+/// Scripts and libraries that a link remembers as loaded. Beyond that, it forgets them all and
+/// loads them again.
 pub const GATEWAY_SYNCED_SCRIPTS_MAX: usize = 4096;
 /// Requests queued on one upstream link.
 pub const GATEWAY_UPSTREAM_REQUESTS: usize = 65_536;
 /// Longest reply that the gateway accepts from another node.
 pub const GATEWAY_REPLY_MAX_BYTES: usize = 1024 * 1024 * 1024;
-/// Size of the large values that one worker copies between slots at the same time. A larger one is copied alone.
+/// Size of the large values that one worker copies between slots at the same time. A larger one is
+/// copied alone.
 pub const GATEWAY_TRANSFER_BYTES: usize = 4 * 1024 * 1024;
 /// Retry interval of a request whose slot has no owner.
 pub const GATEWAY_RETRY_MS: u64 = 20;
-/// A link is silent if a request has been waiting for this long without any input. It sends no further request then.
+/// A link is silent if a request has been waiting for this long without any input. It sends no
+/// further request then.
 pub const GATEWAY_SILENCE_MS: u64 = 50;
-/// Rest of a lease in which a node executes no request of a gateway. If the lease ended before the reply, the connection
-/// would close.
+/// Rest of a lease in which a node executes no request of a gateway. If the lease ended before the
+/// reply, the connection would close.
 pub const GATEWAY_LEASE_MARGIN_MS: u64 = 100;
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub const GATEWAY_REDIRECTS_MAX: u32 = 5;
-/// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other handshakes there.
+/// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other
+/// handshakes there.
 pub const GATEWAY_DIALS_MAX: usize = 8;
 /// Links of gateways that a node accepts beyond `maxclients`.
 pub const GATEWAY_LINKS_MAX: usize = 65_536;

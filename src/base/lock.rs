@@ -1,6 +1,7 @@
-//! The lock types of all crates. A panic under a lock does not poison it, so other clients go on. A panic may leave
-//! a shard of the keyspace half changed: `store::recovery` clears it before the lock is released. Guards must
-//! never live across an await (`clippy::await_holding_lock` is denied).
+//! The lock types of all crates. A panic under a lock does not poison it, so other clients go on. A
+//! panic may leave a shard of the keyspace half changed: `store::recovery` clears it before the
+//! lock is released. Guards must never live across an await (`clippy::await_holding_lock` is
+//! denied).
 
 /// A mutual-exclusion lock without poisoning.
 pub type Mutex<T> = parking_lot::Mutex<T>;

@@ -1,4 +1,5 @@
-//! The only source of random numbers. Seedable, so that a failing test can print its seed; not for secrets.
+//! The only source of random numbers. Seedable, so that a failing test can print its seed; not for
+//! secrets.
 
 /// The xorshift64* generator (Vigna, 2016).
 #[derive(Clone, Debug)]
@@ -46,7 +47,8 @@ impl Rng {
     }
 }
 
-/// Fills `bytes` from the system's generator, for secrets that no seed may repeat. `None` if it fails.
+/// Fills `bytes` from the system's generator, for secrets that no seed may repeat. `None` if it
+/// fails.
 pub fn fill_secret(bytes: &mut [u8]) -> Option<()> {
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), bytes).ok()
 }

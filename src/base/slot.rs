@@ -1,7 +1,8 @@
-//! Hash slots of Redis Cluster: CRC16 (XMODEM) of a key's hash tag, modulo 16384. Shards, slot ownership and
-//! multi-key commands depend on this rule, so it must equal Redis's exactly.
+//! Hash slots of Redis Cluster: CRC16 (XMODEM) of a key's hash tag, modulo 16384. Shards, slot
+//! ownership and multi-key commands depend on this rule, so it must equal Redis's exactly.
 //!
-//! In a cluster, only database 0 is spread over the hash slots. Each other database is one *database slot*.
+//! In a cluster, only database 0 is spread over the hash slots. Each other database is one
+//! *database slot*.
 
 use crate::limits::DATABASES_MAX;
 
@@ -11,7 +12,10 @@ pub const SLOT_COUNT: usize = 16_384;
 /// Number of all slots: the hash slots, and behind them those of the databases 1 to 15.
 pub const ALL_SLOTS_COUNT: usize = SLOT_COUNT + DATABASES_MAX - 1;
 
-const _: () = assert!(ALL_SLOTS_COUNT < u16::MAX as usize, "all formats have 16 bits for a slot");
+const _: () = assert!(
+    ALL_SLOTS_COUNT < u16::MAX as usize,
+    "all formats have 16 bits for a slot"
+);
 
 /// A hash slot or a database slot, always below [`ALL_SLOTS_COUNT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,12 +27,20 @@ impl Slot {
 
     /// The slot with this number; `None` from [`ALL_SLOTS_COUNT`] on.
     pub const fn new(number: u16) -> Option<Self> {
-        if (number as usize) < ALL_SLOTS_COUNT { Some(Self(number)) } else { None }
+        if (number as usize) < ALL_SLOTS_COUNT {
+            Some(Self(number))
+        } else {
+            None
+        }
     }
 
     /// The slot of a database from 1 to 15; `None` for any other number.
     pub const fn of_database(db: usize) -> Option<Self> {
-        if db > 0 && db < DATABASES_MAX { Some(Self((SLOT_COUNT - 1 + db) as u16)) } else { None }
+        if db > 0 && db < DATABASES_MAX {
+            Some(Self((SLOT_COUNT - 1 + db) as u16))
+        } else {
+            None
+        }
     }
 
     /// The slot's number: `0..16384` for a hash slot, and 16383 + n for database n.
@@ -47,17 +59,20 @@ impl Slot {
     }
 }
 
-/// The part of `key` that is hashed: the bytes between the first `{` and the next `}`, or the whole key if there
-/// are none.
+/// The part of `key` that is hashed: the bytes between the first `{` and the next `}`, or the whole
+/// key if there are none.
 fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = memchr::memchr(b'{', key) else { return key };
+    let Some(open) = memchr::memchr(b'{', key) else {
+        return key;
+    };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
         _ => key,
     }
 }
 
-/// Whether eight bytes contain a `{`. Calling `memchr` takes twice as long as the checksum of a short key.
+/// Whether eight bytes contain a `{`. Calling `memchr` takes twice as long as the checksum of a
+/// short key.
 #[inline(always)]
 fn has_brace(word: &[u8; 8]) -> bool {
     const ONES: u64 = u64::MAX / 255;
@@ -84,9 +99,9 @@ fn crc16_of_tag(key: &[u8]) -> u16 {
     crc16::<false>(hash_tag(key)).unwrap_or_default()
 }
 
-/// CRC16/XMODEM (polynomial 0x1021, initial value 0), eight bytes a step. The crate `crc` needs 60 to 85 % more
-/// instructions for keys of 8 to 15 bytes. With `STOPS_AT_BRACE` it is `None` for bytes with a `{`, so that a key without
-/// a hash tag is read only once.
+/// CRC16/XMODEM (polynomial 0x1021, initial value 0), eight bytes a step. The crate `crc` needs 60
+/// to 85 % more instructions for keys of 8 to 15 bytes. With `STOPS_AT_BRACE` it is `None` for
+/// bytes with a `{`, so that a key without a hash tag is read only once.
 #[inline(always)]
 fn crc16<const STOPS_AT_BRACE: bool>(bytes: &[u8]) -> Option<u16> {
     let mut crc = 0;
@@ -117,8 +132,8 @@ fn crc16<const STOPS_AT_BRACE: bool>(bytes: &[u8]) -> Option<u16> {
 #[inline(always)]
 fn crc_step<const BYTES: usize>(crc: u16, bytes: &[u8; BYTES]) -> u16 {
     let [high, low] = crc.to_be_bytes();
-    let mut next =
-        TABLES[BYTES - 1][usize::from(bytes[0] ^ high)] ^ TABLES[BYTES - 2][usize::from(bytes[1] ^ low)];
+    let mut next = TABLES[BYTES - 1][usize::from(bytes[0] ^ high)]
+        ^ TABLES[BYTES - 2][usize::from(bytes[1] ^ low)];
     for at in 2..BYTES {
         next ^= TABLES[BYTES - 1 - at][usize::from(bytes[at])];
     }
@@ -135,7 +150,11 @@ const fn build_tables() -> [[u16; 256]; 8] {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
         while bit < 8 {
-            crc = if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
+            crc = if crc & 0x8000 != 0 {
+                (crc << 1) ^ 0x1021
+            } else {
+                crc << 1
+            };
             bit += 1;
         }
         tables[0][byte] = crc;

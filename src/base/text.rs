@@ -5,8 +5,8 @@ use std::fmt::Write;
 /// Bytes of a name that [`printable`] keeps.
 const NAME_MAX_BYTES: usize = 120;
 
-/// A name that a client has chosen, safe for a terminal and a log. Bytes other than printable ASCII and letters or
-/// digits of UTF-8 become `\xNN`, as in redis-cli. A long name ends with `…`.
+/// A name that a client has chosen, safe for a terminal and a log. Bytes other than printable ASCII
+/// and letters or digits of UTF-8 become `\xNN`, as in redis-cli. A long name ends with `…`.
 pub fn printable(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name[..name.len().min(NAME_MAX_BYTES)].utf8_chunks() {
@@ -57,12 +57,21 @@ pub fn count(number: u64) -> String {
 
 /// A count with a noun whose plural ends in s, as in `1 key` or `1,200 keys`.
 pub fn counted(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        count(number),
+        if number == 1 { "" } else { "s" }
+    )
 }
 
-/// A count with its noun and the form of a verb that agrees with it, as in `1 slot has` or `5 slots have`.
+/// A count with its noun and the form of a verb that agrees with it, as in `1 slot has` or
+/// `5 slots have`.
 pub fn counted_with_verb(number: u64, noun: &str, singular: &str, plural: &str) -> String {
-    format!("{} {}", counted(number, noun), if number == 1 { singular } else { plural })
+    format!(
+        "{} {}",
+        counted(number, noun),
+        if number == 1 { singular } else { plural }
+    )
 }
 
 /// A duration in its largest unit, as in `40 ms`, `3.2 s`, `5 min`, `2.5 h` or `12 days`.
@@ -80,22 +89,34 @@ pub fn duration(ms: u64) -> String {
 /// The time of day in UTC, as in `09:41:07`.
 pub fn time_of_day(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000;
-    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+    format!(
+        "{:02}:{:02}:{:02}",
+        seconds / 3600 % 24,
+        seconds / 60 % 60,
+        seconds % 60
+    )
 }
 
 /// A number with one decimal below ten, unless that is zero.
 fn rounded(value: f64) -> String {
-    let text = if value < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
-    text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned)
+    let text = if value < 10.0 {
+        format!("{value:.1}")
+    } else {
+        format!("{value:.0}")
+    };
+    text.strip_suffix(".0")
+        .map_or_else(|| text.clone(), str::to_owned)
 }
 
-/// Whether two keys or names are equal. Most are so short that a call of `memcmp` costs more than the comparison.
+/// Whether two keys or names are equal. Most are so short that a call of `memcmp` costs more than
+/// the comparison.
 #[inline(always)]
 pub fn same_bytes(left: &[u8], right: &[u8]) -> bool {
     /// Compares the first and the last `N` bytes, which overlap or meet.
     #[inline(always)]
     fn same_ends<const N: usize>(left: &[u8], right: &[u8]) -> bool {
-        left.first_chunk::<N>() == right.first_chunk() && left.last_chunk::<N>() == right.last_chunk()
+        left.first_chunk::<N>() == right.first_chunk()
+            && left.last_chunk::<N>() == right.last_chunk()
     }
     left.len() == right.len()
         && match left.len() {
@@ -127,16 +148,28 @@ mod tests {
     fn names_cannot_control_a_terminal() {
         assert_eq!(printable("größe <b>".as_bytes()), "größe <b>");
         assert_eq!(printable(b"a\x1b[2J\n\xff"), "a\\x1b[2J\\x0a\\xff");
-        assert_eq!(printable("\u{202e}\u{9b}".as_bytes()), "\\xe2\\x80\\xae\\xc2\\x9b");
+        assert_eq!(
+            printable("\u{202e}\u{9b}".as_bytes()),
+            "\\xe2\\x80\\xae\\xc2\\x9b"
+        );
         assert_eq!(printable(&[b'k'; 500]), "k".repeat(120) + "…");
     }
 
     #[test]
     fn numbers_are_short() {
-        assert_eq!([0, 1536, 200 << 20, (1 << 30) - 1].map(size), ["0 B", "1.5 KB", "200 MB", "1 GB"]);
+        assert_eq!(
+            [0, 1536, 200 << 20, (1 << 30) - 1].map(size),
+            ["0 B", "1.5 KB", "200 MB", "1 GB"]
+        );
         assert_eq!([0, 999, 1_234_567].map(count), ["0", "999", "1,234,567"]);
-        assert_eq!([counted(1, "key"), counted(1200, "key")], ["1 key", "1,200 keys"]);
-        assert_eq!([40, 3200, 300_000, 864_000_000].map(duration), ["40 ms", "3.2 s", "5 min", "10 days"]);
+        assert_eq!(
+            [counted(1, "key"), counted(1200, "key")],
+            ["1 key", "1,200 keys"]
+        );
+        assert_eq!(
+            [40, 3200, 300_000, 864_000_000].map(duration),
+            ["40 ms", "3.2 s", "5 min", "10 days"]
+        );
         assert_eq!(time_of_day(34_867_000), "09:41:07");
     }
 

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-/// The compatible Redis version. It is the default of `redis-version`, and the version that snapshots name.
+/// The compatible Redis version. It is the default of `redis-version`, and the version that
+/// snapshots name.
 pub const REDIS_VERSION: &str = "7.4.1";
 pub const LARDER_VERSION: &str = env!("CARGO_PKG_VERSION");
 static COMMIT: OnceLock<&str> = OnceLock::new();
@@ -29,7 +30,8 @@ impl fmt::Display for RedisVersion {
     }
 }
 
-/// Names the commit of this build. The program calls it first, so that a new commit rebuilds no crate but the program.
+/// Names the commit of this build. The program calls it first, so that a new commit rebuilds no
+/// crate but the program.
 pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }

@@ -59,7 +59,8 @@ pub(crate) enum Task {
     /// Administer a cluster through one of its nodes, or start one to try it out
     #[command(subcommand, arg_required_else_help = false)]
     Cluster(ClusterWord),
-    /// Say how much memory the keys of a Redis, a Valkey or an RDB file would need, and what would not work
+    /// Say how much memory the keys of a Redis, a Valkey or an RDB file would need, and what would
+    /// not work
     Estimate(EstimateArgs),
     /// Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file
     Import {
@@ -119,8 +120,15 @@ pub(crate) struct ServerFlags {
     /// ACL user [default: default]
     #[arg(short, long, value_name = "user")]
     pub user: Option<String>,
-    /// Password, visible to other users in `ps` [default: REDISCLI_AUTH, or the configuration's for its own server]
-    #[arg(short = 'a', long, alias = "pass", value_name = "password", allow_hyphen_values = true)]
+    /// Password, visible to other users in `ps`
+    /// [default: REDISCLI_AUTH, or the configuration's for its own server]
+    #[arg(
+        short = 'a',
+        long,
+        alias = "pass",
+        value_name = "password",
+        allow_hyphen_values = true
+    )]
     pub password: Option<String>,
     /// Connect with TLS [default: if the configuration has it for the port]
     #[arg(long, conflicts_with = "unixsocket")]

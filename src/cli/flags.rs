@@ -1,7 +1,8 @@
-//! The flags of the server, as redis-server reads them: `--name value`, with several values for a list.
+//! The flags of the server, as redis-server reads them: `--name value`, with several values for a
+//! list.
 //!
-//! clap cannot read these, because a value may begin with a dash, and Redis has hundreds of names that Larder lacks. No
-//! error repeats a value, because it may be a part of a password.
+//! clap cannot read these, because a value may begin with a dash, and Redis has hundreds of names
+//! that Larder lacks. No error repeats a value, because it may be a part of a password.
 
 use std::collections::VecDeque;
 
@@ -41,7 +42,11 @@ pub(crate) fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
     let mut divided = ServerWords::default();
     let mut words = VecDeque::from(words.to_vec());
     while let Some(word) = words.pop_front() {
-        let flag = if word == "-p" { Some("port") } else { word.strip_prefix("--") };
+        let flag = if word == "-p" {
+            Some("port")
+        } else {
+            word.strip_prefix("--")
+        };
         let Some(flag) = flag.filter(|flag| !flag.is_empty()) else {
             divided.for_clap.push(word);
             continue;
@@ -51,8 +56,8 @@ pub(crate) fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
         let behind = &flag[name.len()..];
         if behind.starts_with(|next: char| next.is_ascii_whitespace()) {
             // Lists in YAML often have a flag and its value in one word.
-            let parts =
-                redis_conf::split(word.as_bytes()).map_err(|_| anyhow!("--{name}: unbalanced quotes"))?;
+            let parts = redis_conf::split(word.as_bytes())
+                .map_err(|_| anyhow!("--{name}: unbalanced quotes"))?;
             for part in parts.iter().rev() {
                 words.push_front(String::from_utf8_lossy(part).into_owned());
             }
@@ -61,7 +66,9 @@ pub(crate) fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
         } else if let Some(value) = behind.strip_prefix('=') {
             divided.settings.push(Setting::flag(name, value));
         } else if behind.is_empty() {
-            divided.settings.push(Setting::flag(name, &take_values(name, &mut words)?));
+            divided
+                .settings
+                .push(Setting::flag(name, &take_values(name, &mut words)?));
         } else {
             bail!("--{name}: expected a space or '=' behind the name");
         }

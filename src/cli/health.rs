@@ -1,4 +1,5 @@
-//! The health status of a server or of its cluster, with which `larder status` and `larder cluster status` begin.
+//! The health status of a server or of its cluster, with which `larder status` and
+//! `larder cluster status` begin.
 //!
 //! It comes from the overview. `INFO health` has it too, for a user who may not run OVERVIEW.
 
@@ -30,19 +31,25 @@ pub(crate) struct HealthReport {
 /// The content of `INFO health`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HealthInfo {
-    /// Its members have only what the slot table says: id, name, address, and whether they are absent.
+    /// Its members have only what the slot table says: id, name, address, and whether they are
+    /// absent.
     pub report: HealthReport,
-    /// Set at a gateway port: the client port of the same node, or empty if the node has not joined.
+    /// Set at a gateway port: the client port of the same node, or empty if the node has not
+    /// joined.
     pub client_address: Option<String>,
     /// The latest loss of keys within a day.
     pub loss: Option<String>,
-    /// The data that will not fit into the other nodes if a member drains, by the id of that member.
+    /// The data that will not fit into the other nodes if a member drains, by the id of that
+    /// member.
     pub shortfalls: BTreeMap<String, Shortfall>,
 }
 
 impl HealthInfo {
     /// Asks a server at any of its ports, over a connection to `target`.
-    pub(crate) fn query(connection: &mut ServerConnection, target: &ServerTarget) -> anyhow::Result<Self> {
+    pub(crate) fn query(
+        connection: &mut ServerConnection,
+        target: &ServerTarget,
+    ) -> anyhow::Result<Self> {
         let Some(mut info) = Self::parse(&connection.call_fields(&["INFO", "health"])?) else {
             require_larder(target)?;
             bail!("the server reports no health");
@@ -55,7 +62,9 @@ impl HealthInfo {
     fn parse(fields: &Fields) -> Option<Self> {
         let status = fields.get("health_status")?;
         let health = Health {
-            status: HealthStatus::ALL.into_iter().find(|known| known.name() == status)?,
+            status: HealthStatus::ALL
+                .into_iter()
+                .find(|known| known.name() == status)?,
             reason: fields.get("health_reason")?.clone(),
             next_step: fields.get("health_next_step")?.clone(),
             survivable_failures: fields.get("health_survivable_failures")?.parse().ok()?,
@@ -83,21 +92,37 @@ impl HealthInfo {
 
 /// Parses `state=up,down_since_ms=0,address=…,name=…`. The name may contain commas.
 fn parse_member(id: &str, value: &str) -> Option<NodeRow> {
-    let mut values = value.splitn(4, ',').map(|pair| pair.split_once('=').map(|(_, value)| value));
+    let mut values = value
+        .splitn(4, ',')
+        .map(|pair| pair.split_once('=').map(|(_, value)| value));
     let condition = match values.next()?? {
         "down" => Condition::Down,
         "restarting" => Condition::Restarting,
         _ => Condition::Up,
     };
-    let down_since_ms = values.next()??.parse().ok().filter(|since_ms| *since_ms != 0);
+    let down_since_ms = values
+        .next()??
+        .parse()
+        .ok()
+        .filter(|since_ms| *since_ms != 0);
     let address = values.next()??.to_owned();
     let name = values.next()??.to_owned();
-    Some(NodeRow { id: id.to_owned(), name, address, condition, down_since_ms, ..NodeRow::default() })
+    Some(NodeRow {
+        id: id.to_owned(),
+        name,
+        address,
+        condition,
+        down_since_ms,
+        ..NodeRow::default()
+    })
 }
 
 fn parse_shortfall(value: &str) -> Option<Shortfall> {
     let (keys, bytes) = value.strip_prefix("keys=")?.split_once(",bytes=")?;
-    Some(Shortfall { keys: keys.parse().ok()?, bytes: bytes.parse().ok()? })
+    Some(Shortfall {
+        keys: keys.parse().ok()?,
+        bytes: bytes.parse().ok()?,
+    })
 }
 
 impl HealthReport {
@@ -109,16 +134,29 @@ impl HealthReport {
             next_step: overview.next_step.clone(),
             survivable_failures: overview.survivable_failures,
         };
-        Self { health, members: if overview.is_cluster { overview.nodes.clone() } else { Vec::new() } }
+        Self {
+            health,
+            members: if overview.is_cluster {
+                overview.nodes.clone()
+            } else {
+                Vec::new()
+            },
+        }
     }
 
     pub(crate) fn member(&self, id: &str) -> Option<&NodeRow> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The health status, the next step, the failures that a cluster survives, and its absent members.
+    /// The health status, the next step, the failures that a cluster survives, and its absent
+    /// members.
     pub(crate) fn text(&self, now_ms: u64) -> String {
-        let Health { status, reason, next_step, survivable_failures } = &self.health;
+        let Health {
+            status,
+            reason,
+            next_step,
+            survivable_failures,
+        } = &self.health;
         let mut text = line("health", &format!("{}: {reason}", status.name()));
         if !next_step.is_empty() {
             text += &line("next", next_step);
@@ -138,7 +176,11 @@ impl HealthReport {
     /// The same as [`text`](Self::text) has, as a JSON object.
     pub(crate) fn json(&self) -> Value {
         let mut down = Vec::new();
-        for member in self.members.iter().filter(|member| member.down_since_ms.is_some()) {
+        for member in self
+            .members
+            .iter()
+            .filter(|member| member.down_since_ms.is_some())
+        {
             down.push(json!({
                 "id": member.id,
                 "name": member.name,
@@ -169,14 +211,22 @@ impl HealthReport {
 
 /// The name, id and address of a member.
 pub(crate) fn label(member: &NodeRow) -> String {
-    format!("{} ({}) at {}", member.name, short(&member.id), member.address)
+    format!(
+        "{} ({}) at {}",
+        member.name,
+        short(&member.id),
+        member.address
+    )
 }
 
 /// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
 pub(crate) fn downtime(member: &NodeRow, now_ms: u64) -> Option<String> {
     let since_ms = member.down_since_ms?;
     let since = time_of_day(since_ms);
-    Some(format!("down since {since} UTC, for {}", duration(now_ms.saturating_sub(since_ms))))
+    Some(format!(
+        "down since {since} UTC, for {}",
+        duration(now_ms.saturating_sub(since_ms))
+    ))
 }
 
 /// A line of a summary.

@@ -1,4 +1,5 @@
-//! clap's definition of the whole command line, and the help, the completions and the manual page that follow from it.
+//! clap's definition of the whole command line, and the help, the completions and the manual page
+//! that follow from it.
 
 use std::io;
 use std::path::PathBuf;
@@ -31,12 +32,20 @@ const COMMON: [&str; 13] = [
 /// The definition. It has the parameters only to describe them: the module `flags` reads them.
 pub fn command() -> Command {
     let file = |name: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help)
+        Arg::new(name)
+            .long(name)
+            .value_name("FILE")
+            .value_parser(value_parser!(PathBuf))
+            .help(help)
     };
     let print = |name: &'static str, help: &'static str| {
-        Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+        Arg::new(name)
+            .long(name)
+            .action(ArgAction::SetTrue)
+            .help(help)
     };
-    // The subcommands come first, because they would replace the `about` text by the comment of their enum.
+    // The subcommands come first, because they would replace the `about` text by the comment of
+    // their enum.
     let command = Task::augment_subcommands(Command::new("larder"))
         .version(version::with_commit())
         .about("A cache server that speaks the Redis protocol")
@@ -78,20 +87,41 @@ fn version_flag() -> Arg {
         .help("Print version")
 }
 
-/// Adds `--help` to a command and to all below it. `-h` does the same, unless it names the host as in redis-cli.
+/// Adds `--help` to a command and to all below it. `-h` does the same, unless it names the host as
+/// in redis-cli.
 fn with_help(command: Command) -> Command {
-    let has_host = command.get_arguments().any(|arg| arg.get_short() == Some('h'));
-    let help =
-        Arg::new("help").long("help").action(ArgAction::HelpShort).help("Print help").help_heading(None);
-    command.arg(if has_host { help } else { help.short('h') }).mut_subcommands(with_help)
+    let has_host = command
+        .get_arguments()
+        .any(|arg| arg.get_short() == Some('h'));
+    let help = Arg::new("help")
+        .long("help")
+        .action(ArgAction::HelpShort)
+        .help("Print help")
+        .help_heading(None);
+    command
+        .arg(if has_host { help } else { help.short('h') })
+        .mut_subcommands(with_help)
 }
 
 fn flag(param: &'static Param) -> Arg {
-    let default = if param.default.is_empty() { "\"\"" } else { param.default };
-    let first_sentence = param.doc().split(". ").next().unwrap_or_default().trim_end_matches('.');
+    let default = if param.default.is_empty() {
+        "\"\""
+    } else {
+        param.default
+    };
+    let first_sentence = param
+        .doc()
+        .split(". ")
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches('.');
     Arg::new(param.name)
         .long(param.name)
-        .short(if param.name == "port" { Some('p') } else { None })
+        .short(if param.name == "port" {
+            Some('p')
+        } else {
+            None
+        })
         .value_name(if param.many { "VALUE ..." } else { "VALUE" })
         .help_heading(param.section)
         .hide_short_help(!COMMON.contains(&param.name))
@@ -99,7 +129,8 @@ fn flag(param: &'static Param) -> Arg {
         .long_help(format!("{} [default: {default}]", param.doc()))
 }
 
-/// The answer to `--version` under the name of Redis's or Valkey's server, in the form that scripts parse.
+/// The answer to `--version` under the name of Redis's or Valkey's server, in the form that scripts
+/// parse.
 pub(crate) fn borrowed_version(product: &str, reported: RedisVersion) -> String {
     let own = version::with_commit();
     format!(
@@ -140,7 +171,8 @@ pub fn manual() -> io::Result<String> {
     Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
-/// Adds a subsection for each subcommand that has none of its own. clap_mangen would make a page of each.
+/// Adds a subsection for each subcommand that has none of its own. clap_mangen would make a page of
+/// each.
 fn describe_subcommands(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     for subcommand in command.get_subcommands() {
         if subcommand.has_subcommands() {
@@ -167,7 +199,10 @@ mod tests {
     fn the_command_line_is_sound_and_common_parameters_exist() {
         command().debug_assert();
         for name in COMMON {
-            assert!(param::find(name).is_some_and(|param| param.name == name), "{name}");
+            assert!(
+                param::find(name).is_some_and(|param| param.name == name),
+                "{name}"
+            );
         }
     }
 }

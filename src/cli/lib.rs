@@ -1,7 +1,8 @@
 //! The command line: the flags of the server, and the subcommands.
 //!
-//! Under the name `redis-server`, the program has Redis's defaults for the network and the disk. Under the name `redis-cli`, it is
-//! `larder cli`. Each error is one line with the place, the cause and the cure.
+//! Under the name `redis-server`, the program has Redis's defaults for the network and the disk.
+//! Under the name `redis-cli`, it is `larder cli`. Each error is one line with the place, the cause
+//! and the cure.
 //!
 //! [`main`] is the whole program, except for the server, which its caller passes in.
 //!
@@ -18,7 +19,8 @@
 //! - `transfer`: `larder estimate`, `larder import` and `larder export`
 //! - `health`: the lines and the exit code of a health status
 //! - `table`: tables of text
-//! - `output`: writes to the standard output and error, without the control characters in a server's texts
+//! - `output`: writes to the standard output and error, without the control characters in a
+//!   server's texts
 //! - `signals`: Ctrl-C for subcommands that have to clean up
 //! - [`logging`]: the log of this process
 #![warn(unreachable_pub)]
@@ -86,16 +88,19 @@ impl Invocation {
         Self::Run(Box::new(subcommand))
     }
 
-    /// As [`Self::run`], for a subcommand that leaves nothing to print, and has no exit code of its own.
+    /// As [`Self::run`], for a subcommand that leaves nothing to print, and has no exit code of its
+    /// own.
     fn run_to_end(subcommand: impl FnOnce() -> anyhow::Result<()> + 'static) -> Self {
         Self::run(|| subcommand().map(|()| Output::default()))
     }
 }
 
-/// Runs the server until its shutdown. It gets the configuration, and a function that reopens the log file.
+/// Runs the server until its shutdown. It gets the configuration, and a function that reopens the
+/// log file.
 pub type Serve = fn(Arc<ConfigStore>, Box<dyn Fn() + Send>) -> anyhow::Result<()>;
 
-/// Does what the command line of this process says. An error is one line for each mistake, and the exit code 1.
+/// Does what the command line of this process says. An error is one line for each mistake, and the
+/// exit code 1.
 pub fn main(serve: Serve) -> ExitCode {
     match execute(serve) {
         Ok(exit_code) => exit_code,
@@ -125,25 +130,38 @@ fn execute(serve: Serve) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Parses the command line, which starts with the program's name, and the environment. The error has one line for
-/// each mistake.
+/// Parses the command line, which starts with the program's name, and the environment. The error
+/// has one line for each mistake.
 pub fn parse(
     arguments: impl Iterator<Item = OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> anyhow::Result<Invocation> {
     let mut words: Vec<OsString> = arguments.collect();
     // The command in a compose file for Redis's image begins with the program.
-    if words.get(1).is_some_and(|word| is_server_program(word) || client_program(word).is_some()) {
+    if words
+        .get(1)
+        .is_some_and(|word| is_server_program(word) || client_program(word).is_some())
+    {
         words.remove(0);
     }
-    let Some((program, words)) = words.split_first() else { bail!("the program has no name") };
+    let Some((program, words)) = words.split_first() else {
+        bail!("the program has no name")
+    };
     let mut defaults = defaults(variables)?;
     if let Some(name) = client_program(program) {
         // The original does not read the server's variables for the password.
         defaults.environment.passwords = Default::default();
         // Without a host behind it, `-h` asks for help.
-        let words = if words == ["-h"] { vec!["--help".into()] } else { words.to_vec() };
-        return subcommand(&[vec!["cli".into()], words].concat(), &defaults, Manner::RedisCli(name));
+        let words = if words == ["-h"] {
+            vec!["--help".into()]
+        } else {
+            words.to_vec()
+        };
+        return subcommand(
+            &[vec!["cli".into()], words].concat(),
+            &defaults,
+            Manner::RedisCli(name),
+        );
     }
     let first = words.first().and_then(|word| word.to_str());
     if first.is_some_and(|word| word == "help" || Task::has_subcommand(word) || word == "info") {
@@ -151,21 +169,31 @@ pub fn parse(
     }
     let mut texts = Vec::new();
     for (number, word) in (1..).zip(words) {
-        texts
-            .push(word.to_str().with_context(|| format!("argument {number} is not valid UTF-8"))?.to_owned());
+        texts.push(
+            word.to_str()
+                .with_context(|| format!("argument {number} is not valid UTF-8"))?
+                .to_owned(),
+        );
     }
     let product = product_of(program);
-    defaults.environment.dialect = if product.is_some() { Dialect::Redis } else { Dialect::Larder };
+    defaults.environment.dialect = if product.is_some() {
+        Dialect::Redis
+    } else {
+        Dialect::Larder
+    };
     server(&texts, defaults, product)
 }
 
 /// The name of the client that a path stands for.
 fn client_program(word: &OsString) -> Option<&'static str> {
     let name = Path::new(word).file_name()?;
-    ["redis-cli", "valkey-cli"].into_iter().find(|known| name == *known)
+    ["redis-cli", "valkey-cli"]
+        .into_iter()
+        .find(|known| name == *known)
 }
 
-/// The text of an error for the user. If a server has asked for a password, it says how to give one.
+/// The text of an error for the user. If a server has asked for a password, it says how to give
+/// one.
 fn error_line(error: &anyhow::Error) -> String {
     let line = format!("{error:#}");
     if !line.contains("NOAUTH ") {
@@ -173,7 +201,9 @@ fn error_line(error: &anyhow::Error) -> String {
     }
     let line = line.trim_end_matches('.');
     let variable = PASSWORD_VARIABLES[0];
-    format!("{line}; give the password with -a or in {variable}, or in the URL for the source of an import")
+    format!(
+        "{line}; give the password with -a or in {variable}, or in the URL for the source of an import"
+    )
 }
 
 /// Reads the variables of Larder and of redis-cli. Others need not be valid UTF-8.
@@ -185,33 +215,58 @@ fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Re
         if PASSWORD_VARIABLES.contains(&name) && (password.is_none() || !value.is_empty()) {
             password = Some(value.to_string_lossy().into_owned());
         } else if Environment::knows(name) {
-            let value = value.into_string().map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
+            let value = value
+                .into_string()
+                .map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
             ours.push((name.to_owned(), value));
         }
     }
-    Ok(Defaults { environment: Environment::read(ours.into_iter()), password })
+    Ok(Defaults {
+        environment: Environment::read(ours.into_iter()),
+        password,
+    })
 }
 
-/// Parses the words with clap. If they ask for the help or the version, the inner error has that text.
-fn read(words: impl IntoIterator<Item = OsString>, hint: &str) -> anyhow::Result<Result<ArgMatches, String>> {
-    let error = match help::command().try_get_matches_from(std::iter::once("larder".into()).chain(words)) {
-        Ok(matches) => return Ok(Ok(matches)),
-        Err(error) => error,
-    };
+/// Parses the words with clap. If they ask for the help or the version, the inner error has that
+/// text.
+fn read(
+    words: impl IntoIterator<Item = OsString>,
+    hint: &str,
+) -> anyhow::Result<Result<ArgMatches, String>> {
+    let error =
+        match help::command().try_get_matches_from(std::iter::once("larder".into()).chain(words)) {
+            Ok(matches) => return Ok(Ok(matches)),
+            Err(error) => error,
+        };
     let message = error.to_string();
-    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+    if matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
+    ) {
         return Ok(Err(message));
     }
     let lines = message.lines().map(str::trim);
-    let lines =
-        lines.take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more information"));
-    let kept: Vec<&str> =
-        lines.filter(|line| !line.is_empty() && !line.starts_with("tip: to pass")).collect();
-    bail!("{}; {hint}", kept.join("; ").trim_start_matches("error: ").replace(":; ", ": "))
+    let lines = lines.take_while(|line| {
+        !line.starts_with("Usage:") && !line.starts_with("For more information")
+    });
+    let kept: Vec<&str> = lines
+        .filter(|line| !line.is_empty() && !line.starts_with("tip: to pass"))
+        .collect();
+    bail!(
+        "{}; {hint}",
+        kept.join("; ")
+            .trim_start_matches("error: ")
+            .replace(":; ", ": ")
+    )
 }
 
-fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow::Result<Invocation> {
-    let hint = format!("see `larder help {}`", words[0].to_string_lossy()).replace("help help", "help");
+fn subcommand(
+    words: &[OsString],
+    defaults: &Defaults,
+    manner: Manner,
+) -> anyhow::Result<Invocation> {
+    let hint =
+        format!("see `larder help {}`", words[0].to_string_lossy()).replace("help help", "help");
     let explain = |error| console::args::missing_mode(words).unwrap_or(error);
     let matches = match read(words.to_vec(), &hint).map_err(explain)? {
         Ok(matches) => matches,
@@ -223,7 +278,12 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
         Task::Cli(mut args) => {
             args.apply_url(matches.subcommand().map_or(&matches, |(_, own)| own))?;
             let console = Console::new(args, manner, defaults)?;
-            Invocation::run(|| Ok(Output { text: String::new(), exit_code: console.run()? }))
+            Invocation::run(|| {
+                Ok(Output {
+                    text: String::new(),
+                    exit_code: console.run()?,
+                })
+            })
         }
         Task::Healthcheck(args) => {
             let probe = defaults.healthcheck(&args)?;
@@ -241,17 +301,25 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
             let target = target_of(&server)?;
             Invocation::run(move || advise::run(&target, json).map(Output::success))
         }
-        Task::Events { events: args, server } => {
+        Task::Events {
+            events: args,
+            server,
+        } => {
             let target = target_of(&server)?;
             Invocation::run_to_end(move || unless_closed(events::run(&target, args)))
         }
         Task::Cluster(ClusterWord::Demo(args)) => Invocation::run_to_end(move || demo::run(&args)),
         Task::Cluster(ClusterWord::Task(task)) => {
-            let command = ClusterCommand { target: target_of(task.server())?, task: *task };
+            let command = ClusterCommand {
+                target: target_of(task.server())?,
+                task: *task,
+            };
             Invocation::run(move || command.run())
         }
         Task::Estimate(args) => {
-            let config = Sources::new(None, &defaults.environment).configure()?.config;
+            let config = Sources::new(None, &defaults.environment)
+                .configure()?
+                .config;
             Invocation::run(move || estimate::run(&args, &config, &complain))
         }
         Task::Import { import, server } => {
@@ -269,14 +337,23 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
 }
 
 /// `product` is Redis or Valkey if the program has the name of its server.
-fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> anyhow::Result<Invocation> {
+fn server(
+    words: &[String],
+    mut defaults: Defaults,
+    product: Option<&str>,
+) -> anyhow::Result<Invocation> {
     if let Some(first) = words.first() {
         check_first_word(first)?;
     }
     let flags = flags::divide(words)?;
-    let is_version = |word: &String| product.is_some() && ["--version", "-v", "-V"].contains(&word.as_str());
+    let is_version =
+        |word: &String| product.is_some() && ["--version", "-v", "-V"].contains(&word.as_str());
     let asks_for_version = flags.for_clap.iter().any(is_version);
-    let own_words = flags.for_clap.into_iter().filter(|word| !is_version(word)).map(OsString::from);
+    let own_words = flags
+        .for_clap
+        .into_iter()
+        .filter(|word| !is_version(word))
+        .map(OsString::from);
     let matches = match read(own_words, "`larder --help-all` lists all flags")? {
         Ok(matches) => matches,
         Err(text) => return Ok(Invocation::Print(text)),
@@ -305,7 +382,10 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
     defaults.environment.settings.extend(flags.settings);
     let sources = Sources::new(file, &defaults.environment);
     if asks_for_version && let Some(product) = product {
-        return Ok(Invocation::Print(help::borrowed_version(product, sources.reported_version()?)));
+        return Ok(Invocation::Print(help::borrowed_version(
+            product,
+            sources.reported_version()?,
+        )));
     }
     if matches.get_flag("healthcheck") {
         defaults.environment.file = sources.file.map(|path| path.display().to_string());
@@ -313,22 +393,37 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
     }
     let mut startup = sources.configure_server()?;
     if matches.get_flag("print-config") {
-        return Ok(Invocation::Print(file::render(&startup.config, &startup.overridden)));
+        return Ok(Invocation::Print(file::render(
+            &startup.config,
+            &startup.overridden,
+        )));
     }
     if matches.get_flag("print-formats") {
-        return Ok(Invocation::Print(format!("{}\n", startup.config.format_levels())));
+        return Ok(Invocation::Print(format!(
+            "{}\n",
+            startup.config.format_levels()
+        )));
     }
-    startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
+    startup.warnings.extend(append_only::check_times(
+        &startup.append_only,
+        &startup.config,
+    )?);
     // The path stays valid if the working directory changes.
-    let path = sources.file.map(|path| std::path::absolute(&path).unwrap_or(path));
-    Ok(Invocation::Serve(Box::new(ConfigStore::of_startup(startup, path))))
+    let path = sources
+        .file
+        .map(|path| std::path::absolute(&path).unwrap_or(path));
+    Ok(Invocation::Serve(Box::new(ConfigStore::of_startup(
+        startup, path,
+    ))))
 }
 
 /// Fails if the first word is neither a flag nor a plausible file.
 fn check_first_word(word: &str) -> anyhow::Result<()> {
     match word {
         "-" => {
-            bail!("the configuration cannot come from the standard input; write it to a file, and name that")
+            bail!(
+                "the configuration cannot come from the standard input; write it to a file, and name that"
+            )
         }
         // Users try these as commands, also in a folder that has a file with such a name.
         "ping" => bail!("unknown command 'ping'; use `larder cli PING` or `larder healthcheck`"),
@@ -348,8 +443,13 @@ fn check_first_word(word: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     let command = help::command();
-    let names = command.get_subcommands().map(|subcommand| subcommand.get_name());
-    match names.map(|name| (strsim::damerau_levenshtein(word, name), name)).min() {
+    let names = command
+        .get_subcommands()
+        .map(|subcommand| subcommand.get_name());
+    match names
+        .map(|name| (strsim::damerau_levenshtein(word, name), name))
+        .min()
+    {
         Some((edits, name)) if edits <= TYPING_MISTAKES_MAX => {
             bail!("unknown command '{word}'; did you mean '{name}'?")
         }

@@ -1,7 +1,7 @@
 //! The log: destination, format and level. CONFIG SET changes the level at run time.
 //!
-//! Each line is one write to a file opened for appending, so lines of several threads do not mix. Failed writes,
-//! as to a closed terminal, are ignored. Values sent by clients are never logged.
+//! Each line is one write to a file opened for appending, so lines of several threads do not mix.
+//! Failed writes, as to a closed terminal, are ignored. Values sent by clients are never logged.
 
 use anyhow::{Context, anyhow};
 use larder_base::file;
@@ -41,7 +41,8 @@ struct LogFile {
 
 fn open(path: &str) -> anyhow::Result<Arc<File>> {
     let file = file::append(Path::new(path));
-    file.map(Arc::new).with_context(|| format!("cannot open the log file {path} (parameter logfile)"))
+    file.map(Arc::new)
+        .with_context(|| format!("cannot open the log file {path} (parameter logfile)"))
 }
 
 impl LogControl {
@@ -50,7 +51,8 @@ impl LogControl {
         Ok(self.level.reload(filter(level))?)
     }
 
-    /// Reopens `logfile`, so that logging continues in a new file after logrotate has renamed the old one.
+    /// Reopens `logfile`, so that logging continues in a new file after logrotate has renamed the
+    /// old one.
     pub fn reopen(&self) {
         let Some(file) = &self.file else { return };
         match open(&file.path) {
@@ -66,28 +68,40 @@ impl LogControl {
             if old.loglevel == new.loglevel {
                 return Ok(());
             }
-            self.set_level(new.loglevel).map_err(|why| ("loglevel", format!("{why:#}")))
+            self.set_level(new.loglevel)
+                .map_err(|why| ("loglevel", format!("{why:#}")))
         })
     }
 }
 
-/// Starts the log of this process as `config` says. Call it once. Fails if the log file cannot be opened.
+/// Starts the log of this process as `config` says. Call it once. Fails if the log file cannot be
+/// opened.
 pub fn start(config: &Config) -> anyhow::Result<LogControl> {
     let file = match config.logfile.as_str() {
         "" => None,
-        path => Some(Arc::new(LogFile { path: path.to_owned(), current: RwLock::new(open(path)?) })),
+        path => Some(Arc::new(LogFile {
+            path: path.to_owned(),
+            current: RwLock::new(open(path)?),
+        })),
     };
     let writer = match file.clone() {
         None => BoxMakeWriter::new(io::stdout),
         Some(file) => BoxMakeWriter::new(move || Arc::clone(&file.current.read())),
     };
     let (filter, level) = reload::Layer::new(filter(config.loglevel));
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false).with_target(false);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        .with_ansi(false)
+        .with_target(false);
     // Internal errors go to the standard error, where a failed write would panic the thread.
     let lines = lines.log_internal_errors(false);
     let lines = match config.logformat {
         LogFormat::Text => lines
-            .map_event_format(|format| Labelled { format, before: ' ', label: label(config, "node=", " ") })
+            .map_event_format(|format| Labelled {
+                format,
+                before: ' ',
+                label: label(config, "node=", " "),
+            })
             .boxed(),
         LogFormat::Json => lines
             .json()
@@ -127,14 +141,18 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let mut line = String::new();
-        self.format.format_event(context, Writer::new(&mut line), event)?;
-        let (head, rest) = line.split_at(line.find(self.before).map_or(0, |at| at + self.before.len_utf8()));
+        self.format
+            .format_event(context, Writer::new(&mut line), event)?;
+        let (head, rest) = line.split_at(
+            line.find(self.before)
+                .map_or(0, |at| at + self.before.len_utf8()),
+        );
         write!(writer, "{head}{}{rest}", self.label)
     }
 }
 
-/// The node's name between `opening` and `closing`, to tell the nodes' lines apart in a shared log. Empty
-/// without cluster support.
+/// The node's name between `opening` and `closing`, to tell the nodes' lines apart in a shared log.
+/// Empty without cluster support.
 fn label(config: &Config, opening: &str, closing: &str) -> String {
     if !config.is_clustered() {
         return String::new();
@@ -143,8 +161,13 @@ fn label(config: &Config, opening: &str, closing: &str) -> String {
 }
 
 /// Libraries that log each failed message. Their callers log the relevant errors.
-const NOISY_LIBRARIES: &[&str] =
-    &["openraft", "chitchat", "hickory_resolver", "hickory_net", "hickory_proto"];
+const NOISY_LIBRARIES: &[&str] = &[
+    "openraft",
+    "chitchat",
+    "hickory_resolver",
+    "hickory_net",
+    "hickory_proto",
+];
 
 fn filter(level: LogLevel) -> Targets {
     let (ours, theirs) = match level {
@@ -155,6 +178,10 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::OFF),
         LogLevel::Nothing => (LevelFilter::OFF, LevelFilter::OFF),
     };
-    let filter = Targets::new().with_default(ours).with_target(audit::LOG_TARGET, LevelFilter::INFO);
-    NOISY_LIBRARIES.iter().fold(filter, |filter, library| filter.with_target(*library, theirs))
+    let filter = Targets::new()
+        .with_default(ours)
+        .with_target(audit::LOG_TARGET, LevelFilter::INFO);
+    NOISY_LIBRARIES.iter().fold(filter, |filter, library| {
+        filter.with_target(*library, theirs)
+    })
 }

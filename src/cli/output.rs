@@ -1,7 +1,8 @@
 //! The standard output and error of the subcommands.
 //!
-//! Their texts quote a server, which may be hostile, or may repeat the words of a hostile client. An escape sequence in
-//! them could change the screen or the clipboard. A pipe is no exception, because it often ends in a terminal.
+//! Their texts quote a server, which may be hostile, or may repeat the words of a hostile client.
+//! An escape sequence in them could change the screen or the clipboard. A pipe is no exception,
+//! because it often ends in a terminal.
 
 use std::io::{self, Write};
 
@@ -12,8 +13,8 @@ use anyhow::Context;
 pub struct Output {
     /// The text that is yet to be printed.
     pub text: String,
-    /// Usually 0. A status has 2 if it is degraded and 3 if it is down, and an import has 2 if it has skipped keys.
-    /// Errors have the exit code 1.
+    /// Usually 0. A status has 2 if it is degraded and 3 if it is down, and an import has 2 if it
+    /// has skipped keys. Errors have the exit code 1.
     pub exit_code: u8,
 }
 
@@ -37,7 +38,8 @@ pub(crate) fn print(text: &[u8]) -> anyhow::Result<()> {
     print_raw(escape_controls(text).as_bytes())
 }
 
-/// As [`print()`], but unchanged: for the program's own texts, and for replies that a script wants byte for byte.
+/// As [`print()`], but unchanged: for the program's own texts, and for replies that a script wants
+/// byte for byte.
 ///
 /// # Errors
 /// [`OutputClosed`], or those of the system.
@@ -68,11 +70,17 @@ pub(crate) fn complain(line: &str) {
 /// # Errors
 /// All others.
 pub(crate) fn unless_closed<T: Default>(outcome: anyhow::Result<T>) -> anyhow::Result<T> {
-    outcome.or_else(|error| if error.is::<OutputClosed>() { Ok(T::default()) } else { Err(error) })
+    outcome.or_else(|error| {
+        if error.is::<OutputClosed>() {
+            Ok(T::default())
+        } else {
+            Err(error)
+        }
+    })
 }
 
-/// Escapes all that a terminal would obey, except tabs and the ends of lines. JSON stays valid: those characters that
-/// it may have unescaped get its own form, such as `\u009b`.
+/// Escapes all that a terminal would obey, except tabs and the ends of lines. JSON stays valid:
+/// those characters that it may have unescaped get its own form, such as `\u009b`.
 pub(crate) fn escape_controls(text: &[u8]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {

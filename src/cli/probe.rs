@@ -1,7 +1,7 @@
 //! `larder healthcheck`: the check of a server for containers without a shell.
 //!
-//! It uses one connection, never retries, and prints nothing. It accepts a server that requires a password, and fails if
-//! `cluster_state` is not ok or the replication of a primary has stopped.
+//! It uses one connection, never retries, and prints nothing. It accepts a server that requires a
+//! password, and fails if `cluster_state` is not ok or the replication of a primary has stopped.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
@@ -28,7 +28,8 @@ impl Probe {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
         let mut connection = ServerConnection::open_without_login(&self.target)?;
         if let Some(words) = self.target.auth_command() {
-            // The reply does not matter, because a command may have changed the password of a healthy server.
+            // The reply does not matter, because a command may have changed the password of a
+            // healthy server.
             status_reply(&mut connection, &words)?;
         }
         let reply = status_reply(&mut connection, &["PING"])?;
@@ -43,7 +44,10 @@ impl Probe {
             connection.send_command(&["INFO", "cluster", "replication"])?;
             let info = fields_of(&text_of(&connection.reply()?).unwrap_or_default());
             // Any other server would count CLUSTER INFO as an error, at each check.
-            if info.get("cluster_enabled").is_some_and(|is_enabled| is_enabled == "1") {
+            if info
+                .get("cluster_enabled")
+                .is_some_and(|is_enabled| is_enabled == "1")
+            {
                 connection.send_command(&["CLUSTER", "INFO"])?;
                 check_cluster(&connection.reply()?)?;
             }
@@ -78,17 +82,27 @@ fn line(stream: &mut impl BufRead) -> anyhow::Result<String> {
 
 /// Checks the reply to CLUSTER INFO. An error means that the user may not run it.
 fn check_cluster(reply: &OwnedFrame) -> anyhow::Result<()> {
-    let OwnedFrame::BulkString(info) = reply else { return Ok(()) };
-    if String::from_utf8_lossy(info).lines().any(|line| line == "cluster_state:ok") {
+    let OwnedFrame::BulkString(info) = reply else {
+        return Ok(());
+    };
+    if String::from_utf8_lossy(info)
+        .lines()
+        .any(|line| line == "cluster_state:ok")
+    {
         return Ok(());
     }
-    Err(anyhow!("the server is not ready: cluster_state is not ok (see CLUSTER INFO)"))
+    Err(anyhow!(
+        "the server is not ready: cluster_state is not ok (see CLUSTER INFO)"
+    ))
 }
 
-/// Checks the reply to INFO. A link that is down for a while is healthy, as the server connects again.
+/// Checks the reply to INFO. A link that is down for a while is healthy, as the server connects
+/// again.
 fn check_primary_link(info: &Fields) -> anyhow::Result<()> {
     match info.get("master_link_error") {
-        Some(reason) => Err(anyhow!("the server is not ready: its replication has stopped: {reason}")),
+        Some(reason) => Err(anyhow!(
+            "the server is not ready: its replication has stopped: {reason}"
+        )),
         None => Ok(()),
     }
 }
@@ -106,7 +120,10 @@ fn check_ready(endpoint: &Endpoint, timeout: Duration) -> anyhow::Result<()> {
     if status.split(' ').nth(1) == Some("200") {
         return Ok(());
     }
-    Err(anyhow!("the server is not ready: {}", reason(&mut stream).unwrap_or(status)))
+    Err(anyhow!(
+        "the server is not ready: {}",
+        reason(&mut stream).unwrap_or(status)
+    ))
 }
 
 /// The reason in the body of the response.
@@ -130,7 +147,9 @@ mod tests {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         let port = listener.local_addr().expect("an address").port();
         std::thread::spawn(move || {
-            let Ok((mut stream, _)) = listener.accept() else { return };
+            let Ok((mut stream, _)) = listener.accept() else {
+                return;
+            };
             let mut request = [0; 512];
             let _ = stream.read(&mut request);
             let _ = stream.write_all(reply.as_bytes());
@@ -159,14 +178,26 @@ mod tests {
 
     fn probe(port: u16, readiness: Option<u16>) -> Probe {
         let readiness = readiness.map(|port| Endpoint::Tcp(String::from("127.0.0.1"), port));
-        Probe { target: target(port), readiness }
+        Probe {
+            target: target(port),
+            readiness,
+        }
     }
 
     #[test]
     fn a_server_that_answers_is_healthy_whatever_its_password_is() {
         assert_eq!(run(probe(answering(ALONE), None)), Ok(()));
-        assert_eq!(run(probe(answering("-NOAUTH Authentication required.\r\n"), None)), Ok(()));
-        let mut outdated = probe(answering("-WRONGPASS no\r\n-NOAUTH Authentication required.\r\n"), None);
+        assert_eq!(
+            run(probe(
+                answering("-NOAUTH Authentication required.\r\n"),
+                None
+            )),
+            Ok(())
+        );
+        let mut outdated = probe(
+            answering("-WRONGPASS no\r\n-NOAUTH Authentication required.\r\n"),
+            None,
+        );
         outdated.target.password = Some(String::from("x"));
         assert_eq!(run(outdated), Ok(()));
     }
@@ -190,14 +221,18 @@ mod tests {
             "HTTP/1.1 503 Service Unavailable\r\nx: y\r\n\r\nnot ready: discovering: no seed responds\n",
         );
         let why = run(probe(answering("+PONG\r\n"), Some(unready))).expect_err("not ready");
-        assert_eq!(why, "the server is not ready: discovering: no seed responds");
+        assert_eq!(
+            why,
+            "the server is not ready: discovering: no seed responds"
+        );
     }
 
     #[test]
     fn a_node_whose_cluster_is_down_is_not_healthy() {
         let up = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$18\r\ncluster_state:ok\r\n\r\n");
         assert_eq!(run(probe(up, None)), Ok(()));
-        let down = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$20\r\ncluster_state:fail\r\n\r\n");
+        let down =
+            answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$20\r\ncluster_state:fail\r\n\r\n");
         let why = run(probe(down, None)).expect_err("it is down");
         assert!(why.contains("cluster_state"), "{why}");
     }
@@ -208,9 +243,15 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         drop(listener);
         let why = run(probe(port, None)).expect_err("a closed port");
-        assert!(why.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")), "{why}");
+        assert!(
+            why.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")),
+            "{why}"
+        );
         let missing = Probe {
-            target: ServerTarget { endpoint: Endpoint::Unix("/nonexistent/larder.sock".into()), ..target(0) },
+            target: ServerTarget {
+                endpoint: Endpoint::Unix("/nonexistent/larder.sock".into()),
+                ..target(0)
+            },
             readiness: None,
         };
         assert!(run(missing).is_err());

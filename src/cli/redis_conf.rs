@@ -1,4 +1,5 @@
-//! Reads a `redis.conf` with the files that it includes, and converts it for `larder --import-config`.
+//! Reads a `redis.conf` with the files that it includes, and converts it for
+//! `larder --import-config`.
 
 use std::path::{Path, PathBuf};
 
@@ -36,18 +37,26 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
     let mut bytes = Vec::new();
     let mut ranges = Vec::new();
     inline::split(line, &mut bytes, &mut ranges)?;
-    Ok(Args::new(&bytes, &ranges).iter().map(<[u8]>::to_vec).collect())
+    Ok(Args::new(&bytes, &ranges)
+        .iter()
+        .map(<[u8]>::to_vec)
+        .collect())
 }
 
 /// Joins the words behind a parameter's name to one value.
 ///
-/// A quoted rule of `user` must stay one rule. Otherwise the password in `">my nopass"` would open the user.
+/// A quoted rule of `user` must stay one rule. Otherwise the password in `">my nopass"` would open
+/// the user.
 pub(crate) fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
     if !name.eq_ignore_ascii_case("user") {
         return Ok(values.join(" "));
     }
     let mut words = values.to_vec();
-    for word in words.iter_mut().skip(1).filter(|word| word.contains(char::is_whitespace)) {
+    for word in words
+        .iter_mut()
+        .skip(1)
+        .filter(|word| word.contains(char::is_whitespace))
+    {
         *word = match word.split_at_checked(1) {
             None | Some(("(", _)) => continue,
             Some((">", password)) => format!("#{}", password_hash(password.as_bytes())),
@@ -58,7 +67,8 @@ pub(crate) fn join_values(name: &str, values: &[String]) -> anyhow::Result<Strin
     Ok(words.join(" "))
 }
 
-/// Parses the lines of the file `name`. The errors never repeat a line, because it may have a password.
+/// Parses the lines of the file `name`. The errors never repeat a line, because it may have a
+/// password.
 pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
     let mut settings = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
@@ -69,7 +79,9 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
         let words = split(line).map_err(|_| anyhow!("{origin}: unbalanced quotes"))?;
         let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
         let words = words.map_err(|_| anyhow!("{origin}: not UTF-8 text"))?;
-        let Some((name, values)) = words.split_first() else { continue };
+        let Some((name, values)) = words.split_first() else {
+            continue;
+        };
         // `requirepass` without its value must not leave the server open.
         if takes_one_value(name) && values.len() != 1 {
             bail!(
@@ -83,7 +95,12 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
             );
         }
         let text = join_values(name, values).with_context(|| format!("{origin}: {name}"))?;
-        settings.push(Setting { name: name.clone(), text, origin, source: Source::RedisConf });
+        settings.push(Setting {
+            name: name.clone(),
+            text,
+            origin,
+            source: Source::RedisConf,
+        });
     }
     Ok(settings)
 }
@@ -96,8 +113,13 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
     let mut files = 0;
     while let Some(at) = settings.iter().position(is_include) {
         // Redis makes `dir` its working directory as soon as it reads that line.
-        let dirs = settings[..at].iter().filter(|setting| setting.is_named("dir"));
-        let pattern = dirs.map(|dir| &dir.text).chain([&settings[at].text]).collect::<PathBuf>();
+        let dirs = settings[..at]
+            .iter()
+            .filter(|setting| setting.is_named("dir"));
+        let pattern = dirs
+            .map(|dir| &dir.text)
+            .chain([&settings[at].text])
+            .collect::<PathBuf>();
         let place = settings[at].place();
         let mut included = Vec::new();
         for path in matching_files(&pattern).with_context(|| place.clone())? {
@@ -109,10 +131,18 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
             included.extend(parse(&path.display().to_string(), &text)?);
         }
         let source = settings[at].source;
-        settings.splice(at..=at, included.into_iter().map(|setting| Setting { source, ..setting }));
+        settings.splice(
+            at..=at,
+            included
+                .into_iter()
+                .map(|setting| Setting { source, ..setting }),
+        );
     }
     if let Some(excess) = settings.get(SETTINGS_MAX) {
-        bail!("{}: more than {SETTINGS_MAX} settings; move users into an aclfile", excess.origin);
+        bail!(
+            "{}: more than {SETTINGS_MAX} settings; move users into an aclfile",
+            excess.origin
+        );
     }
     Ok(settings)
 }
@@ -123,22 +153,33 @@ fn matching_files(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !text.contains(['*', '?', '[']) {
         return Ok(vec![pattern.to_owned()]);
     }
-    // The library would read these differently than Redis, and so miss a file that may have the password.
+    // The library would read these differently than Redis, and so miss a file that may have the
+    // password.
     if text.contains("[:") || text.contains("[^") || text.contains('\\') {
         bail!("a pattern may have only *, ?, [a-z] and [!a-z]");
     }
     // As in a shell, only a name that begins with a dot matches hidden files.
-    let wants_hidden = pattern.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    let options = MatchOptions { require_literal_leading_dot: !wants_hidden, ..MatchOptions::new() };
-    Ok(glob_with(&text, options)?.take(INCLUDES_MAX + 1).collect::<Result<_, _>>()?)
+    let wants_hidden = pattern
+        .file_name()
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let options = MatchOptions {
+        require_literal_leading_dot: !wants_hidden,
+        ..MatchOptions::new()
+    };
+    Ok(glob_with(&text, options)?
+        .take(INCLUDES_MAX + 1)
+        .collect::<Result<_, _>>()?)
 }
 
-/// A TOML file that results in the same configuration: the parameters that were set, and Redis's defaults.
+/// A TOML file that results in the same configuration: the parameters that were set, and Redis's
+/// defaults.
 pub(crate) fn convert(startup: &Startup) -> String {
     let defaults = Config::default();
     let mut toml = String::new();
     for param in param::effective() {
-        if startup.explicit.contains(&param.name) || param.print(&startup.config) != param.print(&defaults) {
+        if startup.explicit.contains(&param.name)
+            || param.print(&startup.config) != param.print(&defaults)
+        {
             toml += &format!("{} = {}\n", param.name, param.toml(&startup.config));
         }
     }

@@ -19,16 +19,18 @@ pub(crate) fn watch() -> io::Result<Receiver<()>> {
     let mut hangup = signal(SignalKind::hangup())?;
     drop(inside);
     let (sender, receiver) = mpsc::sync_channel(1);
-    thread::Builder::new().name("larder-signals".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-                _ = hangup.recv() => {}
-            }
-        });
-        // This fails only if the subcommand has ended already.
-        let _ = sender.send(());
-    })?;
+    thread::Builder::new()
+        .name("larder-signals".to_owned())
+        .spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = terminate.recv() => {}
+                    _ = interrupt.recv() => {}
+                    _ = hangup.recv() => {}
+                }
+            });
+            // This fails only if the subcommand has ended already.
+            let _ = sender.send(());
+        })?;
     Ok(receiver)
 }

@@ -28,7 +28,9 @@ impl Sources {
     /// The environment, with the file of the command line, or else that of the variable.
     pub(crate) fn new(file: Option<&PathBuf>, environment: &Environment) -> Self {
         Self {
-            file: file.cloned().or_else(|| environment.file.as_ref().map(PathBuf::from)),
+            file: file
+                .cloned()
+                .or_else(|| environment.file.as_ref().map(PathBuf::from)),
             settings: environment.settings.clone(),
             environment: environment.clone(),
         }
@@ -49,15 +51,18 @@ impl Sources {
         let added = passwords.settings(&settings)?;
         settings.extend_from_slice(&added);
         let mut startup = sources::configure(&settings, dialect)?;
-        startup
-            .other_defaults
-            .extend(added.last().map(|setting| format!("{} sets the password", setting.origin)));
+        startup.other_defaults.extend(
+            added
+                .last()
+                .map(|setting| format!("{} sets the password", setting.origin)),
+        );
         startup.access.objection = passwords.objection();
         startup.access.warning = passwords.warning_if_empty();
         Ok(startup)
     }
 
-    /// As [`configure`](Self::configure), for a server. It also fails if that would be open against its settings.
+    /// As [`configure`](Self::configure), for a server. It also fails if that would be open against
+    /// its settings.
     pub(crate) fn configure_server(&self) -> anyhow::Result<Startup> {
         let mut startup = self.configure()?;
         // The rules of users name commands, so the table must be installed.
@@ -70,10 +75,13 @@ impl Sources {
     pub(crate) fn reported_version(&self) -> anyhow::Result<RedisVersion> {
         let (mut settings, _) = self.read()?;
         settings.retain(|setting| setting.is_named("redis-version"));
-        Ok(sources::configure(&settings, Dialect::Larder)?.config.redis_version)
+        Ok(sources::configure(&settings, Dialect::Larder)?
+            .config
+            .redis_version)
     }
 
-    /// The settings of all sources. With a `redis.conf` they are for Redis, whatever the program's name is.
+    /// The settings of all sources. With a `redis.conf` they are for Redis, whatever the program's
+    /// name is.
     fn read(&self) -> anyhow::Result<(Vec<Setting>, Dialect)> {
         let mut settings = Vec::new();
         let mut dialect = self.environment.dialect;
@@ -94,39 +102,58 @@ impl Sources {
 
 /// Replaces the host names in `bind` and its like by their addresses.
 fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
-    if !["bind", "cluster-bind", "metrics-bind"].iter().any(|name| setting.is_named(name)) {
+    if !["bind", "cluster-bind", "metrics-bind"]
+        .iter()
+        .any(|name| setting.is_named(name))
+    {
         return Ok(());
     }
     let mut words = Vec::new();
     for word in setting.text.split_whitespace() {
         let host = word.trim_start_matches('-');
-        let is_name = host.starts_with(|first: char| first.is_ascii_alphabetic()) && !host.contains(':');
+        let is_name =
+            host.starts_with(|first: char| first.is_ascii_alphabetic()) && !host.contains(':');
         if !is_name {
             words.push(word.to_owned());
             continue;
         }
         let is_optional = host != word;
-        let found = resolve_blocking(host).or_else(|why| if is_optional { Ok(Vec::new()) } else { Err(why) });
-        let found =
-            found.with_context(|| format!("{}: cannot resolve {host}; use an address", setting.place()))?;
+        let found = resolve_blocking(host).or_else(|why| {
+            if is_optional {
+                Ok(Vec::new())
+            } else {
+                Err(why)
+            }
+        });
+        let found = found.with_context(|| {
+            format!("{}: cannot resolve {host}; use an address", setting.place())
+        })?;
         let has_ipv4 = found.iter().any(|ip| ip.is_ipv4());
         for ip in found {
             // Many machines have an IPv6 address for a name, and no IPv6.
-            words.push(BindAddress { ip, optional: is_optional || has_ipv4 && ip.is_ipv6() }.to_string());
+            words.push(
+                BindAddress {
+                    ip,
+                    optional: is_optional || has_ipv4 && ip.is_ipv6(),
+                }
+                .to_string(),
+            );
         }
     }
     setting.text = words.join(" ");
     Ok(())
 }
 
-/// Checks one file without the environment, and converts it to TOML. The error has one line for each mistake.
+/// Checks one file without the environment, and converts it to TOML. The error has one line for
+/// each mistake.
 pub(crate) fn examine(path: &Path) -> anyhow::Result<Imported> {
     let mut sources = Sources::new(Some(&path.to_owned()), &Environment::default());
     let (settings, dialect) = sources.read()?;
     let mut notes = Vec::new();
     // The files of Linux distributions have this line, and their units for systemd override it.
-    let daemonize =
-        settings.iter().rfind(|setting| setting.is_named("daemonize") && dialect == Dialect::Redis);
+    let daemonize = settings
+        .iter()
+        .rfind(|setting| setting.is_named("daemonize") && dialect == Dialect::Redis);
     if let Some(setting) = daemonize.filter(|setting| setting.text.eq_ignore_ascii_case("yes")) {
         notes.push(format!(
             "{}: Larder runs in the foreground; remove the line, or add `--daemonize no`",
@@ -137,7 +164,12 @@ pub(crate) fn examine(path: &Path) -> anyhow::Result<Imported> {
     let startup = sources.configure_server()?;
     let toml = redis_conf::convert(&startup);
     // A different default matters most, because no line of the file shows it.
-    let notes =
-        [startup.other_defaults, notes, startup.warnings, Vec::from_iter(startup.without_effect)].concat();
+    let notes = [
+        startup.other_defaults,
+        notes,
+        startup.warnings,
+        Vec::from_iter(startup.without_effect),
+    ]
+    .concat();
     Ok(Imported { toml, notes })
 }

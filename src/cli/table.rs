@@ -22,7 +22,10 @@ struct Column {
 impl<'a, T> Table<'a, T> {
     /// A table without columns.
     pub(crate) fn new(items: &'a [T]) -> Self {
-        Self { items, columns: Vec::new() }
+        Self {
+            items,
+            columns: Vec::new(),
+        }
     }
 
     /// Adds a column of texts, unless all are empty.
@@ -35,29 +38,44 @@ impl<'a, T> Table<'a, T> {
         self.with_column(title, cell, true)
     }
 
-    fn with_column(mut self, title: &str, cell: impl Fn(&T) -> String, is_right_aligned: bool) -> Self {
+    fn with_column(
+        mut self,
+        title: &str,
+        cell: impl Fn(&T) -> String,
+        is_right_aligned: bool,
+    ) -> Self {
         let mut cells = vec![title.to_owned()];
         cells.extend(self.items.iter().map(cell));
         if cells[1..].iter().any(|cell| !cell.is_empty()) {
-            self.columns.push(Column { cells, is_right_aligned });
+            self.columns.push(Column {
+                cells,
+                is_right_aligned,
+            });
         }
         self
     }
 
     /// The whole table, each line with its end.
     pub(crate) fn text(&self) -> String {
-        self.lines(usize::MAX).iter().map(|line| format!("{}\n", line.trim_end())).collect()
+        self.lines(usize::MAX)
+            .iter()
+            .map(|line| format!("{}\n", line.trim_end()))
+            .collect()
     }
 
-    /// The titles and the rows, all of the same width. To stay within `max_width`, it cuts long texts, and then leaves
-    /// out the last columns.
+    /// The titles and the rows, all of the same width. To stay within `max_width`, it cuts long
+    /// texts, and then leaves out the last columns.
     pub(crate) fn lines(&self, max_width: usize) -> Vec<String> {
         let widths = self.widths(max_width);
         let line = |row: usize| {
             let cells = self.columns.iter().zip(&widths).map(|(column, width)| {
                 let text = cut(&column.cells[row], *width);
                 let padding = " ".repeat(width.saturating_sub(width_of(&text)));
-                if column.is_right_aligned { padding + &text } else { text + &padding }
+                if column.is_right_aligned {
+                    padding + &text
+                } else {
+                    text + &padding
+                }
             });
             cells.collect::<Vec<_>>().join(GAP)
         };
@@ -66,11 +84,22 @@ impl<'a, T> Table<'a, T> {
 
     /// The widths of the columns that fit.
     fn widths(&self, max_width: usize) -> Vec<usize> {
-        let total =
-            |widths: &[usize]| widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
-        let widest = |column: &Column| column.cells.iter().map(|cell| width_of(cell)).max().unwrap_or(0);
+        let total = |widths: &[usize]| {
+            widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1)
+        };
+        let widest = |column: &Column| {
+            column
+                .cells
+                .iter()
+                .map(|cell| width_of(cell))
+                .max()
+                .unwrap_or(0)
+        };
         let wanted: Vec<usize> = self.columns.iter().map(widest).collect();
-        let mut widths: Vec<usize> = wanted.iter().map(|width| CUT_WIDTH_MIN.min(*width)).collect();
+        let mut widths: Vec<usize> = wanted
+            .iter()
+            .map(|width| CUT_WIDTH_MIN.min(*width))
+            .collect();
         while widths.len() > 1 && total(&widths) > max_width {
             widths.pop();
         }

@@ -1,5 +1,5 @@
-//! The server of a subcommand: that of its flags, or else that of the configuration. Also the check that it is a
-//! Larder, and its address in the commands that a subcommand suggests.
+//! The server of a subcommand: that of its flags, or else that of the configuration. Also the check
+//! that it is a Larder, and its address in the commands that a subcommand suggests.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ impl Defaults {
     pub(crate) fn healthcheck(&self, args: &ProbeArgs) -> anyhow::Result<Probe> {
         let flags = &args.server;
         let (target, config) = self.target(flags)?;
-        // The configuration describes the page of its own server, not that of a server named by flags.
+        // The configuration describes the page of its own server, not that of a server named by
+        // flags.
         let is_named = flags.host.is_some() || flags.port.is_some() || flags.unixsocket.is_some();
         let readiness = match config.metrics_port {
             0 => None,
@@ -41,7 +42,10 @@ impl Defaults {
             )),
             port => Some(Endpoint::Tcp(connectable_host(&config.metrics_bind), port)),
         };
-        let target = ServerTarget { timeout: Duration::from_secs(args.timeout), ..target };
+        let target = ServerTarget {
+            timeout: Duration::from_secs(args.timeout),
+            ..target
+        };
         Ok(Probe { target, readiness })
     }
 
@@ -54,54 +58,87 @@ impl Defaults {
         if flags.cert.is_some() != flags.key.is_some() {
             bail!("--cert and --key need each other");
         }
-        let config = Sources::new(flags.config.as_ref(), &self.environment).configure()?.config;
+        let config = Sources::new(flags.config.as_ref(), &self.environment)
+            .configure()?
+            .config;
         let host = flags.host.clone();
         let port = flags.port;
         let by_name = host.is_some() || port.is_some() || flags.tls;
         let socket = flags.unixsocket.clone().or_else(|| {
-            Some(config.unixsocket.clone()).filter(|path| !path.is_empty() && config.port == 0 && !by_name)
+            Some(config.unixsocket.clone())
+                .filter(|path| !path.is_empty() && config.port == 0 && !by_name)
         });
         let host = host.unwrap_or_else(|| connectable_host(&config.bind));
         let uses_tls = config.tls_cluster
-            || config.tls_port != 0 && port.map_or(config.port == 0, |port| port == config.tls_port);
+            || config.tls_port != 0
+                && port.map_or(config.port == 0, |port| port == config.tls_port);
         let endpoint = match socket {
             Some(path) => Endpoint::Unix(PathBuf::from(path)),
             None if flags.tls || uses_tls => {
-                let own_port = if config.tls_port == 0 { config.port } else { config.tls_port };
-                Endpoint::Tls(host, port.unwrap_or(own_port), Some(tls_files(flags, &config)?.into()))
+                let own_port = if config.tls_port == 0 {
+                    config.port
+                } else {
+                    config.tls_port
+                };
+                Endpoint::Tls(
+                    host,
+                    port.unwrap_or(own_port),
+                    Some(tls_files(flags, &config)?.into()),
+                )
             }
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         };
         let user = flags.user.clone().unwrap_or_default();
-        // Variables such as LARDER_REQUIREPASS are set for the local server, and the user may not know of them. A file
-        // in a flag is meant for this call.
+        // Variables such as LARDER_REQUIREPASS are set for the local server, and the user may not
+        // know of them. A file in a flag is meant for this call.
         let is_meant = flags.config.is_some() || is_own_endpoint(&endpoint, &config);
-        let configured = Some(config.requirepass.expose().to_owned())
-            .filter(|password| is_meant && !password.is_empty() && ["", "default"].contains(&user.as_str()));
+        let configured = Some(config.requirepass.expose().to_owned()).filter(|password| {
+            is_meant && !password.is_empty() && ["", "default"].contains(&user.as_str())
+        });
         let password = self.given_password(flags).or(configured);
-        Ok((ServerTarget { endpoint, user, password, timeout: Duration::from_secs(STEP_SECONDS) }, config))
+        Ok((
+            ServerTarget {
+                endpoint,
+                user,
+                password,
+                timeout: Duration::from_secs(STEP_SECONDS),
+            },
+            config,
+        ))
     }
 
-    /// The password that the user has given for any server. An empty variable counts only for a named user.
+    /// The password that the user has given for any server. An empty variable counts only for a
+    /// named user.
     pub(crate) fn given_password(&self, flags: &ServerFlags) -> Option<String> {
-        let variable = self.password.clone().filter(|password| !password.is_empty() || flags.user.is_some());
+        let variable = self
+            .password
+            .clone()
+            .filter(|password| !password.is_empty() || flags.user.is_some());
         flags.password.clone().or(variable)
     }
 }
 
-/// Whether the server of this configuration listens at the endpoint. Of all host names, only `localhost` counts, because
-/// a name server may give the connection another address than this check.
+/// Whether the server of this configuration listens at the endpoint. Of all host names, only
+/// `localhost` counts, because a name server may give the connection another address than this
+/// check.
 fn is_own_endpoint(endpoint: &Endpoint, config: &Config) -> bool {
     let (host, port) = match endpoint {
         Endpoint::Unix(path) => return *path == Path::new(&config.unixsocket),
         Endpoint::Tcp(host, port) | Endpoint::Tls(host, port, _) => (host, *port),
     };
-    let ip =
-        if host.eq_ignore_ascii_case("localhost") { Ok(Ipv4Addr::LOCALHOST.into()) } else { host.parse() };
-    let Ok(ip): Result<IpAddr, _> = ip else { return false };
+    let ip = if host.eq_ignore_ascii_case("localhost") {
+        Ok(Ipv4Addr::LOCALHOST.into())
+    } else {
+        host.parse()
+    };
+    let Ok(ip): Result<IpAddr, _> = ip else {
+        return false;
+    };
     let covers = |bound: &BindAddress| {
         bound.ip == ip
-            || bound.ip.is_unspecified() && bound.ip.is_ipv4() == ip.is_ipv4() && is_of_this_machine(ip, port)
+            || bound.ip.is_unspecified()
+                && bound.ip.is_ipv4() == ip.is_ipv4()
+                && is_of_this_machine(ip, port)
     };
     let ports = [
         config.port,
@@ -114,10 +151,14 @@ fn is_own_endpoint(endpoint: &Endpoint, config: &Config) -> bool {
     ports.contains(&port) && config.bind.iter().any(covers)
 }
 
-/// The system reaches each of its own addresses from that same address. A datagram socket shows the choice without
-/// sending anything.
+/// The system reaches each of its own addresses from that same address. A datagram socket shows the
+/// choice without sending anything.
 fn is_of_this_machine(ip: IpAddr, port: u16) -> bool {
-    let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any = if ip.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let source = || {
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect((ip, port))?;
@@ -151,8 +192,8 @@ pub(crate) fn address_flags(endpoint: &Endpoint) -> String {
     }
 }
 
-/// Adds the address to each `larder cluster` command that a text has in backticks. Without it, the command would reach
-/// the server at the default port, which may be another one.
+/// Adds the address to each `larder cluster` command that a text has in backticks. Without it, the
+/// command would reach the server at the default port, which may be another one.
 pub(crate) fn with_address(text: &str, endpoint: &Endpoint) -> String {
     let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
     for command in parts.iter_mut().skip(1).step_by(2) {
@@ -165,7 +206,10 @@ pub(crate) fn with_address(text: &str, endpoint: &Endpoint) -> String {
 
 /// A server's refusal that ends in `or use COMMAND FORCE`, with the flag in place of the command.
 pub(crate) fn with_force_flag(text: &str) -> String {
-    match text.strip_suffix(" FORCE").and_then(|text| text.rsplit_once(" or use ")) {
+    match text
+        .strip_suffix(" FORCE")
+        .and_then(|text| text.rsplit_once(" or use "))
+    {
         Some((reason, _)) => format!("{} or use --force", reason.trim_start_matches("ERR ")),
         None => text.to_owned(),
     }

@@ -1,4 +1,5 @@
-//! Blocking connection to a server. Each step has a timeout and replies have a size limit. It never retries.
+//! Blocking connection to a server. Each step has a timeout and replies have a size limit. It never
+//! retries.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -13,16 +14,20 @@ use crate::tls;
 use larder_resp::args::OwnedArgs;
 use larder_resp::reply_framing::{ReplyFramer, is_nesting_within};
 
-/// Maximum size of a reply: the DUMP of the largest value that RESTORE accepts by default, and some more.
+/// Maximum size of a reply: the DUMP of the largest value that RESTORE accepts by default, and some
+/// more.
 const REPLY_BYTES_MAX: usize = 513 * 1024 * 1024;
 /// Maximum size of the reply to a command of a handshake.
 const STATUS_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of lines in an array. A decoded element takes about 50 bytes, however short it is.
+/// Maximum number of lines in an array. A decoded element takes about 50 bytes, however short it
+/// is.
 const ARRAY_LINES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 * 1024;
-/// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay below ten levels.
+/// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay
+/// below ten levels.
 const REPLY_LEVELS_MAX: usize = 16;
-/// The first byte of a TLS record with an alert, which a TLS port sends in answer to an unencrypted request.
+/// The first byte of a TLS record with an alert, which a TLS port sends in answer to an unencrypted
+/// request.
 const TLS_ALERT: u8 = 21;
 const INVALID_REPLY: &str = "invalid reply: is this a Redis-protocol port?";
 
@@ -42,7 +47,8 @@ pub struct ServerConnection {
 }
 
 impl ServerConnection {
-    /// Connects, and authenticates if there is a password. The error is one line for the user, as for all methods.
+    /// Connects, and authenticates if there is a password. The error is one line for the user, as
+    /// for all methods.
     pub fn open(target: &ServerTarget) -> anyhow::Result<Self> {
         let mut link = Self::open_without_login(target)?;
         if let Some(words) = target.auth_command() {
@@ -54,7 +60,13 @@ impl ServerConnection {
     /// Connects, and sends nothing.
     pub fn open_without_login(target: &ServerTarget) -> anyhow::Result<Self> {
         let stream = target.endpoint.connect(target.timeout)?;
-        Ok(Self { stream, received: Vec::new(), used: 0, filled: 0, framer: ReplyFramer::default() })
+        Ok(Self {
+            stream,
+            received: Vec::new(),
+            used: 0,
+            filled: 0,
+            framer: ReplyFramer::default(),
+        })
     }
 
     /// Sends a command and reads its reply. An error reply becomes an `Err`.
@@ -67,7 +79,11 @@ impl ServerConnection {
         self.call_within(words, STATUS_BYTES_MAX).map(drop)
     }
 
-    fn call_within<W: AsRef<[u8]>>(&mut self, words: &[W], max_bytes: usize) -> anyhow::Result<OwnedFrame> {
+    fn call_within<W: AsRef<[u8]>>(
+        &mut self,
+        words: &[W],
+        max_bytes: usize,
+    ) -> anyhow::Result<OwnedFrame> {
         self.send_command(words)?;
         match self.reply_within(max_bytes)? {
             OwnedFrame::Error(line) => Err(anyhow!(line)),
@@ -96,17 +112,25 @@ impl ServerConnection {
     }
 
     /// Sends commands in one write, without reading their replies.
-    pub fn send_commands<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> anyhow::Result<()> {
+    pub fn send_commands<W: AsRef<[u8]>>(
+        &mut self,
+        commands: &[impl AsRef<[W]>],
+    ) -> anyhow::Result<()> {
         let mut requests = Vec::new();
         for words in commands {
-            OwnedArgs::from_slices(words.as_ref()).as_args().encode_into(&mut requests);
+            OwnedArgs::from_slices(words.as_ref())
+                .as_args()
+                .encode_into(&mut requests);
         }
         self.send(&requests)
     }
 
     /// Sends encoded requests.
     pub fn send(&mut self, requests: &[u8]) -> anyhow::Result<()> {
-        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
+        let sent = self
+            .stream
+            .write_all(requests)
+            .and_then(|()| self.stream.flush());
         sent.context("cannot send to the server")
     }
 
@@ -115,10 +139,15 @@ impl ServerConnection {
         self.reply_within(REPLY_BYTES_MAX)
     }
 
-    /// Reads the next reply or push message in RESP2 or RESP3, and does not decode it. Its nesting is bounded.
+    /// Reads the next reply or push message in RESP2 or RESP3, and does not decode it. Its nesting
+    /// is bounded.
     pub fn encoded_reply(&mut self) -> anyhow::Result<&[u8]> {
         let reply = self.receive(REPLY_BYTES_MAX)?;
-        if is_nesting_within(reply, REPLY_LEVELS_MAX) { Ok(reply) } else { bail!(INVALID_REPLY) }
+        if is_nesting_within(reply, REPLY_LEVELS_MAX) {
+            Ok(reply)
+        } else {
+            bail!(INVALID_REPLY)
+        }
     }
 
     fn reply_within(&mut self, max_bytes: usize) -> anyhow::Result<OwnedFrame> {
@@ -130,15 +159,19 @@ impl ServerConnection {
     }
 
     fn receive(&mut self, max_bytes: usize) -> anyhow::Result<&[u8]> {
-        self.try_receive(max_bytes)?.context("no reply from the server in time")
+        self.try_receive(max_bytes)?
+            .context("no reply from the server in time")
     }
 
-    /// Returns `None` if a read has timed out or would block. The next call goes on with the same reply.
+    /// Returns `None` if a read has timed out or would block. The next call goes on with the same
+    /// reply.
     fn try_receive(&mut self, max_bytes: usize) -> anyhow::Result<Option<&[u8]>> {
         loop {
             let unused = &self.received[self.used..self.filled];
             if unused.first() == Some(&TLS_ALERT) {
-                bail!("this port uses TLS; connect with --tls and --cacert FILE, or with a rediss:// URL");
+                bail!(
+                    "this port uses TLS; connect with --tls and --cacert FILE, or with a rediss:// URL"
+                );
             }
             match self.framer.find_end(unused) {
                 Ok(Some(length)) => {
@@ -185,7 +218,8 @@ impl ServerConnection {
     /// Makes these bytes the next ones to be read.
     pub fn unread(&mut self, bytes: Vec<u8>) {
         self.filled = self.filled - self.used + bytes.len();
-        self.received.splice(..std::mem::take(&mut self.used), bytes);
+        self.received
+            .splice(..std::mem::take(&mut self.used), bytes);
     }
 
     /// Sets the time after which a read fails.
@@ -207,17 +241,28 @@ impl Read for ServerConnection {
     }
 }
 
-/// A connection that never waits, for a stream of requests of any length. A server stops reading while its replies
-/// are not read, so a client that waited in a write would wait for ever.
+/// A connection that never waits, for a stream of requests of any length. A server stops reading
+/// while its replies are not read, so a client that waited in a write would wait for ever.
 pub struct Duplex(ServerConnection);
 
 impl Duplex {
-    /// Sends as many of these bytes as the socket takes now, and returns their number. With TLS, a later call sends the
-    /// last of them, so call it without bytes, too.
+    /// Sends as many of these bytes as the socket takes now, and returns their number. With TLS, a
+    /// later call sends the last of them, so call it without bytes, too.
     pub fn send_some(&mut self, bytes: &[u8]) -> anyhow::Result<usize> {
         let stream = &mut self.0.stream;
-        match stream.flush().and_then(|()| if bytes.is_empty() { Ok(0) } else { stream.write(bytes) }) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+        match stream.flush().and_then(|()| {
+            if bytes.is_empty() {
+                Ok(0)
+            } else {
+                stream.write(bytes)
+            }
+        }) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) =>
+            {
                 Ok(0)
             }
             sent => sent.context("cannot send to the server"),
@@ -232,8 +277,12 @@ impl Duplex {
 
 /// The `field:value` lines of a text, as of INFO.
 pub fn fields_of(text: &str) -> Fields {
-    let pairs = text.lines().filter_map(|line| line.trim_end().split_once(':'));
-    pairs.map(|(field, value)| (field.to_owned(), value.to_owned())).collect()
+    let pairs = text
+        .lines()
+        .filter_map(|line| line.trim_end().split_once(':'));
+    pairs
+        .map(|(field, value)| (field.to_owned(), value.to_owned()))
+        .collect()
 }
 
 /// Decodes a complete RESP2 reply. Returns `None` if it is invalid or nested too deeply.
@@ -263,7 +312,10 @@ mod tests {
     #[test]
     fn deeply_nested_replies_are_rejected() {
         let nested = |levels: usize| [b"*1\r\n".repeat(levels), b":1\r\n".to_vec()].concat();
-        assert_eq!(decode_reply(&nested(1)), Some(OwnedFrame::Array(vec![OwnedFrame::Integer(1)])));
+        assert_eq!(
+            decode_reply(&nested(1)),
+            Some(OwnedFrame::Array(vec![OwnedFrame::Integer(1)]))
+        );
         assert!(decode_reply(&nested(REPLY_LEVELS_MAX)).is_some());
         assert_eq!(decode_reply(&nested(REPLY_LEVELS_MAX + 1)), None);
     }

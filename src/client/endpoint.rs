@@ -52,7 +52,8 @@ pub struct ServerTarget {
     pub timeout: Duration,
 }
 
-/// The parts of `redis://[[user]:password@]host[:port][/database]`, or of the same with `rediss://` for TLS.
+/// The parts of `redis://[[user]:password@]host[:port][/database]`, or of the same with `rediss://`
+/// for TLS.
 pub struct ServerUrl {
     pub uses_tls: bool,
     pub host: Option<String>,
@@ -94,7 +95,11 @@ impl ServerUrl {
             host: Some(host).filter(|host| !host.is_empty()),
             port: url.port(),
             user: Some(unescape(user)?).filter(|user| !user.is_empty()),
-            password: if credentials.is_empty() { None } else { Some(unescape(password)?) },
+            password: if credentials.is_empty() {
+                None
+            } else {
+                Some(unescape(password)?)
+            },
             database: match url.path().strip_prefix('/') {
                 None | Some("") => None,
                 Some(number) => Some(number.parse().ok()?),
@@ -105,8 +110,8 @@ impl ServerUrl {
 }
 
 impl ServerTarget {
-    /// The server and the database of a [`ServerUrl`]. It must have a host, and no settings, which might name another
-    /// database.
+    /// The server and the database of a [`ServerUrl`]. It must have a host, and no settings, which
+    /// might name another database.
     ///
     /// # Errors
     /// The expected form. The text never repeats the password.
@@ -115,12 +120,25 @@ impl ServerTarget {
         ensure!(!url.has_settings, URL_FORM);
         let host = url.host.context(URL_FORM)?;
         let port = url.port.unwrap_or(DEFAULT_PORT);
-        let endpoint = if url.uses_tls { Endpoint::Tls(host, port, None) } else { Endpoint::Tcp(host, port) };
+        let endpoint = if url.uses_tls {
+            Endpoint::Tls(host, port, None)
+        } else {
+            Endpoint::Tcp(host, port)
+        };
         let user = url.user.unwrap_or_default();
-        Ok((Self { endpoint, user, password: url.password, timeout }, url.database))
+        Ok((
+            Self {
+                endpoint,
+                user,
+                password: url.password,
+                timeout,
+            },
+            url.database,
+        ))
     }
 
-    /// The words of AUTH; `None` if there is no login. An empty password is that of a named user with `nopass`.
+    /// The words of AUTH; `None` if there is no login. An empty password is that of a named user
+    /// with `nopass`.
     pub fn auth_command(&self) -> Option<Vec<&str>> {
         match (self.user.as_str(), self.password.as_deref()?) {
             ("", "") => None,
@@ -137,7 +155,10 @@ impl ServerTarget {
             Endpoint::Tcp(own, _) => Endpoint::Tcp(or_own(own), port),
             Endpoint::Unix(_) => Endpoint::Tcp(or_own("127.0.0.1"), port),
         };
-        Self { endpoint, ..self.clone() }
+        Self {
+            endpoint,
+            ..self.clone()
+        }
     }
 }
 
@@ -205,12 +226,17 @@ impl Endpoint {
     /// One line for the user.
     pub fn connect(&self, timeout: Duration) -> anyhow::Result<Box<dyn ByteStream>> {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
-            Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
+            Self::Tcp(host, port) => {
+                connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _)
+            }
             Self::Tls(host, port, files) => {
                 connect_tls(host, *port, timeout, tls::session(host, files.as_deref())?)
             }
-            Self::Unix(path) => UnixStream::connect(path)
-                .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
+            Self::Unix(path) => UnixStream::connect(path).and_then(|stream| {
+                stream
+                    .set_write_timeout(Some(timeout))
+                    .map(|()| Box::new(stream) as _)
+            }),
         };
         let stream = stream.and_then(|stream| stream.limit_reads(timeout).map(|()| stream));
         stream.with_context(|| format!("cannot connect to {self}"))
@@ -253,7 +279,12 @@ mod tests {
 
     fn parse(url: &str) -> Option<(Endpoint, String, String, Option<u64>)> {
         let (target, db) = ServerTarget::from_url(url, Duration::ZERO).ok()?;
-        Some((target.endpoint, target.user, target.password.unwrap_or_default(), db))
+        Some((
+            target.endpoint,
+            target.user,
+            target.password.unwrap_or_default(),
+            db,
+        ))
     }
 
     #[test]
@@ -265,15 +296,30 @@ mod tests {
         );
         assert_eq!(
             parse("rediss://ann:p%40s:s@[::1]:7/2"),
-            Some((Endpoint::Tls(text("::1"), 7, None), text("ann"), text("p@s:s"), Some(2)))
+            Some((
+                Endpoint::Tls(text("::1"), 7, None),
+                text("ann"),
+                text("p@s:s"),
+                Some(2)
+            ))
         );
         assert_eq!(
             parse("redis://secret@[::1]/"),
-            Some((Endpoint::Tcp(text("::1"), 6379), text(""), text("secret"), None))
+            Some((
+                Endpoint::Tcp(text("::1"), 6379),
+                text(""),
+                text("secret"),
+                None
+            ))
         );
         assert_eq!(
             parse("redis://:a/b#c?d@e@::1:7/3"),
-            Some((Endpoint::Tcp(text("::1"), 7), text(""), text("a/b#c?d@e"), Some(3)))
+            Some((
+                Endpoint::Tcp(text("::1"), 7),
+                text(""),
+                text("a/b#c?d@e"),
+                Some(3)
+            ))
         );
         for url in [
             "cache:6379",

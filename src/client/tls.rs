@@ -1,4 +1,5 @@
-//! TLS to other servers: the primary of REPLICAOF, the source of an import, and the server of a subcommand.
+//! TLS to other servers: the primary of REPLICAOF, the source of an import, and the server of a
+//! subcommand.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -11,8 +12,8 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_t
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    StreamOwned,
+    AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
+    SignatureScheme, StreamOwned,
 };
 
 use larder_config::tls::{self, TlsFiles, check_dates, provider};
@@ -21,32 +22,51 @@ use larder_config::tls::{self, TlsFiles, check_dates, provider};
 #[derive(Debug)]
 struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
-    /// Public CAs sign for any applicant, so the server's certificate must have its name. As in Redis, a certificate
-    /// of a named CA needs none.
+    /// Public CAs sign for any applicant, so the server's certificate must have its name. As in
+    /// Redis, a certificate of a named CA needs none.
     are_public: bool,
 }
 
-/// Decides which CAs all connections to other servers trust: the named ones, and those of the system only if none is
-/// named. Otherwise a public certificate would be enough to get a password that is meant for a private network.
+/// Decides which CAs all connections to other servers trust: the named ones, and those of the
+/// system only if none is named. Otherwise a public certificate would be enough to get a password
+/// that is meant for a private network.
 fn authorities(files: Option<&TlsFiles>) -> anyhow::Result<Authorities> {
-    let mut named = files.map(TlsFiles::authorities).transpose()?.unwrap_or_default();
+    let mut named = files
+        .map(TlsFiles::authorities)
+        .transpose()?
+        .unwrap_or_default();
     if let Some(dir) = files.and_then(|files| files.overrides.authority_dir.as_deref()) {
         named.extend(rustls_native_certs::load_certs_from_paths(None, Some(dir)).certs);
-        ensure!(!named.is_empty(), "--cacertdir: {} has no readable certificate", dir.display());
+        ensure!(
+            !named.is_empty(),
+            "--cacertdir: {} has no readable certificate",
+            dir.display()
+        );
     }
     let are_public = named.is_empty();
-    let certificates = if are_public { rustls_native_certs::load_native_certs().certs } else { named };
-    Ok(Authorities { certificates, are_public })
+    let certificates = if are_public {
+        rustls_native_certs::load_native_certs().certs
+    } else {
+        named
+    };
+    Ok(Authorities {
+        certificates,
+        are_public,
+    })
 }
 
-/// A session with `host` before its handshake. It presents the certificate of `files`, if they have one.
+/// A session with `host` before its handshake. It presents the certificate of `files`, if they have
+/// one.
 ///
 /// # Errors
 /// One line with the parameter at fault.
 pub(super) fn session(host: &str, files: Option<&TlsFiles>) -> anyhow::Result<ClientConnection> {
-    let name = files.and_then(|files| files.overrides.server_name.as_deref()).unwrap_or(host);
-    let server_name = ServerName::try_from(name.to_owned())
-        .map_err(|_| anyhow!("'{name}' is no name for TLS; give --sni a host name without a port"))?;
+    let name = files
+        .and_then(|files| files.overrides.server_name.as_deref())
+        .unwrap_or(host);
+    let server_name = ServerName::try_from(name.to_owned()).map_err(|_| {
+        anyhow!("'{name}' is no name for TLS; give --sni a host name without a port")
+    })?;
     Ok(ClientConnection::new(config(files)?, server_name)?)
 }
 
@@ -57,15 +77,19 @@ fn config(files: Option<&TlsFiles>) -> anyhow::Result<Arc<ClientConfig>> {
         algorithms: provider().signature_verification_algorithms,
     };
     let versions = files.map_or_else(|| rustls::DEFAULT_VERSIONS.to_vec(), TlsFiles::versions);
-    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&versions)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_protocol_versions(&versions)?;
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
     Ok(match files {
         Some(files) => files.present_certificate(builder)?,
         None => Arc::new(builder.with_no_client_auth()),
     })
 }
 
-/// The next step after a failed handshake or read, with a leading separator; empty if certificates are not the cause.
+/// The next step after a failed handshake or read, with a leading separator; empty if certificates
+/// are not the cause.
 pub(super) fn advice(error: &io::Error) -> String {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     if let Some(advice) = cause.and_then(tls::advice::of_handshake) {
@@ -88,7 +112,8 @@ pub(super) fn advice(error: &io::Error) -> String {
 pub(super) struct TlsStream(pub StreamOwned<ClientConnection, TcpStream>);
 
 impl Read for TlsStream {
-    /// rustls's own method writes pending bytes first. It would hold back replies while the server does not read.
+    /// rustls's own method writes pending bytes first. It would hold back replies while the server
+    /// does not read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let StreamOwned { conn, sock } = &mut self.0;
         loop {
@@ -97,7 +122,8 @@ impl Read for TlsStream {
                 read => return read,
             }
             conn.read_tls(sock)?;
-            conn.process_new_packets().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+            conn.process_new_packets()
+                .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
         }
     }
 }
@@ -132,8 +158,14 @@ impl ServerCertVerifier for ServerVerifier {
         if self.trusts_any {
             return Ok(ServerCertVerified::assertion());
         }
-        // `openssl req -x509` marks a self-signed certificate as a CA, which rustls would reject for a server.
-        if self.authorities.certificates.iter().any(|trusted| trusted == certificate) {
+        // `openssl req -x509` marks a self-signed certificate as a CA, which rustls would reject
+        // for a server.
+        if self
+            .authorities
+            .certificates
+            .iter()
+            .any(|trusted| trusted == certificate)
+        {
             let dates = check_dates(certificate, now.as_secs() * 1000);
             dates.map_err(|why| rustls::Error::General(why.to_string()))?;
             return Ok(ServerCertVerified::assertion());
@@ -141,7 +173,13 @@ impl ServerCertVerifier for ServerVerifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.authorities.certificates.iter().cloned());
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &roots,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )?;
         if self.authorities.are_public {
             verify_server_name(&parsed, name)?;
         }

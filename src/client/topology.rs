@@ -1,4 +1,5 @@
-//! The primaries of a cluster with their slots, by CLUSTER SLOTS. A single server counts as one primary of all slots.
+//! The primaries of a cluster with their slots, by CLUSTER SLOTS. A single server counts as one
+//! primary of all slots.
 //!
 //! CLUSTER SLOTS leaves out the database slots of a Larder cluster, so they take further commands.
 
@@ -15,7 +16,8 @@ pub struct Topology {
     pub is_cluster: bool,
     /// Never empty.
     pub primaries: Vec<ServerTarget>,
-    /// For each slot the index of its primary; 0 for a slot without an owner, which that node will refuse.
+    /// For each slot the index of its primary; 0 for a slot without an owner, which that node will
+    /// refuse.
     pub owners: Vec<usize>,
     /// The slots of the databases that have been used, if they were asked for.
     pub used_databases: Vec<Slot>,
@@ -26,24 +28,34 @@ fn is_cluster_node(link: &mut ServerConnection) -> anyhow::Result<bool> {
         Ok(fields) => return Ok(fields.get("cluster_enabled").is_some_and(|on| on == "1")),
         Err(refusal) => refusal,
     };
-    hello_field(link, "mode").map(|mode| mode == "cluster").ok_or(refusal)
+    hello_field(link, "mode")
+        .map(|mode| mode == "cluster")
+        .ok_or(refusal)
 }
 
-/// A field of the reply to HELLO, which every user may run; `None` if the server does not tell. A user for replication
-/// may not run INFO.
+/// A field of the reply to HELLO, which every user may run; `None` if the server does not tell. A
+/// user for replication may not run INFO.
 pub fn hello_field(link: &mut ServerConnection, name: &str) -> Option<String> {
     field_of(&link.call(&["HELLO", "2"]).ok()?, name)
 }
 
 /// The text of a field in a map of RESP2.
 fn field_of(map: &OwnedFrame, name: &str) -> Option<String> {
-    let OwnedFrame::Array(fields) = map else { return None };
-    text_of(&fields.chunks_exact(2).find(|pair| text_of(&pair[0]).is_some_and(|own| own == name))?[1])
+    let OwnedFrame::Array(fields) = map else {
+        return None;
+    };
+    text_of(
+        &fields
+            .chunks_exact(2)
+            .find(|pair| text_of(&pair[0]).is_some_and(|own| own == name))?[1],
+    )
 }
 
 /// The host and the client port of a node, by the reply to CLUSTER NODES.
 fn address_of<'a>(nodes: &'a str, id: &str) -> Option<(&'a str, u16)> {
-    let line = nodes.lines().find_map(|line| line.strip_prefix(id)?.strip_prefix(' '))?;
+    let line = nodes
+        .lines()
+        .find_map(|line| line.strip_prefix(id)?.strip_prefix(' '))?;
     let (host, port) = line.split_once('@')?.0.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }
@@ -57,7 +69,8 @@ impl Topology {
         Self::ask_in_turn(seeds, false)
     }
 
-    /// As [`Self::discover`], and also finds the owners of the databases. A cluster must be one of Larder.
+    /// As [`Self::discover`], and also finds the owners of the databases. A cluster must be one of
+    /// Larder.
     ///
     /// # Errors
     /// That of the last seed.
@@ -80,20 +93,29 @@ impl Topology {
         let mut link = ServerConnection::open(seed)?;
         let is_cluster = is_cluster_node(&mut link)?;
         let owners = vec![0; ALL_SLOTS_COUNT];
-        let mut topology = Self { is_cluster, primaries: Vec::new(), owners, used_databases: Vec::new() };
+        let mut topology = Self {
+            is_cluster,
+            primaries: Vec::new(),
+            owners,
+            used_databases: Vec::new(),
+        };
         if !is_cluster {
             topology.primaries.push(seed.clone());
             return Ok(topology);
         }
         if let OwnedFrame::Array(ranges) = link.call(&["CLUSTER", "SLOTS"])? {
             for range in &ranges {
-                topology.add_range(seed, range).context("invalid reply to CLUSTER SLOTS")?;
+                topology
+                    .add_range(seed, range)
+                    .context("invalid reply to CLUSTER SLOTS")?;
             }
         }
         if topology.primaries.is_empty() {
             bail!("{} knows no owner of any slot", seed.endpoint);
         }
-        if wants_databases && let OwnedFrame::Array(databases) = link.call(&["CLUSTER", "DATABASES"])? {
+        if wants_databases
+            && let OwnedFrame::Array(databases) = link.call(&["CLUSTER", "DATABASES"])?
+        {
             let nodes = link.call_text(&["CLUSTER", "NODES"])?;
             for database in &databases {
                 topology
@@ -107,16 +129,28 @@ impl Topology {
     fn add_range(&mut self, seed: &ServerTarget, range: &OwnedFrame) -> Option<()> {
         use OwnedFrame::{Array, Integer};
         let Array(range) = range else { return None };
-        let [Integer(start), Integer(end), Array(primary), ..] = &range[..] else { return None };
-        let [host, Integer(port), ..] = &primary[..] else { return None };
-        let primary = seed.at(&text_of(host).unwrap_or_default(), u16::try_from(*port).ok()?);
+        let [Integer(start), Integer(end), Array(primary), ..] = &range[..] else {
+            return None;
+        };
+        let [host, Integer(port), ..] = &primary[..] else {
+            return None;
+        };
+        let primary = seed.at(
+            &text_of(host).unwrap_or_default(),
+            u16::try_from(*port).ok()?,
+        );
         let slots = usize::try_from(*start).ok()?..=usize::try_from(*end).ok()?;
         let index = self.add_primary(primary);
         self.owners[..SLOT_COUNT].get_mut(slots)?.fill(index);
         Some(())
     }
 
-    fn add_database(&mut self, seed: &ServerTarget, database: &OwnedFrame, nodes: &str) -> Option<()> {
+    fn add_database(
+        &mut self,
+        seed: &ServerTarget,
+        database: &OwnedFrame,
+        nodes: &str,
+    ) -> Option<()> {
         let slot = Slot::of_database(field_of(database, "database")?.parse().ok()?)?;
         self.used_databases.push(slot);
         // A database has no owner while it waits for a failed node.
@@ -128,9 +162,12 @@ impl Topology {
 
     /// Returns the index of the primary, which may be known already.
     fn add_primary(&mut self, primary: ServerTarget) -> usize {
-        self.primaries.iter().position(|known| *known == primary).unwrap_or_else(|| {
-            self.primaries.push(primary);
-            self.primaries.len() - 1
-        })
+        self.primaries
+            .iter()
+            .position(|known| *known == primary)
+            .unwrap_or_else(|| {
+                self.primaries.push(primary);
+                self.primaries.len() - 1
+            })
     }
 }

@@ -1,8 +1,8 @@
 //! Waits for absent members: their length, and their end (R13).
 //!
-//! Every node measures the waits, so that they survive a change of leader. Time without a lease does not count: no
-//! member can return while there is no quorum. Nor does the time in which a member saves or loads its snapshot.
-//! Times are milliseconds of any monotonic clock.
+//! Every node measures the waits, so that they survive a change of leader. Time without a lease
+//! does not count: no member can return while there is no quorum. Nor does the time in which a
+//! member saves or loads its snapshot. Times are milliseconds of any monotonic clock.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 
-/// Leases after the end of an outage within which a leader finds the members that have not returned from it.
+/// Leases after the end of an outage within which a leader finds the members that have not returned
+/// from it.
 const OUTAGE_LEASES: u64 = 3;
 
 /// The times for which slots without another copy wait for their member, in seconds.
@@ -59,7 +60,8 @@ pub struct Absences {
     is_recovering: bool,
     /// Last time at which that was so.
     recovery_ms: Option<u64>,
-    /// Last time with a lease, or without a cluster; `None` for a restarted process before its first lease.
+    /// Last time with a lease, or without a cluster; `None` for a restarted process before its
+    /// first lease.
     leased_ms: Option<u64>,
     /// Last time at which this node had been without a lease for longer than a lease lasts.
     outage_ms: Option<u64>,
@@ -83,18 +85,25 @@ impl Absences {
         }
     }
 
-    /// Records the current table, and whether this node has a lease. Call it several times during a lease.
+    /// Records the current table, and whether this node has a lease. Call it several times during a
+    /// lease.
     pub fn update(&mut self, table: &SlotTable, is_leased: bool, now_ms: u64) {
-        self.is_recovering |= self.generation.is_some_and(|known| known != table.generation);
+        self.is_recovering |= self
+            .generation
+            .is_some_and(|known| known != table.generation);
         self.generation = table.cluster.is_bootstrapped().then_some(table.generation);
-        // The time until the first lease of a new cluster or generation is no outage, however long it is.
+        // The time until the first lease of a new cluster or generation is no outage, however long
+        // it is.
         if self.generation.is_none() || self.is_recovering {
             self.leased_ms = Some(now_ms);
             self.outage_ms = None;
             self.recovery_ms = self.is_recovering.then_some(now_ms);
             self.waits.clear();
         }
-        if self.leased_ms.is_none_or(|leased_ms| now_ms > leased_ms + self.lease_ms) {
+        if self
+            .leased_ms
+            .is_none_or(|leased_ms| now_ms > leased_ms + self.lease_ms)
+        {
             self.outage_ms = Some(now_ms);
             self.waits.clear();
         }
@@ -105,20 +114,27 @@ impl Absences {
         let known = std::mem::take(&mut self.waits);
         for member in table.members.iter().filter(|member| member.is_awaited()) {
             let version = member.absence.map_or(0, |absence| absence.version);
-            let new = Wait { version, since_ms: now_ms, is_lost: self.follows(self.recovery_ms, now_ms) };
+            let new = Wait {
+                version,
+                since_ms: now_ms,
+                is_lost: self.follows(self.recovery_ms, now_ms),
+            };
             let wait = known.get(&member.id).filter(|wait| wait.version == version);
             self.waits.insert(member.id, wait.copied().unwrap_or(new));
         }
-        self.progress.retain(|process, _| table.member(process.id).map(Member::process) == Some(*process));
+        self.progress
+            .retain(|process, _| table.member(process.id).map(Member::process) == Some(*process));
     }
 
-    /// Whether the members that are found missing now have been missing since an outage or a recovery.
+    /// Whether the members that are found missing now have been missing since an outage or a
+    /// recovery.
     fn follows(&self, event_ms: Option<u64>, now_ms: u64) -> bool {
         event_ms.is_some_and(|event_ms| now_ms < event_ms + OUTAGE_LEASES * self.lease_ms)
     }
 
-    /// Begins the wait for a process again if its snapshot has made progress, and those for the owners of its copies. A
-    /// process that fails during each load gets no further than before, so its wait ends.
+    /// Begins the wait for a process again if its snapshot has made progress, and those for the
+    /// owners of its copies. A process that fails during each load gets no further than before, so
+    /// its wait ends.
     pub fn note_progress(
         &mut self,
         table: &SlotTable,
@@ -143,11 +159,16 @@ impl Absences {
         // Without a quorum, a node cannot announce its restart.
         let follows_outage = self.follows(self.outage_ms, now_ms);
         let state = match member.state {
-            MembershipState::Active if follows_outage && member.has_dir => MembershipState::Restarting,
+            MembershipState::Active if follows_outage && member.has_dir => {
+                MembershipState::Restarting
+            }
             state => state,
         };
-        let wait_s =
-            if state == MembershipState::Restarting { grace.with_snapshot_s() } else { grace.failure_s };
+        let wait_s = if state == MembershipState::Restarting {
+            grace.with_snapshot_s()
+        } else {
+            grace.failure_s
+        };
         NewAbsence {
             id: member.id,
             joined_at: member.joined_at,
@@ -162,9 +183,17 @@ impl Absences {
     pub fn ended_wait(&self, table: &SlotTable, grace: Grace, now_ms: u64) -> Option<TableChange> {
         self.waits.iter().find_map(|(&id, wait)| {
             let absence = table.member(id)?.absence?;
-            let wait_s = if wait.is_lost { absence.wait_s.min(grace.failure_s) } else { absence.wait_s };
+            let wait_s = if wait.is_lost {
+                absence.wait_s.min(grace.failure_s)
+            } else {
+                absence.wait_s
+            };
             let is_over = absence.wait_s > 0 && now_ms >= wait.since_ms + u64::from(wait_s) * 1_000;
-            is_over.then_some(TableChange::EndWait { id, absence: wait.version, forgets: false })
+            is_over.then_some(TableChange::EndWait {
+                id,
+                absence: wait.version,
+                forgets: false,
+            })
         })
     }
 }
@@ -172,13 +201,17 @@ impl Absences {
 #[cfg(test)]
 mod tests {
     use super::{
-        Absences, Generation, Grace, Member, MembershipState, SlotTable, SnapshotProgress, TableChange,
+        Absences, Generation, Grace, Member, MembershipState, SlotTable, SnapshotProgress,
+        TableChange,
     };
     use crate::slot_table::examples::{absent, commit, end_of_wait, fail, member, new_cluster};
 
     const LEASE_MS: u64 = 2_000;
     const ROUND_MS: u64 = 100;
-    const GRACE: Grace = Grace { failure_s: 10, restart_s: 30 };
+    const GRACE: Grace = Grace {
+        failure_s: 10,
+        restart_s: 30,
+    };
 
     struct Leader {
         table: SlotTable,
@@ -191,7 +224,11 @@ mod tests {
         fn new() -> Self {
             let mut absences = Absences::new(LEASE_MS);
             absences.update(&SlotTable::default(), false, 0);
-            let mut leader = Self { table: new_cluster(3, 0), absences, now_ms: 0 };
+            let mut leader = Self {
+                table: new_cluster(3, 0),
+                absences,
+                now_ms: 0,
+            };
             leader.pass(ROUND_MS, true);
             leader
         }
@@ -207,7 +244,9 @@ mod tests {
         fn remaining_ms(&mut self) -> Option<u64> {
             (0..60_000).step_by(ROUND_MS as usize).find(|_| {
                 self.pass(ROUND_MS, true);
-                self.absences.ended_wait(&self.table, GRACE, self.now_ms).is_some()
+                self.absences
+                    .ended_wait(&self.table, GRACE, self.now_ms)
+                    .is_some()
             })
         }
 
@@ -222,7 +261,13 @@ mod tests {
         fail(&mut leader.table, &[1]);
         assert_eq!(leader.remaining_ms(), Some(10_000));
         let end = end_of_wait(&leader.table, 1);
-        assert_eq!(leader.absences.ended_wait(&leader.table, GRACE, leader.now_ms).as_ref(), Some(&end));
+        assert_eq!(
+            leader
+                .absences
+                .ended_wait(&leader.table, GRACE, leader.now_ms)
+                .as_ref(),
+            Some(&end)
+        );
         commit(&mut leader.table, &end);
         assert_eq!(leader.remaining_ms(), None);
     }
@@ -252,8 +297,21 @@ mod tests {
     fn a_restart_is_awaited_longer_than_a_failure() {
         let leader = Leader::new();
         assert_eq!(leader.wait_s(&member(1)), 10);
-        assert_eq!(leader.wait_s(&Member { state: MembershipState::Restarting, ..member(1) }), 30);
-        assert_eq!(Grace { restart_s: 0, ..GRACE }.with_snapshot_s(), 10);
+        assert_eq!(
+            leader.wait_s(&Member {
+                state: MembershipState::Restarting,
+                ..member(1)
+            }),
+            30
+        );
+        assert_eq!(
+            Grace {
+                restart_s: 0,
+                ..GRACE
+            }
+            .with_snapshot_s(),
+            10
+        );
     }
 
     #[test]
@@ -266,7 +324,13 @@ mod tests {
             }
             leader.pass(2 * LEASE_MS, true);
             assert_eq!(leader.wait_s(&member(1)), 30);
-            assert_eq!(leader.wait_s(&Member { has_dir: false, ..member(1) }), 10);
+            assert_eq!(
+                leader.wait_s(&Member {
+                    has_dir: false,
+                    ..member(1)
+                }),
+                10
+            );
             leader.pass(2 * LEASE_MS, true);
             assert_eq!(leader.wait_s(&member(1)), 10);
         }
@@ -298,7 +362,12 @@ mod tests {
             for bytes in [5, next] {
                 leader.pass(8_000, true);
                 let progress = SnapshotProgress::Loading { bytes };
-                leader.absences.note_progress(&leader.table, member(1).process(), progress, leader.now_ms);
+                leader.absences.note_progress(
+                    &leader.table,
+                    member(1).process(),
+                    progress,
+                    leader.now_ms,
+                );
             }
             assert_eq!(leader.remaining_ms(), Some(remaining_ms));
         }

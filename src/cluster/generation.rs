@@ -1,8 +1,8 @@
 //! Generations of a cluster: each recovery by an operator makes a later one.
 //!
-//! Two nodes may run a recovery at the same time. Each makes a generation of its own, because the lower bits
-//! come from the node id. So one of the two is later for all nodes, and replaces the other. Two nodes have the
-//! same bits in one of four million pairs.
+//! Two nodes may run a recovery at the same time. Each makes a generation of its own, because the
+//! lower bits come from the node id. So one of the two is later for all nodes, and replaces the
+//! other. Two nodes have the same bits in one of four million pairs.
 
 use std::fmt;
 
@@ -10,18 +10,26 @@ use serde::{Deserialize, Serialize};
 
 use super::id::NodeId;
 
-/// Lower bits of a generation, which identify the node that made it. The upper bits count recoveries.
+/// Lower bits of a generation, which identify the node that made it. The upper bits count
+/// recoveries.
 const NODE_BITS: u32 = 22;
 
 /// Generation of a cluster; 0 before the first recovery. Later ones compare greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Generation(pub u32);
 
 impl Generation {
-    /// Returns the generation that `maker` creates after this one, or `None` after 1,023 recoveries.
+    /// Returns the generation that `maker` creates after this one, or `None` after 1,023
+    /// recoveries.
     pub fn next(self, maker: NodeId) -> Option<Self> {
         let count = self.recoveries() + 1;
-        let maker = maker.0.iter().take(4).fold(0, |bits, byte| bits << 8 | u32::from(*byte));
+        let maker = maker
+            .0
+            .iter()
+            .take(4)
+            .fold(0, |bits, byte| bits << 8 | u32::from(*byte));
         (count <= Self(u32::MAX).recoveries())
             .then_some(Self(count << NODE_BITS | maker >> (u32::BITS - NODE_BITS)))
     }

@@ -1,5 +1,5 @@
-//! Health: one status for the whole cluster, with its reason and the next step. The command line, `INFO` and the
-//! metrics all show this one.
+//! Health: one status for the whole cluster, with its reason and the next step. The command line,
+//! `INFO` and the metrics all show this one.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,11 +52,21 @@ pub struct Health {
 
 impl Health {
     /// A health status of something that survives no failure.
-    pub fn new(status: HealthStatus, reason: impl Into<String>, next_step: impl Into<String>) -> Self {
-        Self { status, reason: reason.into(), next_step: next_step.into(), survivable_failures: 0 }
+    pub fn new(
+        status: HealthStatus,
+        reason: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Self {
+        Self {
+            status,
+            reason: reason.into(),
+            next_step: next_step.into(),
+            survivable_failures: 0,
+        }
     }
 
-    /// Whether nothing is wrong, except perhaps the choice of the zones. No wait mends that, and it stops no rollout.
+    /// Whether nothing is wrong, except perhaps the choice of the zones. No wait mends that, and it
+    /// stops no rollout.
     pub fn is_ok_apart_from_zones(&self) -> bool {
         self.status == HealthStatus::Ok || self.next_step == SPREAD_OVER_ZONES
     }
@@ -85,36 +95,54 @@ pub fn assess(seen: &Observations<'_>) -> Health {
     };
     let working = seen.voters.iter().filter(can_vote).count();
     let quorum = seen.voters.len() / 2 + 1;
-    let health = outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| {
-        let nodes = counted_with_verb(seen.table.members.len() as u64, "node", "serves", "serve");
-        Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
-    });
+    let health = outage(seen, working)
+        .or_else(|| weakness(seen))
+        .unwrap_or_else(|| {
+            let nodes =
+                counted_with_verb(seen.table.members.len() as u64, "node", "serves", "serve");
+            Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
+        });
     let staying = seen
         .voters
         .iter()
         .filter(can_vote)
         .filter(|id| seen.table.member(**id).is_some_and(Member::is_present));
-    Health { survivable_failures: staying.count().saturating_sub(quorum), ..health }
+    Health {
+        survivable_failures: staying.count().saturating_sub(quorum),
+        ..health
+    }
 }
 
 /// The reason why commands fail, if they do. `working` voters can vote.
 fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     let table = seen.table;
-    let down = |reason: String, next_step: String| Some(Health::new(HealthStatus::Down, reason, next_step));
+    let down = |reason: String, next_step: String| {
+        Some(Health::new(HealthStatus::Down, reason, next_step))
+    };
     if let Some(reason) = seen.missing_lease {
         if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
-            return down(format!("{names} cannot write to dir"), "free some space there".to_owned());
+            return down(
+                format!("{names} cannot write to dir"),
+                "free some space there".to_owned(),
+            );
         }
-        let lost =
-            names(seen, |member| seen.voters.contains(&member.id) && seen.unreachable.contains(&member.id));
+        let lost = names(seen, |member| {
+            seen.voters.contains(&member.id) && seen.unreachable.contains(&member.id)
+        });
         return match lost.filter(|_| 2 * working <= seen.voters.len()) {
             Some(names) => down(
-                format!("{working} of {} voters are reachable, too few for a leader", seen.voters.len()),
-                format!("start {names}; if they are lost for good, run `larder cluster recover --force`"),
+                format!(
+                    "{working} of {} voters are reachable, too few for a leader",
+                    seen.voters.len()
+                ),
+                format!(
+                    "start {names}; if they are lost for good, run `larder cluster recover --force`"
+                ),
             ),
             None if table.members.is_empty() => down(
                 format!("this node does not serve: {reason}"),
-                "start the other nodes; if they run, check cluster-seeds and read this node's log".to_owned(),
+                "start the other nodes; if they run, check cluster-seeds and read this node's log"
+                    .to_owned(),
             ),
             None => down(
                 format!("this node does not serve: {reason}"),
@@ -122,10 +150,16 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
             ),
         };
     }
-    let is_serving =
-        |owner: u16| table.members.get(usize::from(owner)).is_some_and(|owner| is_up(seen, owner));
+    let is_serving = |owner: u16| {
+        table
+            .members
+            .get(usize::from(owner))
+            .is_some_and(|owner| is_up(seen, owner))
+    };
     let served = table.slots_where(|range| is_serving(range.owner));
-    let unserved = SlotSet::hash_slots().union(&table.used_databases()).without(&served);
+    let unserved = SlotSet::hash_slots()
+        .union(&table.used_databases())
+        .without(&served);
     if unserved.is_empty() {
         return None;
     }
@@ -141,9 +175,14 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
 /// The reason why a cluster that serves all slots needs attention, if it does.
 fn weakness(seen: &Observations<'_>) -> Option<Health> {
     let table = seen.table;
-    let degraded =
-        |reason: String, next_step: &str| Some(Health::new(HealthStatus::Degraded, reason, next_step));
-    let up = table.members.iter().filter(|member| is_up(seen, member)).count();
+    let degraded = |reason: String, next_step: &str| {
+        Some(Health::new(HealthStatus::Degraded, reason, next_step))
+    };
+    let up = table
+        .members
+        .iter()
+        .filter(|member| is_up(seen, member))
+        .count();
     let count = format!("{up} of {} nodes serve", table.members.len());
     let has_failed = |member: &Member| !is_up(seen, member) && !member.is_restarting();
     if let Some(first) = table.members.iter().find(|member| has_failed(member)) {
@@ -160,11 +199,21 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
         );
     }
     if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
-        return degraded(format!("{names} cannot write to dir"), "free some space there");
+        return degraded(
+            format!("{names} cannot write to dir"),
+            "free some space there",
+        );
     }
-    let working = seen.voters.iter().filter(|id| table.member(**id).is_some()).count();
+    let working = seen
+        .voters
+        .iter()
+        .filter(|id| table.member(**id).is_some())
+        .count();
     if let Some(reason) = missing_voters(table, working).filter(|_| !seen.voters.is_empty()) {
-        return degraded(reason, "wait; if it lasts, check the disk and the connections of the newest node");
+        return degraded(
+            reason,
+            "wait; if it lasts, check the disk and the connections of the newest node",
+        );
     }
     let lacking = table.under_replicated_slots();
     if lacking.is_empty() {
@@ -176,8 +225,9 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     )
 }
 
-/// The health status that broken links give the node `own`, if there are any. It is `down` while a gateway fails for some
-/// slots, except that a node which has stepped aside counts only in its own health status.
+/// The health status that broken links give the node `own`, if there are any. It is `down` while a
+/// gateway fails for some slots, except that a node which has stepped aside counts only in its own
+/// health status.
 pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
     let links = table.broken_links();
     let mut phrases = Vec::new();
@@ -186,31 +236,45 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
         if !table.is_link_broken(to.id, from.id) {
             phrases.push(format!("{} cannot reach {}", from.name, to.name));
         } else if (&from.name, from.id) < (&to.name, to.id) {
-            phrases.push(format!("{} and {} cannot reach each other", from.name, to.name));
+            phrases.push(format!(
+                "{} and {} cannot reach each other",
+                from.name, to.name
+            ));
         }
         ports.push(format!("{} ({})", to.name, to.peer_address));
     }
     let reason = listed(phrases, ", ")?;
-    let next_step =
-        format!("open the cluster-port of {} to all nodes, or repair the network", listed(ports, " and ")?);
-    let counts =
-        |member: &&Member| (member.weight > 0 || member.id == own) && table.is_gateway_cut_off(member.id);
+    let next_step = format!(
+        "open the cluster-port of {} to all nodes, or repair the network",
+        listed(ports, " and ")?
+    );
+    let counts = |member: &&Member| {
+        (member.weight > 0 || member.id == own) && table.is_gateway_cut_off(member.id)
+    };
     let failing: Vec<&Member> = links.iter().map(|link| link.from).filter(counts).collect();
     let mut slots = SlotSet::default();
     for member in &failing {
         slots = slots.union(&table.slots_cut_off_from(member.id));
     }
-    Some(match listed(failing.iter().map(|member| member.name.clone()).collect(), " and ") {
-        Some(names) => {
-            let reason =
-                format!("{reason}; {} not served at the gateway of {names}", with_verb(&slots, "is", "are"));
-            Health::new(HealthStatus::Down, reason, next_step)
-        }
-        None => Health::new(HealthStatus::Degraded, reason, next_step),
-    })
+    Some(
+        match listed(
+            failing.iter().map(|member| member.name.clone()).collect(),
+            " and ",
+        ) {
+            Some(names) => {
+                let reason = format!(
+                    "{reason}; {} not served at the gateway of {names}",
+                    with_verb(&slots, "is", "are")
+                );
+                Health::new(HealthStatus::Down, reason, next_step)
+            }
+            None => Health::new(HealthStatus::Degraded, reason, next_step),
+        },
+    )
 }
 
-/// The first of these texts in alphabetical order, each once, and the number of the others; `None` if there are none.
+/// The first of these texts in alphabetical order, each once, and the number of the others; `None`
+/// if there are none.
 fn listed(mut texts: Vec<String>, separator: &str) -> Option<String> {
     texts.sort();
     texts.dedup();
@@ -221,7 +285,8 @@ fn listed(mut texts: Vec<String>, separator: &str) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(separator))
 }
 
-/// A sentence on the selected members, which are not up. One that the table lists as present may run behind a broken link.
+/// A sentence on the selected members, which are not up. One that the table lists as present may
+/// run behind a broken link.
 fn failures(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
     let absent = names(seen, |member| is_selected(member) && !member.is_present());
     let silent = names(seen, |member| is_selected(member) && member.is_present());
@@ -234,8 +299,17 @@ fn failures(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> O
 pub(super) fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
     let hash_slots = slots.hash_part().len();
     let mut subjects = Vec::from_iter((hash_slots > 0).then(|| counted(hash_slots as u64, "slot")));
-    subjects.extend(slots.database_part().iter().map(|slot| format!("database {}", slot.database())));
-    let verb = if hash_slots <= 1 && subjects.len() == 1 { singular } else { plural };
+    subjects.extend(
+        slots
+            .database_part()
+            .iter()
+            .map(|slot| format!("database {}", slot.database())),
+    );
+    let verb = if hash_slots <= 1 && subjects.len() == 1 {
+        singular
+    } else {
+        plural
+    };
     format!("{} {verb}", subjects.join(" and "))
 }
 
@@ -245,8 +319,15 @@ fn is_up(seen: &Observations<'_>, member: &Member) -> bool {
 
 /// The names of the selected members; `None` if there are none.
 fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
-    let selected = seen.table.members.iter().filter(|member| is_selected(member));
-    listed(selected.map(|member| member.name.clone()).collect(), " and ")
+    let selected = seen
+        .table
+        .members
+        .iter()
+        .filter(|member| is_selected(member));
+    listed(
+        selected.map(|member| member.name.clone()).collect(),
+        " and ",
+    )
 }
 
 #[cfg(test)]
@@ -268,7 +349,10 @@ mod tests {
         let member = |number: u8| Member {
             name: format!("cache-{number}"),
             ..Member::new(
-                NodeProcess { id: id(number), incarnation: 1 },
+                NodeProcess {
+                    id: id(number),
+                    incarnation: 1,
+                },
                 SocketAddr::from(([10, 0, 0, number], 1)),
             )
         };
@@ -282,26 +366,52 @@ mod tests {
             in_sync: NO_REPLICAS,
             decided_at: 1,
         };
-        SlotTable { members: (1..=3).map(member).collect(), ranges: vec![all], ..SlotTable::default() }
+        SlotTable {
+            members: (1..=3).map(member).collect(),
+            ranges: vec![all],
+            ..SlotTable::default()
+        }
     }
 
     fn seen<'a>(table: &'a SlotTable, voters: &'a [NodeId]) -> Observations<'a> {
-        Observations { table, voters, unreachable: &[], unable_to_vote: &[], missing_lease: None }
+        Observations {
+            table,
+            voters,
+            unreachable: &[],
+            unable_to_vote: &[],
+            missing_lease: None,
+        }
     }
 
     #[track_caller]
     fn check(health: &Health, status: HealthStatus, survivable_failures: usize, reason: &str) {
-        assert_eq!((health.status, health.survivable_failures), (status, survivable_failures), "{health:?}");
+        assert_eq!(
+            (health.status, health.survivable_failures),
+            (status, survivable_failures),
+            "{health:?}"
+        );
         assert!(health.reason.contains(reason), "{health:?}");
-        assert_eq!(health.next_step.is_empty(), status == HealthStatus::Ok, "{health:?}");
+        assert_eq!(
+            health.next_step.is_empty(),
+            status == HealthStatus::Ok,
+            "{health:?}"
+        );
     }
 
     #[test]
     fn absent_members_are_named() {
         let voters = [1, 2, 3].map(id);
         let mut table = table();
-        check(&assess(&seen(&table, &voters)), HealthStatus::Ok, 1, "3 nodes serve");
-        table.members[2].absence = Some(Absence { wait_s: 10, ..Absence::default() });
+        check(
+            &assess(&seen(&table, &voters)),
+            HealthStatus::Ok,
+            1,
+            "3 nodes serve",
+        );
+        table.members[2].absence = Some(Absence {
+            wait_s: 10,
+            ..Absence::default()
+        });
         check(
             &assess(&seen(&table, &voters)),
             HealthStatus::Degraded,
@@ -309,7 +419,12 @@ mod tests {
             "2 of 3 nodes serve; cache-3 went down",
         );
         table.members[2].state = MembershipState::Restarting;
-        check(&assess(&seen(&table, &voters)), HealthStatus::Degraded, 0, "stopped for a restart");
+        check(
+            &assess(&seen(&table, &voters)),
+            HealthStatus::Degraded,
+            0,
+            "stopped for a restart",
+        );
         table.members[0].absence = table.members[2].absence.take();
         check(
             &assess(&seen(&table, &voters)),
@@ -326,18 +441,28 @@ mod tests {
         let all_well = seen(&table, &voters);
         let last = &voters[2..];
         check(
-            &assess(&Observations { unreachable: &voters[..1], ..all_well }),
+            &assess(&Observations {
+                unreachable: &voters[..1],
+                ..all_well
+            }),
             HealthStatus::Down,
             0,
             "cache-1",
         );
         check(
-            &assess(&Observations { unable_to_vote: last, ..all_well }),
+            &assess(&Observations {
+                unable_to_vote: last,
+                ..all_well
+            }),
             HealthStatus::Degraded,
             0,
             "cannot write",
         );
-        let alone = Observations { unreachable: &voters[1..], missing_lease: Some("no leader"), ..all_well };
+        let alone = Observations {
+            unreachable: &voters[1..],
+            missing_lease: Some("no leader"),
+            ..all_well
+        };
         check(&assess(&alone), HealthStatus::Down, 0, "1 of 3 voters");
     }
 }

@@ -1,8 +1,8 @@
 //! Ids of nodes and clusters.
 //!
-//! A node id has 20 random bytes and is shown as 40 hex digits, as in Redis. It lives as long as the node's
-//! data directory, or as long as the process if there is none. A cluster id is drawn once, at bootstrap, and
-//! never changes: two clusters never merge.
+//! A node id has 20 random bytes and is shown as 40 hex digits, as in Redis. It lives as long as
+//! the node's data directory, or as long as the process if there is none. A cluster id is drawn
+//! once, at bootstrap, and never changes: two clusters never merge.
 
 use std::fmt;
 

@@ -1,23 +1,28 @@
-//! Decisions of a cluster as pure functions and state machines: state and messages in, decisions out.
+//! Decisions of a cluster as pure functions and state machines: state and messages in, decisions
+//! out.
 //!
-//! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the same input,
-//! and the models and simulations of the tests run the production code. `src/peer` executes the decisions.
-//! `README.md` explains the design and defines the rules R1 to R20, to which the code refers.
+//! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the
+//! same input, and the models and simulations of the tests run the production code. `src/peer`
+//! executes the decisions. `README.md` explains the design and defines the rules R1 to R20, to
+//! which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
-//! - [`slot_table`]: members, the owners and replicas of slots, and the changes that Raft replicates.
+//! - [`slot_table`]: members, the owners and replicas of slots, and the changes that Raft
+//!   replicates.
 //! - [`copies`]: the state of each replica's copy of a slot, at the primary and at the replica.
 //! - [`slot_set`]: sets of slots.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.
 //! - [`replica_placement`]: the replicas that each slot should have.
 //! - [`databases`]: the owners and replicas of the databases 1 to 15.
-//! - [`rebalance`]: the leader's placement after a change of the members, and the hand-overs that lead to it.
+//! - [`rebalance`]: the leader's placement after a change of the members, and the hand-overs that
+//!   lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
 //! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
 //! - [`health`]: the health status of the cluster, for operators.
-//! - [`forecast`]: whether a node may drain or stop now, and the keys or the quorum that this would cost.
+//! - [`forecast`]: whether a node may drain or stop now, and the keys or the quorum that this would
+//!   cost.
 //! - [`lease`]: the leader's record of leases, which decides when a node is dead.
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.
 //! - [`voters`]: the members that take part in Raft.

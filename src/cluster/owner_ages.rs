@@ -1,14 +1,16 @@
 //! Ages of the slot owners. They delay the share of a new node until clients know the node.
 //!
-//! Some clients refresh their slot table only every few seconds, and ignore nodes without slots. A command on a
-//! slot that has moved to a node unknown to them waits or fails. So a new node first gets a single slot, and its
-//! share after `cluster-join-delay`. Its age counts from that first slot, which makes it visible.
+//! Some clients refresh their slot table only every few seconds, and ignore nodes without slots. A
+//! command on a slot that has moved to a node unknown to them waits or fails. So a new node first
+//! gets a single slot, and its share after `cluster-join-delay`. Its age counts from that first
+//! slot, which makes it visible.
 //!
-//! Every node measures the ages, so that they survive a change of leader. For owners that a process finds at its
-//! start, they count from there. No node waits while all owners are new: clients of a cluster that was just
-//! created, or whose nodes have all restarted, know none of them.
+//! Every node measures the ages, so that they survive a change of leader. For owners that a process
+//! finds at its start, they count from there. No node waits while all owners are new: clients of a
+//! cluster that was just created, or whose nodes have all restarted, know none of them.
 //!
-//! A member that loses all its slots keeps its age for `cluster-join-delay`, because clients still know it.
+//! A member that loses all its slots keeps its age for `cluster-join-delay`, because clients still
+//! know it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,16 +31,29 @@ struct Age {
 }
 
 impl OwnerAges {
-    /// Records the owners of the current table. Clients forget a node without slots after `delay_ms`.
+    /// Records the owners of the current table. Clients forget a node without slots after
+    /// `delay_ms`.
     pub fn update(&mut self, table: &SlotTable, delay_ms: u64, now_ms: u64) {
-        self.owners.retain(|_, age| now_ms <= age.until_ms.get_or_insert(now_ms).saturating_add(delay_ms));
-        for (member, _) in table.members.iter().zip(table.slot_counts()).filter(|(_, slots)| *slots > 0) {
-            self.owners.entry(member.id).or_insert(Age { since_ms: now_ms, until_ms: None }).until_ms = None;
+        self.owners
+            .retain(|_, age| now_ms <= age.until_ms.get_or_insert(now_ms).saturating_add(delay_ms));
+        for (member, _) in table
+            .members
+            .iter()
+            .zip(table.slot_counts())
+            .filter(|(_, slots)| *slots > 0)
+        {
+            self.owners
+                .entry(member.id)
+                .or_insert(Age {
+                    since_ms: now_ms,
+                    until_ms: None,
+                })
+                .until_ms = None;
         }
     }
 
-    /// Members that clients may not know yet, because they have owned slots for less than `delay_ms`. None if
-    /// there is no older member that can own slots.
+    /// Members that clients may not know yet, because they have owned slots for less than
+    /// `delay_ms`. None if there is no older member that can own slots.
     pub fn newcomers(&self, table: &SlotTable, delay_ms: u64, now_ms: u64) -> BTreeSet<NodeId> {
         if delay_ms == 0 {
             return BTreeSet::new();
@@ -47,9 +62,16 @@ impl OwnerAges {
             let age = self.owners.get(&member.id);
             age.is_none_or(|age| now_ms < age.since_ms.saturating_add(delay_ms))
         };
-        let (new, known): (Vec<&Member>, Vec<&Member>) =
-            table.members.iter().filter(|member| member.accepts_slots()).partition(is_new);
-        if known.is_empty() { BTreeSet::new() } else { new.iter().map(|member| member.id).collect() }
+        let (new, known): (Vec<&Member>, Vec<&Member>) = table
+            .members
+            .iter()
+            .filter(|member| member.accepts_slots())
+            .partition(is_new);
+        if known.is_empty() {
+            BTreeSet::new()
+        } else {
+            new.iter().map(|member| member.id).collect()
+        }
     }
 }
 
@@ -76,7 +98,11 @@ mod tests {
     impl Cluster {
         /// A cluster of `count` nodes that clients know.
         fn of(count: u8) -> Self {
-            let mut cluster = Self { table: table_of(count), ages: OwnerAges::default(), now_ms: 0 };
+            let mut cluster = Self {
+                table: table_of(count),
+                ages: OwnerAges::default(),
+                now_ms: 0,
+            };
             cluster.pass(DELAY_MS + ROUND_MS);
             cluster
         }
@@ -89,7 +115,8 @@ mod tests {
             self.apply(&new_state(&self.table, number, MembershipState::Draining));
         }
 
-        /// Advances the time. No member may get a second slot from an active node before clients know it.
+        /// Advances the time. No member may get a second slot from an active node before clients
+        /// know it.
         fn pass(&mut self, ms: u64) {
             let until_ms = self.now_ms + ms;
             while self.now_ms < until_ms {
@@ -98,12 +125,20 @@ mod tests {
                 let newcomers = self.ages.newcomers(&self.table, DELAY_MS, self.now_ms);
                 let before = self.table.clone();
                 run_primaries(&mut self.table, &newcomers);
-                let of_active =
-                    before.slots_where(|range| before.owner(range.start).is_some_and(Member::is_active));
+                let of_active = before
+                    .slots_where(|range| before.owner(range.start).is_some_and(Member::is_active));
                 for id in newcomers {
                     let owned = before.owned_slots(id);
-                    let received = self.table.owned_slots(id).without(&owned).intersection(&of_active).len();
-                    assert!(received <= usize::from(owned.is_empty()), "{received} slots to a new member");
+                    let received = self
+                        .table
+                        .owned_slots(id)
+                        .without(&owned)
+                        .intersection(&of_active)
+                        .len();
+                    assert!(
+                        received <= usize::from(owned.is_empty()),
+                        "{received} slots to a new member"
+                    );
                 }
             }
         }
@@ -131,7 +166,11 @@ mod tests {
 
     #[test]
     fn the_first_members_get_their_share_at_once() {
-        let mut cluster = Cluster { table: table_of(1), ages: OwnerAges::default(), now_ms: 0 };
+        let mut cluster = Cluster {
+            table: table_of(1),
+            ages: OwnerAges::default(),
+            now_ms: 0,
+        };
         cluster.pass(ROUND_MS);
         cluster.apply(&TableChange::Join(member(1)));
         cluster.apply(&TableChange::Join(member(2)));
@@ -148,7 +187,10 @@ mod tests {
             cluster.apply(&TableChange::Join(member(1)));
             cluster.pass(ROUND_MS);
             let returned = cluster.slots_of(1);
-            assert!((slots..=slots + 1).contains(&returned), "{returned} slots after {absent_ms} ms");
+            assert!(
+                (slots..=slots + 1).contains(&returned),
+                "{returned} slots after {absent_ms} ms"
+            );
         }
     }
 

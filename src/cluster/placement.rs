@@ -1,15 +1,17 @@
-//! Placement: assigns each slot to a node by consistent hashing with bounded loads. The bound is the exact fair
-//! share, and the previous owners keep as many slots as possible.
+//! Placement: assigns each slot to a node by consistent hashing with bounded loads. The bound is
+//! the exact fair share, and the previous owners keep as many slots as possible.
 //!
 //! It guarantees for all previous owners and candidates:
-//! - Each candidate owns exactly its quota ([`quotas`]), which is within one slot of its fair share.
-//! - As few slots as possible change their owner: those without a live owner and those above a quota.
+//! - Each candidate owns exactly its quota ([`quotas`]), which is within one slot of its fair
+//!   share.
+//! - As few slots as possible change their owner: those without a live owner and those above a
+//!   quota.
 //! - Slots stay in long ranges: one per node in a new cluster, and at most two after one join.
 //! - The result depends on the candidates' ids, not on their order.
 //!
-//! The result depends on the arguments alone. Only the leader computes it, so the algorithm may differ between
-//! releases. It takes O(slots × log slots): 0.1 ms for 500 nodes, 0.3 ms
-//! for a table in 16,384 pieces.
+//! The result depends on the arguments alone. Only the leader computes it, so the algorithm may
+//! differ between releases. It takes O(slots × log slots): 0.1 ms for 500 nodes, 0.3 ms for a table
+//! in 16,384 pieces.
 
 use larder_base::slot::SLOT_COUNT;
 use std::cmp::Reverse;
@@ -30,15 +32,16 @@ pub struct Candidate {
     pub zone: u64,
 }
 
-/// Computes the owner of each slot as an index into `candidates`, or [`NO_OWNER`] for all if every weight is 0.
+/// Computes the owner of each slot as an index into `candidates`, or [`NO_OWNER`] for all if every
+/// weight is 0.
 ///
-/// `owners` has the previous owners as [`SLOT_COUNT`] indices into the same `candidates`. [`NO_OWNER`], an
-/// index out of range and a missing entry mean that the slot has no live owner. Only the first 65,535
-/// candidates can own a slot, because the indices have 16 bits.
+/// `owners` has the previous owners as [`SLOT_COUNT`] indices into the same `candidates`.
+/// [`NO_OWNER`], an index out of range and a missing entry mean that the slot has no live owner.
+/// Only the first 65,535 candidates can own a slot, because the indices have 16 bits.
 pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
     let candidates = &candidates[..candidates.len().min(usize::from(NO_OWNER))];
-    // From here on, a node is identified by its rank on the ring, which does not depend on the order of
-    // `candidates`.
+    // From here on, a node is identified by its rank on the ring, which does not depend on the
+    // order of `candidates`.
     let ring = ring_order(candidates);
     let quota = quotas(candidates);
     let quota: Vec<u32> = ring.iter().map(|&index| quota[index]).collect();
@@ -61,22 +64,33 @@ pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
         extend_neighbours(&mut table, &mut need);
         fill(&mut table, &need);
     }
-    table.iter().map(|&rank| ring.get(usize::from(rank)).map_or(NO_OWNER, |&index| index as u16)).collect()
+    table
+        .iter()
+        .map(|&rank| {
+            ring.get(usize::from(rank))
+                .map_or(NO_OWNER, |&index| index as u16)
+        })
+        .collect()
 }
 
-/// Number of slots for each candidate: its share by weight, rounded by largest remainder. Ties go to the first
-/// on the ring. The sum is [`SLOT_COUNT`], or 0 if every weight is 0.
+/// Number of slots for each candidate: its share by weight, rounded by largest remainder. Ties go
+/// to the first on the ring. The sum is [`SLOT_COUNT`], or 0 if every weight is 0.
 pub(crate) fn quotas(candidates: &[Candidate]) -> Vec<u32> {
-    let total: u128 = candidates.iter().map(|candidate| u128::from(candidate.weight)).sum();
+    let total: u128 = candidates
+        .iter()
+        .map(|candidate| u128::from(candidate.weight))
+        .sum();
     if total == 0 {
         return vec![0; candidates.len()];
     }
     let share = |index: usize| u128::from(candidates[index].weight) * SLOT_COUNT as u128;
-    let mut quota: Vec<u32> = (0..candidates.len()).map(|index| (share(index) / total) as u32).collect();
+    let mut quota: Vec<u32> = (0..candidates.len())
+        .map(|index| (share(index) / total) as u32)
+        .collect();
     let left = SLOT_COUNT - quota.iter().sum::<u32>() as usize;
     let mut order = ring_order(candidates);
-    // The sort is stable, so equal remainders stay in ring order. More remainders are above zero than slots are
-    // left.
+    // The sort is stable, so equal remainders stay in ring order. More remainders are above zero
+    // than slots are left.
     order.sort_by_key(|&index| Reverse(share(index) % total));
     for &index in &order[..left] {
         quota[index] += 1;
@@ -110,11 +124,13 @@ pub(super) fn splitmix64(value: u64) -> u64 {
 /// Maximal ranges of slots with the same owner, ascending.
 fn owner_ranges(table: &[u16]) -> impl Iterator<Item = (u16, Range<usize>)> {
     let mut start = 0;
-    table.chunk_by(|left, right| left == right).map(move |slots| {
-        let range = start..start + slots.len();
-        start = range.end;
-        (slots[0], range)
-    })
+    table
+        .chunk_by(|left, right| left == right)
+        .map(move |slots| {
+            let range = start..start + slots.len();
+            start = range.end;
+            (slots[0], range)
+        })
 }
 
 /// Frees the slots that each rank owns above its quota. Returns how many slots each rank lacks.
@@ -125,9 +141,15 @@ fn release_surplus(table: &mut [u16], quota: &[u32]) -> Vec<u32> {
             owned[usize::from(rank)].push(range);
         }
     }
-    let have: Vec<u32> =
-        owned.iter().map(|ranges| ranges.iter().map(|range| range.len() as u32).sum()).collect();
-    let need: Vec<u32> = quota.iter().zip(&have).map(|(quota, have)| quota.saturating_sub(*have)).collect();
+    let have: Vec<u32> = owned
+        .iter()
+        .map(|ranges| ranges.iter().map(|range| range.len() as u32).sum())
+        .collect();
+    let need: Vec<u32> = quota
+        .iter()
+        .zip(&have)
+        .map(|(quota, have)| quota.saturating_sub(*have))
+        .collect();
     for (rank, ranges) in owned.into_iter().enumerate() {
         let surplus = have[rank].saturating_sub(quota[rank]);
         if surplus > 0 {
@@ -137,9 +159,9 @@ fn release_surplus(table: &mut [u16], quota: &[u32]) -> Vec<u32> {
     need
 }
 
-/// Frees `surplus` slots of the node that owns `ranges`. Ranges next to free slots, or to a rank that lacks
-/// slots, come first, then shorter ones. Whole ranges are freed while they fit, and then one is cut. That keeps
-/// the number of ranges low on both sides.
+/// Frees `surplus` slots of the node that owns `ranges`. Ranges next to free slots, or to a rank
+/// that lacks slots, come first, then shorter ones. Whole ranges are freed while they fit, and then
+/// one is cut. That keeps the number of ranges low on both sides.
 fn release(table: &mut [u16], need: &[u32], mut ranges: Vec<Range<usize>>, mut surplus: usize) {
     let is_open = |table: &[u16], slot: Option<usize>| {
         let rank = slot.and_then(|slot| table.get(slot)).copied();
@@ -159,10 +181,16 @@ fn release(table: &mut [u16], need: &[u32], mut ranges: Vec<Range<usize>>, mut s
         }
         !whole
     });
-    let touching = ranges.iter().find(|range| before(table, range) || after(table, range));
+    let touching = ranges
+        .iter()
+        .find(|range| before(table, range) || after(table, range));
     if let Some(range) = touching.or(ranges.first()).cloned() {
         let at_start = before(table, &range) && !after(table, &range);
-        let cut = if at_start { range.start..range.start + surplus } else { range.end - surplus..range.end };
+        let cut = if at_start {
+            range.start..range.start + surplus
+        } else {
+            range.end - surplus..range.end
+        };
         table[cut].fill(NO_OWNER);
     }
 }
@@ -179,8 +207,10 @@ fn cut_arcs(table: &mut [u16], quota: &[u32]) {
 
 /// Ranges without an owner, longest first.
 fn free_ranges(table: &[u16]) -> Vec<Range<usize>> {
-    let mut free: Vec<Range<usize>> =
-        owner_ranges(table).filter(|(rank, _)| *rank == NO_OWNER).map(|(_, range)| range).collect();
+    let mut free: Vec<Range<usize>> = owner_ranges(table)
+        .filter(|(rank, _)| *rank == NO_OWNER)
+        .map(|(_, range)| range)
+        .collect();
     free.sort_by_key(|range| (Reverse(range.len()), range.start));
     free
 }
@@ -215,8 +245,9 @@ fn claim_slots(need: &mut [u32], rank: u16, free: usize) -> usize {
 /// Assigns the longest free ranges to the ranks that lack most. Ties go to the first on the ring.
 fn fill(table: &mut [u16], need: &[u32]) {
     let lacking = need.iter().enumerate().filter(|(_, need)| **need > 0);
-    let mut lacking: BinaryHeap<(u32, Reverse<u16>)> =
-        lacking.map(|(rank, &need)| (need, Reverse(rank as u16))).collect();
+    let mut lacking: BinaryHeap<(u32, Reverse<u16>)> = lacking
+        .map(|(rank, &need)| (need, Reverse(rank as u16)))
+        .collect();
     for range in free_ranges(table) {
         let mut rest = &mut table[range];
         while !rest.is_empty()
@@ -239,10 +270,13 @@ mod tests {
     use larder_base::rng::Rng;
     use larder_base::slot::SLOT_COUNT;
     use proptest::collection::vec;
-    use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
+    use proptest::prelude::{
+        ProptestConfig, any, prop_assert, prop_assert_eq, prop_oneof, proptest,
+    };
     use proptest::strategy::{Just, Strategy};
 
-    /// Cluster whose nodes join and leave. The table has node numbers, so that steps can be compared.
+    /// Cluster whose nodes join and leave. The table has node numbers, so that steps can be
+    /// compared.
     struct Cluster {
         /// Node numbers and weights.
         members: Vec<(u32, u64)>,
@@ -255,11 +289,18 @@ mod tests {
     fn candidate(node: u32, weight: u64) -> Candidate {
         let mut id = [0; 20];
         id[16..].copy_from_slice(&node.to_be_bytes());
-        Candidate { id, weight, zone: 0 }
+        Candidate {
+            id,
+            weight,
+            zone: 0,
+        }
     }
 
     fn candidates_of(weights: &[u64]) -> Vec<Candidate> {
-        (0..).zip(weights).map(|(node, &weight)| candidate(node, weight)).collect()
+        (0..)
+            .zip(weights)
+            .map(|(node, &weight)| candidate(node, weight))
+            .collect()
     }
 
     fn counts(owners: &[u16], nodes: usize) -> Vec<u32> {
@@ -277,25 +318,39 @@ mod tests {
         let total: u64 = candidates.iter().map(|candidate| candidate.weight).sum();
         let share = |weight: u64| SLOT_COUNT as f64 * weight as f64 / total as f64;
         let have = counts(owners, candidates.len());
-        let weighty = candidates.iter().zip(have).filter(|(candidate, _)| candidate.weight > 0);
-        weighty.map(|(candidate, have)| f64::from(have) / share(candidate.weight)).fold(0.0, f64::max)
+        let weighty = candidates
+            .iter()
+            .zip(have)
+            .filter(|(candidate, _)| candidate.weight > 0);
+        weighty
+            .map(|(candidate, have)| f64::from(have) / share(candidate.weight))
+            .fold(0.0, f64::max)
     }
 
     impl Cluster {
         fn new(weights: &[u64]) -> Self {
             let members = (0..).zip(weights.iter().copied()).collect();
-            let mut cluster = Self { members, table: vec![NOBODY; SLOT_COUNT] };
+            let mut cluster = Self {
+                members,
+                table: vec![NOBODY; SLOT_COUNT],
+            };
             cluster.place_slots();
             cluster
         }
 
         fn candidates(&self) -> Vec<Candidate> {
-            self.members.iter().map(|&(node, weight)| candidate(node, weight)).collect()
+            self.members
+                .iter()
+                .map(|&(node, weight)| candidate(node, weight))
+                .collect()
         }
 
         fn owners(&self) -> Vec<u16> {
             let index = |node: u32| self.members.iter().position(|&(member, _)| member == node);
-            self.table.iter().map(|&node| index(node).map_or(NO_OWNER, |index| index as u16)).collect()
+            self.table
+                .iter()
+                .map(|&node| index(node).map_or(NO_OWNER, |index| index as u16))
+                .collect()
         }
 
         /// Places the slots, checks the guarantees, and returns how many slots changed their owner.
@@ -303,8 +358,12 @@ mod tests {
             let owners = self.owners();
             let candidates = self.candidates();
             let placed = place(&owners, &candidates);
-            let moved = check(&owners, &candidates, &placed).unwrap_or_else(|error| panic!("{error}"));
-            self.table = placed.iter().map(|&index| self.members[usize::from(index)].0).collect();
+            let moved =
+                check(&owners, &candidates, &placed).unwrap_or_else(|error| panic!("{error}"));
+            self.table = placed
+                .iter()
+                .map(|&index| self.members[usize::from(index)].0)
+                .collect();
             moved
         }
 
@@ -327,23 +386,37 @@ mod tests {
         }
     }
 
-    /// Checks the guarantees for a table with some weight. Returns how many slots changed their owner.
+    /// Checks the guarantees for a table with some weight. Returns how many slots changed their
+    /// owner.
     fn check(owners: &[u16], candidates: &[Candidate], placed: &[u16]) -> Result<usize, String> {
         let quota = quotas(candidates);
         let have = counts(placed, candidates.len());
         if have != quota {
             return Err(format!("owned {have:?}, quotas {quota:?}"));
         }
-        let total: u128 = candidates.iter().map(|candidate| u128::from(candidate.weight)).sum();
+        let total: u128 = candidates
+            .iter()
+            .map(|candidate| u128::from(candidate.weight))
+            .sum();
         for (candidate, have) in candidates.iter().zip(&have) {
             let share = u128::from(candidate.weight) * SLOT_COUNT as u128;
             if (u128::from(*have) * total).abs_diff(share) >= total {
-                return Err(format!("{have} slots are not within one slot of the share of {candidate:?}"));
+                return Err(format!(
+                    "{have} slots are not within one slot of the share of {candidate:?}"
+                ));
             }
         }
         let before = counts(owners, candidates.len());
-        let minimum: u32 = quota.iter().zip(&before).map(|(quota, had)| quota.saturating_sub(*had)).sum();
-        let moved = owners.iter().zip(placed).filter(|(old, new)| old != new).count();
+        let minimum: u32 = quota
+            .iter()
+            .zip(&before)
+            .map(|(quota, had)| quota.saturating_sub(*had))
+            .sum();
+        let moved = owners
+            .iter()
+            .zip(placed)
+            .filter(|(old, new)| old != new)
+            .count();
         if moved != minimum as usize {
             return Err(format!("{moved} slots moved, although {minimum} suffice"));
         }
@@ -358,13 +431,28 @@ mod tests {
         for nodes in [1, 3, 5, 10, 50, 100, 500] {
             let mut cluster = Cluster::new(&vec![1; nodes]);
             assert_eq!(cluster.ranges(), nodes);
-            let bound = if nodes < 500 { 1.01 } else { 1.01 + nodes as f64 / SLOT_COUNT as f64 };
+            let bound = if nodes < 500 {
+                1.01
+            } else {
+                1.01 + nodes as f64 / SLOT_COUNT as f64
+            };
             assert!(cluster.balance() <= bound, "{nodes}: {}", cluster.balance());
             let moved = cluster.join(10_000, 1);
-            assert!(moved <= SLOT_COUNT.div_ceil(nodes + 1), "{nodes}: {moved} moved");
-            assert!(cluster.ranges() <= 2 * nodes, "{nodes}: {} ranges", cluster.ranges());
+            assert!(
+                moved <= SLOT_COUNT.div_ceil(nodes + 1),
+                "{nodes}: {moved} moved"
+            );
+            assert!(
+                cluster.ranges() <= 2 * nodes,
+                "{nodes}: {} ranges",
+                cluster.ranges()
+            );
             let lost = cluster.table.iter().filter(|&&node| node == 0).count();
-            assert_eq!(cluster.leave(0), lost, "{nodes}: only the slots of the leaving node move");
+            assert_eq!(
+                cluster.leave(0),
+                lost,
+                "{nodes}: only the slots of the leaving node move"
+            );
         }
     }
 
@@ -379,7 +467,11 @@ mod tests {
         assert_eq!(cluster.place_slots(), SLOT_COUNT * 5 / 12 - 2048 + 1);
         for repeats in [1, 2, 12, 25] {
             let cluster = Cluster::new(&[1, 1, 2, 4].repeat(repeats));
-            assert!(cluster.balance() <= 1.01, "{repeats}: {}", cluster.balance());
+            assert!(
+                cluster.balance() <= 1.01,
+                "{repeats}: {}",
+                cluster.balance()
+            );
         }
     }
 
@@ -388,7 +480,10 @@ mod tests {
         let mut cluster = Cluster::new(&[1, 1, 1, 0]);
         assert!(!cluster.table.contains(&3));
         cluster.members[0].1 = 0;
-        assert_eq!(cluster.place_slots(), quotas(&candidates_of(&[1, 1, 1]))[0] as usize);
+        assert_eq!(
+            cluster.place_slots(),
+            quotas(&candidates_of(&[1, 1, 1]))[0] as usize
+        );
         assert!(!cluster.table.contains(&0));
         // Without any previous owner, the result is that of a new cluster.
         cluster.members = vec![(0, 0), (7, 1), (8, 1)];
@@ -396,7 +491,10 @@ mod tests {
         assert_eq!(cluster.ranges(), 2);
 
         let weightless = candidates_of(&[0, 0]);
-        assert_eq!(place(&[0; SLOT_COUNT], &weightless), vec![NO_OWNER; SLOT_COUNT]);
+        assert_eq!(
+            place(&[0; SLOT_COUNT], &weightless),
+            vec![NO_OWNER; SLOT_COUNT]
+        );
         assert_eq!(place(&[], &[]), vec![NO_OWNER; SLOT_COUNT]);
         assert_eq!(quotas(&weightless), [0, 0]);
     }
@@ -405,7 +503,13 @@ mod tests {
     fn some_of_more_nodes_than_slots_own_nothing() {
         let candidates = candidates_of(&vec![1; SLOT_COUNT + 100]);
         let placed = place(&[], &candidates);
-        assert_eq!(counts(&placed, candidates.len()).iter().filter(|&&have| have == 1).count(), SLOT_COUNT);
+        assert_eq!(
+            counts(&placed, candidates.len())
+                .iter()
+                .filter(|&&have| have == 1)
+                .count(),
+            SLOT_COUNT
+        );
     }
 
     #[test]
@@ -422,29 +526,38 @@ mod tests {
                 } else {
                     cluster.join(10_000 + step, 1);
                 }
-                assert!(cluster.balance() <= 1.01, "seed {seed}: {}", cluster.balance());
+                assert!(
+                    cluster.balance() <= 1.01,
+                    "seed {seed}: {}",
+                    cluster.balance()
+                );
             }
             // About 700 are usual. Hashing without bounds results in more than 15,000.
-            assert!(cluster.ranges() <= 1_000, "seed {seed}: {} ranges", cluster.ranges());
+            assert!(
+                cluster.ranges() <= 1_000,
+                "seed {seed}: {} ranges",
+                cluster.ranges()
+            );
         }
     }
 
-    /// Releases must compute identical tables, or a cluster of two releases diverges. Change this number only
-    /// together with the protocol version.
+    /// Releases must compute identical tables, or a cluster of two releases diverges. Change this
+    /// number only together with the protocol version.
     #[test]
     fn all_releases_compute_the_same_result() {
         let mut cluster = Cluster::new(&[1, 1, 2, 4, 3]);
         cluster.join(20, 2);
         cluster.leave(1);
-        let folded = cluster
-            .table
-            .iter()
-            .fold(0u64, |hash, &node| (hash ^ u64::from(node)).wrapping_mul(0x0100_0000_01B3).rotate_left(5));
+        let folded = cluster.table.iter().fold(0u64, |hash, &node| {
+            (hash ^ u64::from(node))
+                .wrapping_mul(0x0100_0000_01B3)
+                .rotate_left(5)
+        });
         assert_eq!(folded, 15_226_443_790_106_394_287);
     }
 
-    /// Previous owners in ranges of random length, some of them gone, and candidates of which some have no
-    /// weight.
+    /// Previous owners in ranges of random length, some of them gone, and candidates of which some
+    /// have no weight.
     fn any_input() -> impl Strategy<Value = (Vec<u16>, Vec<Candidate>)> {
         let weight = prop_oneof![Just(0u64), 1u64..5, Just(u64::MAX), any::<u64>()];
         (vec(weight, 1..40), any::<u64>(), 1usize..2_000).prop_map(|(weights, seed, run)| {
@@ -453,8 +566,13 @@ mod tests {
             let mut owners = Vec::with_capacity(SLOT_COUNT + run);
             while owners.len() < SLOT_COUNT {
                 let owner = rng.below(candidates.len() as u64 + 2) as u16;
-                // The next index stands for an owner that is gone, the one after it for an invalid index.
-                let owner = if usize::from(owner) == candidates.len() { NO_OWNER } else { owner };
+                // The next index stands for an owner that is gone, the one after it for an invalid
+                // index.
+                let owner = if usize::from(owner) == candidates.len() {
+                    NO_OWNER
+                } else {
+                    owner
+                };
                 owners.resize(owners.len() + 1 + rng.below(run as u64) as usize, owner);
             }
             owners.truncate(SLOT_COUNT);

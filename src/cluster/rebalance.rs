@@ -1,7 +1,9 @@
-//! Rebalance: the leader's placement after a change of the members, and the hand-overs by which primaries follow it.
+//! Rebalance: the leader's placement after a change of the members, and the hand-overs by which
+//! primaries follow it.
 //!
-//! Both are pure functions of the slot table. The placement starts from the earlier targets, not from the owners. So a
-//! member that restarts stays the target of its slots, and gets exactly these back.
+//! Both are pure functions of the slot table. The placement starts from the earlier targets, not
+//! from the owners. So a member that restarts stays the target of its slots, and gets exactly these
+//! back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +16,15 @@ use crate::slot_set::SlotSet;
 use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 use larder_base::slot::SLOT_COUNT;
 
-/// Chooses the target of each slot, and new owners for the slots that no node serves and that need not wait.
+/// Chooses the target of each slot, and new owners for the slots that no node serves and that need
+/// not wait.
 pub fn place(table: &SlotTable) -> Placement {
     let mut slots = table.slots();
     slots.truncate(SLOT_COUNT);
     // A drain must not wait for a member that restarts.
-    let has_drain = table.present().any(|member| member.state == MembershipState::Draining);
+    let has_drain = table
+        .present()
+        .any(|member| member.state == MembershipState::Draining);
     let has_share = |member: &Member| member.is_active() || member.is_restarting() && !has_drain;
     let mut targets = shares(table, &slots, &table.candidates(has_share));
     let homes_of_empty = shares(table, &slots, &table.candidates(Member::is_active));
@@ -31,7 +36,11 @@ pub fn place(table: &SlotTable) -> Placement {
                 false => homes_of_empty[number],
             };
         }
-        let owner = if owners[number] == NO_OWNER { slot.owner } else { owners[number] };
+        let owner = if owners[number] == NO_OWNER {
+            slot.owner
+        } else {
+            owners[number]
+        };
         // A slot that waits for a failed member stays there after its return.
         let waits = table
             .members
@@ -60,25 +69,39 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
     placement::place(&targets, candidates)
 }
 
-/// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits for its owner.
+/// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits
+/// for its owner.
 pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
-    let awaited = table.members.get(usize::from(slot.owner)).filter(|owner| owner.is_awaited());
+    let awaited = table
+        .members
+        .get(usize::from(slot.owner))
+        .filter(|owner| owner.is_awaited());
     let range = slot.to_range(0, 0);
     let is_fit = |replica: &Member| match awaited {
         None => replica.is_present() || replica.is_awaited(),
-        // If both have stopped together, they are about to return together, and no slot needs to move.
+        // If both have stopped together, they are about to return together, and no slot needs to
+        // move.
         Some(owner) if owner.is_restarting() => {
             replica.is_active()
-                && owner.absence.is_some_and(|absence| replica.joined_at < absence.version)
+                && owner
+                    .absence
+                    .is_some_and(|absence| replica.joined_at < absence.version)
                 && !table.awaits_comparison(&range, replica)
         }
         Some(_) => replica.is_present() && !replica.is_restarting(),
     };
-    let replicas =
-        slot.in_sync.into_iter().filter_map(|index| Some((index, table.members.get(usize::from(index))?)));
+    let replicas = slot
+        .in_sync
+        .into_iter()
+        .filter_map(|index| Some((index, table.members.get(usize::from(index))?)));
     let fit = replicas.filter(|(_, replica)| is_fit(replica));
-    let best = fit
-        .min_by_key(|(index, replica)| (!replica.is_present(), !replica.accepts_slots(), *index != target));
+    let best = fit.min_by_key(|(index, replica)| {
+        (
+            !replica.is_present(),
+            !replica.accepts_slots(),
+            *index != target,
+        )
+    });
     best.map_or(NO_OWNER, |(index, _)| index)
 }
 
@@ -89,7 +112,11 @@ fn assignments(members: &[u16]) -> Vec<Assignment> {
     for same in members.chunk_by(|left, right| left == right) {
         let end = start + same.len() as u16 - 1;
         if same[0] != NO_OWNER {
-            assignments.push(Assignment { start, end, member: same[0] });
+            assignments.push(Assignment {
+                start,
+                end,
+                member: same[0],
+            });
         }
         start = end + 1;
     }
@@ -98,22 +125,37 @@ fn assignments(members: &[u16]) -> Vec<Assignment> {
 
 /// Moves `targets` towards the quotas, before the placement assigns the slots without any copy.
 ///
-/// Replicas take the slots of a member that leaves. A member above its quota then loses its most recently acquired
-/// slots, so a node that returns, or replaces another, takes over the same ranges. Rollouts do not fragment the
-/// ranges, and the other nodes need no more memory than before.
+/// Replicas take the slots of a member that leaves. A member above its quota then loses its most
+/// recently acquired slots, so a node that returns, or replaces another, takes over the same
+/// ranges. Rollouts do not fragment the ranges, and the other nodes need no more memory than
+/// before.
 fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[Candidate]) {
-    let has_weight =
-        |index: &u16| candidates.get(usize::from(*index)).is_some_and(|candidate| candidate.weight > 0);
-    let holders = |slot: &SlotEntry| [slot.owner].into_iter().chain(slot.in_sync).filter(has_weight);
+    let has_weight = |index: &u16| {
+        candidates
+            .get(usize::from(*index))
+            .is_some_and(|candidate| candidate.weight > 0)
+    };
+    let holders = |slot: &SlotEntry| {
+        [slot.owner]
+            .into_iter()
+            .chain(slot.in_sync)
+            .filter(has_weight)
+    };
     let mut needs = Needs::new(targets, candidates);
-    for (target, slot) in targets.iter_mut().zip(slots).filter(|(target, _)| !has_weight(target)) {
+    for (target, slot) in targets
+        .iter_mut()
+        .zip(slots)
+        .filter(|(target, _)| !has_weight(target))
+    {
         let successor = needs.first_in_need(holders(slot)).or(holders(slot).next());
         needs.transfer(target, successor);
     }
     let mut members = 0..candidates.len() as u16;
     for number in slots_by_recency(targets, slots).into_iter().flatten() {
         if needs.of(targets[number]) < 0 {
-            let Some(next) = needs.first_in_need(members.clone()) else { return };
+            let Some(next) = needs.first_in_need(members.clone()) else {
+                return;
+            };
             members.start = next;
             needs.transfer(&mut targets[number], Some(next));
         }
@@ -124,7 +166,11 @@ fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[C
 fn slots_by_recency(targets: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
     let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
     for (number, (target, slot)) in targets.iter().zip(slots).enumerate() {
-        let epoch = if *target == slot.owner { slot.epoch } else { u64::MAX };
+        let epoch = if *target == slot.owner {
+            slot.epoch
+        } else {
+            u64::MAX
+        };
         match ranges.last_mut() {
             Some((last, range)) if *last == epoch => range.end += 1,
             _ => ranges.push((epoch, number..number + 1)),
@@ -139,7 +185,12 @@ struct Needs(Vec<i64>);
 
 impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
-        let mut needs = Self(placement::quotas(candidates).into_iter().map(i64::from).collect());
+        let mut needs = Self(
+            placement::quotas(candidates)
+                .into_iter()
+                .map(i64::from)
+                .collect(),
+        );
         for owner in owners {
             needs.add(*owner, -1);
         }
@@ -170,10 +221,11 @@ impl Needs {
 
 /// The slots that a primary can hand over now, by their next owner.
 ///
-/// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica, and so does
-/// one without weight that cannot reach the target.
-/// [Newcomers](crate::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
-/// share when clients know them. Databases need not wait for that, because only gateways use them.
+/// A slot goes to its target when that is in sync. A primary that is about to stop takes any
+/// in-sync replica, and so does one without weight that cannot reach the target.
+/// [Newcomers](crate::owner_ages::OwnerAges::newcomers) get a single slot from one of the other
+/// primaries, and their share when clients know them. Databases need not wait for that, because
+/// only gateways use them.
 pub fn hand_overs(
     table: &SlotTable,
     primary: &Member,
@@ -181,19 +233,35 @@ pub fn hand_overs(
 ) -> BTreeMap<NodeProcess, SlotSet> {
     let mut hand_overs = BTreeMap::<NodeProcess, SlotSet>::new();
     let gives_first_slot = |to: NodeId| {
-        let first = table.migrations().into_iter().find(|migration| migration.target == to);
+        let first = table
+            .migrations()
+            .into_iter()
+            .find(|migration| migration.target == to);
         first.is_some_and(|first| first.source == primary.id)
     };
     for range in table.owned_ranges(primary.id) {
-        let target = table.members.get(usize::from(range.target)).map(|target| target.id);
-        let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
+        let target = table
+            .members
+            .get(usize::from(range.target))
+            .map(|target| target.id);
+        let replicas = table
+            .in_sync(range.start)
+            .filter(|replica| replica.accepts_slots());
         // A slot never returns to a primary without weight, so it reaches its target in the end.
-        let is_cut_off = primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
-        let fit = replicas.filter(|replica| !primary.is_active() || is_cut_off || Some(replica.id) == target);
-        let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else { continue };
-        let is_limited = primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
+        let is_cut_off =
+            primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
+        let fit = replicas
+            .filter(|replica| !primary.is_active() || is_cut_off || Some(replica.id) == target);
+        let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else {
+            continue;
+        };
+        let is_limited =
+            primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {
-            hand_overs.entry(successor.process()).or_default().insert_range(range.start, range.end);
+            hand_overs
+                .entry(successor.process())
+                .or_default()
+                .insert_range(range.start, range.end);
         } else if table.merged_ranges(successor.id).is_empty() && gives_first_slot(successor.id) {
             hand_overs
                 .entry(successor.process())
@@ -219,7 +287,10 @@ mod tests {
     }
 
     fn stop(table: &mut SlotTable, numbers: &[u8]) {
-        commit(table, &absent(table, numbers, MembershipState::Restarting, 30));
+        commit(
+            table,
+            &absent(table, numbers, MembershipState::Restarting, 30),
+        );
     }
 
     fn resume(table: &mut SlotTable, number: u8) {
@@ -248,7 +319,13 @@ mod tests {
         for replicas in [0, 1] {
             let mut table = replicated(3, replicas);
             commit(&mut table, &TableChange::Join(member(3)));
-            assert_eq!((table.misplaced_slots().len(), table.slots_due_to(member(3).id).len()), (4096, 4096));
+            assert_eq!(
+                (
+                    table.misplaced_slots().len(),
+                    table.slots_due_to(member(3).id).len()
+                ),
+                (4096, 4096)
+            );
             settle(&mut table);
             assert_eq!(table.slot_counts(), [4096; 4]);
         }
@@ -261,13 +338,24 @@ mod tests {
             let mut table = replicated(count, replicas);
             let before = table.clone();
             for number in (0..count).chain(0..count) {
-                assert_eq!(restart(&mut table, &[number]), 0, "its copies are not replaced");
+                assert_eq!(
+                    restart(&mut table, &[number]),
+                    0,
+                    "its copies are not replaced"
+                );
                 assert!(emptied_since(&table, before.version).is_empty());
                 settle(&mut table);
-                assert!(table.owners() == before.owners(), "{count} members, {replicas} replicas");
+                assert!(
+                    table.owners() == before.owners(),
+                    "{count} members, {replicas} replicas"
+                );
             }
             let ranges = table.ranges.len();
-            assert!(ranges <= 2 * before.ranges.len(), "{ranges} ranges after {}", before.ranges.len());
+            assert!(
+                ranges <= 2 * before.ranges.len(),
+                "{ranges} ranges after {}",
+                before.ranges.len()
+            );
         }
     }
 
@@ -309,13 +397,16 @@ mod tests {
                 }
                 for number in 0..3 {
                     resume(&mut table, number);
-                    // A member that the table still lists as restarting has stopped, so it must take no step.
+                    // A member that the table still lists as restarting has stopped, so it must
+                    // take no step.
                     if table.present().all(Member::is_active) {
                         run_primaries(&mut table, &BTreeSet::new());
                     }
                 }
                 settle(&mut table);
-                let moved = table.slots_where(|range| range.epoch > before.version).len();
+                let moved = table
+                    .slots_where(|range| range.epoch > before.version)
+                    .len();
                 assert_eq!(moved, 0, "{replicas} replicas, {stopped:?} stopped");
             }
         }
@@ -342,9 +433,17 @@ mod tests {
             fail(&mut table, &[1]);
             commit(&mut table, &TableChange::Join(member(1)));
             settle(&mut table);
-            let moved = table.owners().iter().zip(before.owners()).filter(|(now, then)| *now != then).count();
+            let moved = table
+                .owners()
+                .iter()
+                .zip(before.owners())
+                .filter(|(now, then)| *now != then)
+                .count();
             // Rounding may move a slot for each member.
-            assert!(moved <= usize::from(count), "{count} members: {moved} slots have another owner");
+            assert!(
+                moved <= usize::from(count),
+                "{count} members: {moved} slots have another owner"
+            );
         }
     }
 
@@ -357,7 +456,11 @@ mod tests {
                 settle(&mut table);
                 commit(
                     &mut table,
-                    &TableChange::Leave { id: member(number).id, incarnation: 1, may_return: false },
+                    &TableChange::Leave {
+                        id: member(number).id,
+                        incarnation: 1,
+                        may_return: false,
+                    },
                 );
                 commit(&mut table, &TableChange::Join(member(5 + number)));
                 settle(&mut table);
@@ -384,15 +487,29 @@ mod tests {
         commit(&mut table, &TableChange::Join(member(2)));
         let new = member(2).process();
         let newcomers = BTreeSet::from([new.id]);
-        assert!(hand_overs(&table, &table.members[0], &newcomers).is_empty(), "it has no copy yet");
+        assert!(
+            hand_overs(&table, &table.members[0], &newcomers).is_empty(),
+            "it has no copy yet"
+        );
         run_primaries(&mut table, &newcomers);
         assert_eq!(table.slot_counts()[2], 1);
-        let due = table.slots_due_to(new.id).intersection(&table.owned_slots(member(0).id));
+        let due = table
+            .slots_due_to(new.id)
+            .intersection(&table.owned_slots(member(0).id));
         assert!(hand_overs(&table, &table.members[0], &BTreeSet::new())[&new] == due);
 
-        let stopping = Member { state: MembershipState::Restarting, ..table.members[0].clone() };
+        let stopping = Member {
+            state: MembershipState::Restarting,
+            ..table.members[0].clone()
+        };
         let all = hand_overs(&table, &stopping, &newcomers);
-        assert!(due.is_subset(&all[&new]), "the target comes before other replicas");
-        assert_eq!(all.values().map(SlotSet::len).sum::<usize>(), table.owned_slots(stopping.id).len());
+        assert!(
+            due.is_subset(&all[&new]),
+            "the target comes before other replicas"
+        );
+        assert_eq!(
+            all.values().map(SlotSet::len).sum::<usize>(),
+            table.owned_slots(stopping.id).len()
+        );
     }
 }

@@ -1,11 +1,13 @@
 //! Replica placement: chooses the replicas of each slot, with a bounded load for each node.
 //!
-//! - The slots of a node are cut into one run for each of the other nodes, at most 16. So they share the load of a
-//!   dead node evenly, and all take part in the repair. Three nodes need 6 ranges in the slot table.
+//! - The slots of a node are cut into one run for each of the other nodes, at most 16. So they
+//!   share the load of a dead node evenly, and all take part in the repair. Three nodes need 6
+//!   ranges in the slot table.
 //! - The copies of a slot are in as many zones as possible. This outranks the bound of the load.
-//! - Present replicas stay, unless one of these rules is violated. So the result changes little while the
-//!   replicas that it lacks are attached one after the other.
-//! - Slots differ in size, so a node may run out of memory below its bound. The others then take a few slots more.
+//! - Present replicas stay, unless one of these rules is violated. So the result changes little
+//!   while the replicas that it lacks are attached one after the other.
+//! - Slots differ in size, so a node may run out of memory below its bound. The others then take a
+//!   few slots more.
 //!
 //! [`place_by_primary`] is the alternative for clients that read from replicas.
 //!
@@ -16,17 +18,21 @@ use crate::placement::{self, Candidate, NO_OWNER};
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 
-/// Nodes over which the replicas of one primary are spread. Each costs a stream and a range of the slot table.
+/// Nodes over which the replicas of one primary are spread. Each costs a stream and a range of the
+/// slot table.
 const PARTNERS_MAX: usize = 16;
 /// Consecutive slots that get their replicas together.
 const STRIPE_SLOTS: usize = 16;
-/// Stripe in large clusters. A node has few slots there, so long stripes would make its load uneven.
+/// Stripe in large clusters. A node has few slots there, so long stripes would make its load
+/// uneven.
 const SHORT_STRIPE_SLOTS: usize = 4;
 /// Number of candidates from which on the stripes are short.
 const SHORT_STRIPES_FROM: usize = 33;
-/// While some nodes have no memory left, the others may exceed their number of replica slots by 1/32.
+/// While some nodes have no memory left, the others may exceed their number of replica slots by
+/// 1/32.
 const OVERFLOW_DIVISOR: u32 = 32;
-/// If all slots of a primary have the same replicas, a node may exceed its number of replica slots by 1/2.
+/// If all slots of a primary have the same replicas, a node may exceed its number of replica slots
+/// by 1/2.
 const BY_PRIMARY_OVERFLOW_DIVISOR: u32 = 2;
 
 /// Whether present replicas move from nodes above their limit to others.
@@ -39,11 +45,11 @@ pub(crate) enum Rebalance<'a> {
     Later,
 }
 
-/// Computes `count` replicas for each slot as ascending indices into `candidates`. Unused places have
-/// [`NO_OWNER`]: the cluster is too small, or the slot has no owner.
+/// Computes `count` replicas for each slot as ascending indices into `candidates`. Unused places
+/// have [`NO_OWNER`]: the cluster is too small, or the slot has no owner.
 ///
-/// `owners` and `present` have the owner and the present replicas of each slot. Candidates without weight become
-/// no replicas.
+/// `owners` and `present` have the owner and the present replicas of each slot. Candidates without
+/// weight become no replicas.
 pub(crate) fn place_replicas(
     owners: &[u16],
     candidates: &[Candidate],
@@ -52,9 +58,16 @@ pub(crate) fn place_replicas(
     rebalance: Rebalance<'_>,
 ) -> Vec<[u16; REPLICAS_MAX]> {
     let count = count.min(REPLICAS_MAX);
-    let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM { STRIPE_SLOTS } else { SHORT_STRIPE_SLOTS };
+    let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM {
+        STRIPE_SLOTS
+    } else {
+        SHORT_STRIPE_SLOTS
+    };
     let mut placement = Placement::new(candidates, count, stripe_slots as u32);
-    if let Rebalance::Now { out_of_memory: out_of_memory @ [_, ..] } = rebalance {
+    if let Rebalance::Now {
+        out_of_memory: out_of_memory @ [_, ..],
+    } = rebalance
+    {
         placement.avoid_full_nodes(out_of_memory);
     }
     let mut parts = parts_of(owners, present, stripe_slots);
@@ -62,9 +75,11 @@ pub(crate) fn place_replicas(
     set_positions(&mut parts, candidates.len());
     // In this order, the slots of all owners fill the nodes evenly.
     parts.sort_by_key(|part| part.position);
-    // Parts with a choice among their present replicas come second, when the loads of the others are known.
-    let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) =
-        parts.iter_mut().partition(|part| part.present_replicas().count() > count);
+    // Parts with a choice among their present replicas come second, when the loads of the others
+    // are known.
+    let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) = parts
+        .iter_mut()
+        .partition(|part| part.present_replicas().count() > count);
     for part in others.into_iter().chain(surplus) {
         placement.fill(part, true);
     }
@@ -72,7 +87,8 @@ pub(crate) fn place_replicas(
         placement.fill(part, false);
     }
     if rebalance != Rebalance::Later {
-        // Moves to the preferred node come first: they restore the runs, and a returned node has these copies.
+        // Moves to the preferred node come first: they restore the runs, and a returned node has
+        // these copies.
         for rank_max in [0, usize::MAX] {
             for part in &mut parts {
                 placement.relieve(part, rank_max);
@@ -91,8 +107,9 @@ pub(crate) fn place_replicas(
     placed
 }
 
-/// As [`place_replicas`], but all slots of an owner get the same replicas: the next nodes in a ring in which the zones
-/// alternate. Returns `None` if that would overload a node, because the weights differ too much.
+/// As [`place_replicas`], but all slots of an owner get the same replicas: the next nodes in a ring
+/// in which the zones alternate. Returns `None` if that would overload a node, because the weights
+/// differ too much.
 pub(crate) fn place_by_primary(
     owners: &[u16],
     candidates: &[Candidate],
@@ -103,17 +120,30 @@ pub(crate) fn place_by_primary(
     ring.sort_by_cached_key(|index| {
         let zone = placement.zone(*index);
         let earlier = candidates[..usize::from(*index)].iter();
-        (earlier.filter(|other| other.zone == zone && other.weight > 0).count(), zone)
+        (
+            earlier
+                .filter(|other| other.zone == zone && other.weight > 0)
+                .count(),
+            zone,
+        )
     });
     let mut by_owner = vec![[NO_OWNER; REPLICAS_MAX]; candidates.len()];
     for (at, &owner) in ring.iter().enumerate() {
         let slots = owners.iter().filter(|other| **other == owner).count() as u32;
         let present = [NO_OWNER; REPLICAS_MAX];
-        let mut part = Part { start: 0, slots, position: 0, owner, present, replicas: Vec::new() };
+        let mut part = Part {
+            start: 0,
+            slots,
+            position: 0,
+            owner,
+            present,
+            replicas: Vec::new(),
+        };
         while part.replicas.len() < placement.count {
             let needs_new_zone = placement.needs_new_zone(&part);
             let mut following = ring[at..].iter().chain(&ring[..at]).copied();
-            let Some(next) = following.find(|index| placement.is_possible(&part, *index, needs_new_zone))
+            let Some(next) =
+                following.find(|index| placement.is_possible(&part, *index, needs_new_zone))
             else {
                 break;
             };
@@ -124,9 +154,17 @@ pub(crate) fn place_by_primary(
         by_owner[usize::from(owner)][..part.replicas.len()].copy_from_slice(&part.replicas);
     }
     let fits = |node: &Node| node.load <= node.limit + node.limit / BY_PRIMARY_OVERFLOW_DIVISOR;
-    let replicas_of =
-        |owner: &u16| by_owner.get(usize::from(*owner)).copied().unwrap_or([NO_OWNER; REPLICAS_MAX]);
-    placement.nodes.iter().all(fits).then(|| owners.iter().map(replicas_of).collect())
+    let replicas_of = |owner: &u16| {
+        by_owner
+            .get(usize::from(*owner))
+            .copied()
+            .unwrap_or([NO_OWNER; REPLICAS_MAX])
+    };
+    placement
+        .nodes
+        .iter()
+        .all(fits)
+        .then(|| owners.iter().map(replicas_of).collect())
 }
 
 /// Consecutive slots of a stripe with the same owner and the same present replicas.
@@ -143,7 +181,10 @@ struct Part {
 
 impl Part {
     fn present_replicas(&self) -> impl Iterator<Item = u16> {
-        self.present.iter().copied().filter(|index| *index != NO_OWNER)
+        self.present
+            .iter()
+            .copied()
+            .filter(|index| *index != NO_OWNER)
     }
 }
 
@@ -151,13 +192,25 @@ fn parts_of(owners: &[u16], present: &[[u16; REPLICAS_MAX]], stripe_slots: usize
     let mut parts: Vec<Part> = Vec::new();
     for start in 0..SLOT_COUNT {
         let owner = owners.get(start).copied().unwrap_or(NO_OWNER);
-        let present = present.get(start).copied().unwrap_or([NO_OWNER; REPLICAS_MAX]);
+        let present = present
+            .get(start)
+            .copied()
+            .unwrap_or([NO_OWNER; REPLICAS_MAX]);
         match parts.last_mut() {
-            Some(last) if start % stripe_slots != 0 && (last.owner, last.present) == (owner, present) => {
+            Some(last)
+                if start % stripe_slots != 0 && (last.owner, last.present) == (owner, present) =>
+            {
                 last.slots += 1;
             }
             _ => {
-                parts.push(Part { start, slots: 1, position: 0, owner, present, replicas: Vec::new() });
+                parts.push(Part {
+                    start,
+                    slots: 1,
+                    position: 0,
+                    owner,
+                    present,
+                    replicas: Vec::new(),
+                });
             }
         }
     }
@@ -208,8 +261,9 @@ struct Placement {
 }
 
 impl Placement {
-    /// The limit of a node is `count` times its share of the slots, and one stripe more. If a zone owns many
-    /// slots, the nodes of other zones have a higher limit, because all its replicas are there.
+    /// The limit of a node is `count` times its share of the slots, and one stripe more. If a zone
+    /// owns many slots, the nodes of other zones have a higher limit, because all its replicas are
+    /// there.
     fn new(candidates: &[Candidate], count: usize, stripe_slots: u32) -> Self {
         let quotas = placement::quotas(candidates);
         let has_weight = candidates.iter().filter(|candidate| candidate.weight > 0);
@@ -217,13 +271,17 @@ impl Placement {
         zones.sort_unstable();
         zones.dedup();
         let owned_by = |zone: &u64| -> u32 {
-            let members = candidates.iter().zip(&quotas).filter(|(candidate, _)| candidate.zone == *zone);
+            let members = candidates
+                .iter()
+                .zip(&quotas)
+                .filter(|(candidate, _)| candidate.zone == *zone);
             members.map(|(_, quota)| quota).sum()
         };
         let owned: Vec<(u64, u32)> = zones.iter().map(|zone| (*zone, owned_by(zone))).collect();
         let node = |(candidate, quota): (&Candidate, &u32)| {
             let other_zones = owned.iter().filter(|(zone, _)| *zone != candidate.zone);
-            let share = other_zones.map(|(_, slots)| quota * slots / (SLOT_COUNT as u32 - slots).max(1));
+            let share =
+                other_zones.map(|(_, slots)| quota * slots / (SLOT_COUNT as u32 - slots).max(1));
             Node {
                 zone: candidate.zone,
                 weight: candidate.weight,
@@ -232,7 +290,11 @@ impl Placement {
                 is_out_of_memory: false,
             }
         };
-        Self { nodes: candidates.iter().zip(&quotas).map(node).collect(), zones, count }
+        Self {
+            nodes: candidates.iter().zip(&quotas).map(node).collect(),
+            zones,
+            count,
+        }
     }
 
     /// Shifts new replicas from these nodes to the others.
@@ -249,15 +311,26 @@ impl Placement {
 
     /// Whether the next replica of a part must be in a zone without a copy.
     fn needs_new_zone(&self, part: &Part) -> bool {
-        let other_zones = self.zones.iter().filter(|zone| **zone != self.zone(part.owner));
-        let has_replica = |zone: &&u64| part.replicas.iter().any(|index| self.zone(*index) == **zone);
+        let other_zones = self
+            .zones
+            .iter()
+            .filter(|zone| **zone != self.zone(part.owner));
+        let has_replica = |zone: &&u64| {
+            part.replicas
+                .iter()
+                .any(|index| self.zone(*index) == **zone)
+        };
         other_zones.clone().filter(has_replica).count() < other_zones.count().min(self.count)
     }
 
     /// Whether a node may be the next replica of a part.
     fn is_possible(&self, part: &Part, index: u16, needs_new_zone: bool) -> bool {
-        let has_copy =
-            |zone: u64| part.replicas.iter().chain([&part.owner]).any(|index| self.zone(*index) == zone);
+        let has_copy = |zone: u64| {
+            part.replicas
+                .iter()
+                .chain([&part.owner])
+                .any(|index| self.zone(*index) == zone)
+        };
         self.nodes
             .get(usize::from(index))
             .is_some_and(|node| node.weight > 0 && !(needs_new_zone && has_copy(node.zone)))
@@ -273,21 +346,39 @@ impl Placement {
             let node = &self.nodes[usize::from(index)];
             let is_new = !part.present.contains(&index);
             let is_full = node.load + part.slots > node.limit || is_new && node.is_out_of_memory;
-            Choice { is_full, is_new, rank, index }
+            Choice {
+                is_full,
+                is_new,
+                rank,
+                index,
+            }
         };
         if is_present && part.present_replicas().count() <= self.count {
-            return part.present_replicas().filter(is_possible).enumerate().map(choice).min();
+            return part
+                .present_replicas()
+                .filter(is_possible)
+                .enumerate()
+                .map(choice)
+                .min();
         }
         let others = (part.owner + 1..self.nodes.len() as u16).chain(0..part.owner);
         let mut ranked: Vec<u16> = others.filter(is_possible).collect();
         let first = self.run_of(part, &ranked[..ranked.len().min(PARTNERS_MAX)]);
         ranked.rotate_left(first);
-        ranked.into_iter().enumerate().map(choice).filter(|choice| !(is_present && choice.is_new)).min()
+        ranked
+            .into_iter()
+            .enumerate()
+            .map(choice)
+            .filter(|choice| !(is_present && choice.is_new))
+            .min()
     }
 
-    /// Cuts the slots of a part's owner into runs by the weights of `partners`. Returns the number of the part's run.
+    /// Cuts the slots of a part's owner into runs by the weights of `partners`. Returns the number
+    /// of the part's run.
     fn run_of(&self, part: &Part, partners: &[u16]) -> usize {
-        let weights = partners.iter().map(|index| u128::from(self.nodes[usize::from(*index)].weight));
+        let weights = partners
+            .iter()
+            .map(|index| u128::from(self.nodes[usize::from(*index)].weight));
         let position = (weights.clone().sum::<u128>() * u128::from(part.position)) >> u32::BITS;
         let mut end = 0;
         for (run, weight) in weights.enumerate() {
@@ -318,8 +409,9 @@ impl Placement {
                 continue;
             }
             part.replicas.remove(place);
-            let better =
-                self.best_choice(part, false).filter(|choice| !choice.is_full && choice.rank <= rank_max);
+            let better = self
+                .best_choice(part, false)
+                .filter(|choice| !choice.is_full && choice.rank <= rank_max);
             let next = better.map_or(index, |choice| choice.index);
             self.nodes[usize::from(index)].load -= part.slots;
             self.nodes[usize::from(next)].load += part.slots;
@@ -336,7 +428,8 @@ mod tests {
     use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
     use super::{
-        Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_by_primary, place_replicas, placement,
+        Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_by_primary, place_replicas,
+        placement,
     };
     use larder_base::rng::Rng;
 
@@ -348,18 +441,28 @@ mod tests {
         let candidate = |node: u32| {
             let mut id = [0; 20];
             id[16..].copy_from_slice(&node.to_be_bytes());
-            Candidate { id, weight: 1, zone: u64::from(node % zones) }
+            Candidate {
+                id,
+                weight: 1,
+                zone: u64::from(node % zones),
+            }
         };
         (0..nodes).map(candidate).collect()
     }
 
     fn replicas(places: &[u16; REPLICAS_MAX]) -> impl Iterator<Item = usize> {
-        places.iter().filter(|index| **index != NO_OWNER).map(|index| usize::from(*index))
+        places
+            .iter()
+            .filter(|index| **index != NO_OWNER)
+            .map(|index| usize::from(*index))
     }
 
     fn zones_of(candidates: &[Candidate], owner: u16, places: &[u16; REPLICAS_MAX]) -> usize {
         let copies = replicas(places).chain([usize::from(owner)]);
-        copies.map(|index| candidates[index].zone).collect::<BTreeSet<u64>>().len()
+        copies
+            .map(|index| candidates[index].zone)
+            .collect::<BTreeSet<u64>>()
+            .len()
     }
 
     /// Numbers of slots of which the nodes are replicas.
@@ -379,15 +482,34 @@ mod tests {
         let before = loads(5, &placed);
         for (missing, is_avoided) in [(160, true), (1_600, false)] {
             let mut present = placed.clone();
-            for places in present.iter_mut().filter(|places| places[0] == 2).take(missing) {
+            for places in present
+                .iter_mut()
+                .filter(|places| places[0] == 2)
+                .take(missing)
+            {
                 *places = NONE;
             }
-            let next =
-                place_replicas(&owners, &candidates, 1, &present, Rebalance::Now { out_of_memory: &[2] });
-            assert!(present.iter().zip(&next).all(|(old, new)| *new != NONE && (*old == NONE || old == new)));
+            let next = place_replicas(
+                &owners,
+                &candidates,
+                1,
+                &present,
+                Rebalance::Now {
+                    out_of_memory: &[2],
+                },
+            );
+            assert!(
+                present
+                    .iter()
+                    .zip(&next)
+                    .all(|(old, new)| *new != NONE && (*old == NONE || old == new))
+            );
             let after = loads(5, &next);
             assert_eq!(after[2] == before[2] - missing, is_avoided, "{after:?}");
-            assert!(!is_avoided || after.iter().all(|load| *load < SLOT_COUNT / 5 * 104 / 100), "{after:?}");
+            assert!(
+                !is_avoided || after.iter().all(|load| *load < SLOT_COUNT / 5 * 104 / 100),
+                "{after:?}"
+            );
         }
     }
 
@@ -409,37 +531,73 @@ mod tests {
             let owners = placement::place(&[], &candidates);
             let placed = place_replicas(&owners, &candidates, count, &[], NOW);
             let fair = SLOT_COUNT as f64 * count as f64 / f64::from(nodes);
-            let highest = loads(nodes as usize, &placed).into_iter().max().unwrap_or(0) as f64;
-            assert!(highest <= fair + 17.0, "{name}: {highest} slots, {fair} would be fair");
+            let highest = loads(nodes as usize, &placed)
+                .into_iter()
+                .max()
+                .unwrap_or(0) as f64;
+            assert!(
+                highest <= fair + 17.0,
+                "{name}: {highest} slots, {fair} would be fair"
+            );
             for (owner, places) in owners.iter().zip(&placed) {
                 assert_eq!(replicas(places).count(), count, "{name}");
-                assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
+                assert_eq!(
+                    zones_of(&candidates, *owner, places),
+                    (count + 1).min(zones as usize),
+                    "{name}"
+                );
             }
-            assert_eq!(place_replicas(&owners, &candidates, count, &placed, NOW), placed, "{name}");
+            assert_eq!(
+                place_replicas(&owners, &candidates, count, &placed, NOW),
+                placed,
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn primaries_get_whole_replicas_unless_that_overloads_a_node() {
-        for (nodes, zones, count) in
-            [(2, 1, 1), (3, 3, 1), (3, 1, 2), (6, 3, 1), (9, 3, 2), (10, 1, 3), (10, 2, 1)]
-        {
+        for (nodes, zones, count) in [
+            (2, 1, 1),
+            (3, 3, 1),
+            (3, 1, 2),
+            (6, 3, 1),
+            (9, 3, 2),
+            (10, 1, 3),
+            (10, 2, 1),
+        ] {
             let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
             let mut candidates = candidates(nodes, zones);
             candidates.sort_by_key(|candidate| candidate.zone);
             let owners = placement::place(&[], &candidates);
             let placed = place_by_primary(&owners, &candidates, count).expect("equal weights");
-            assert_eq!(owners.iter().zip(&placed).collect::<BTreeSet<_>>().len(), nodes as usize, "{name}");
+            assert_eq!(
+                owners.iter().zip(&placed).collect::<BTreeSet<_>>().len(),
+                nodes as usize,
+                "{name}"
+            );
             let fair = SLOT_COUNT.div_ceil(nodes as usize) * count;
-            assert!(loads(nodes as usize, &placed).iter().all(|load| *load <= fair), "{name}");
+            assert!(
+                loads(nodes as usize, &placed)
+                    .iter()
+                    .all(|load| *load <= fair),
+                "{name}"
+            );
             for (owner, places) in owners.iter().zip(&placed) {
                 assert_eq!(replicas(places).count(), count, "{name}");
-                assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
+                assert_eq!(
+                    zones_of(&candidates, *owner, places),
+                    (count + 1).min(zones as usize),
+                    "{name}"
+                );
             }
         }
         let mut unequal = candidates(4, 1);
         unequal[0].weight = 2;
-        assert_eq!(place_by_primary(&placement::place(&[], &unequal), &unequal, 1), None);
+        assert_eq!(
+            place_by_primary(&placement::place(&[], &unequal), &unequal, 1),
+            None
+        );
     }
 
     #[test]
@@ -448,10 +606,21 @@ mod tests {
         let owners = placement::place(&[], &candidates);
         let placed = place_replicas(&owners, &candidates, 1, &[], NOW);
         for dead in 0..10 {
-            let lost: Vec<_> = owners.iter().zip(&placed).filter(|(owner, _)| **owner == dead).collect();
-            let taken = loads(10, &lost.iter().map(|(_, places)| **places).collect::<Vec<_>>());
+            let lost: Vec<_> = owners
+                .iter()
+                .zip(&placed)
+                .filter(|(owner, _)| **owner == dead)
+                .collect();
+            let taken = loads(
+                10,
+                &lost.iter().map(|(_, places)| **places).collect::<Vec<_>>(),
+            );
             let highest = taken.iter().max().copied().unwrap_or(0);
-            assert!(highest * 7 < lost.len(), "one node takes {highest} of {} slots", lost.len());
+            assert!(
+                highest * 7 < lost.len(),
+                "one node takes {highest} of {} slots",
+                lost.len()
+            );
         }
     }
 
@@ -465,14 +634,25 @@ mod tests {
             let owners = placement::place(&old_owners, &after);
             // The new owner of a slot starts without replicas.
             let slots = old_owners.iter().zip(&owners).zip(&placed);
-            let present: Vec<_> =
-                slots.map(|((old, new), places)| if old == new { *places } else { NONE }).collect();
+            let present: Vec<_> = slots
+                .map(|((old, new), places)| if old == new { *places } else { NONE })
+                .collect();
             let next = place_replicas(&owners, &after, 1, &present, NOW);
-            let moved = present.iter().zip(&next).filter(|(old, new)| **old != NONE && old != new).count();
+            let moved = present
+                .iter()
+                .zip(&next)
+                .filter(|(old, new)| **old != NONE && old != new)
+                .count();
             let share = SLOT_COUNT / (nodes as usize + 1);
-            assert!(moved < share * 6 / 5, "{nodes} nodes: {moved} replicas moved, the share is {share}");
+            assert!(
+                moved < share * 6 / 5,
+                "{nodes} nodes: {moved} replicas moved, the share is {share}"
+            );
             let load = loads(nodes as usize + 1, &next)[nodes as usize];
-            assert!(load > share * 4 / 5, "{nodes} nodes: the new one has {load} replicas of {share}");
+            assert!(
+                load > share * 4 / 5,
+                "{nodes} nodes: the new one has {load} replicas of {share}"
+            );
         }
     }
 

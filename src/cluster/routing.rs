@@ -1,12 +1,14 @@
-//! Slot routing: the check before each command whether this node serves the slot and holds a valid lease.
+//! Slot routing: the check before each command whether this node serves the slot and holds a valid
+//! lease.
 //!
-//! The hot path reads two atomics, the slot's bit and the end of the lease. To stop serving a slot, a task
-//! clears the bit and then acquires and releases the lock of its shard once. Commands read the bit under that
-//! lock, so none is still running on the slot afterwards. All else, such as the owner of a remote slot, is in
-//! [`SlotRouter::view`], behind a lock. Workers that need it for each request keep it in a [`ViewReader`].
+//! The hot path reads two atomics, the slot's bit and the end of the lease. To stop serving a slot,
+//! a task clears the bit and then acquires and releases the lock of its shard once. Commands read
+//! the bit under that lock, so none is still running on the slot afterwards. All else, such as the
+//! owner of a remote slot, is in [`SlotRouter::view`], behind a lock. Workers that need it for each
+//! request keep it in a [`ViewReader`].
 //!
-//! A slot is *paused* if its bit is clear while the view names this node as the owner. Its commands wait until
-//! it is served here or by another node.
+//! A slot is *paused* if its bit is clear while the view names this node as the owner. Its commands
+//! wait until it is served here or by another node.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -40,7 +42,12 @@ impl RoutingView {
     /// Creates the view that this node has of a table. Expands the ranges to one entry per slot.
     pub fn new(table: Arc<SlotTable>, node_id: NodeId) -> Self {
         let owners = table.owners();
-        Self { table, node_id, owners, cached_replies: Default::default() }
+        Self {
+            table,
+            node_id,
+            owners,
+            cached_replies: Default::default(),
+        }
     }
 
     /// Owner of a slot, or `None` if it has none.
@@ -52,7 +59,8 @@ impl RoutingView {
 
     /// Whether this node owns the slot by the table. It may be paused all the same.
     pub fn is_local(&self, slot: Slot) -> bool {
-        self.owner(slot).is_some_and(|owner| owner.id == self.node_id)
+        self.owner(slot)
+            .is_some_and(|owner| owner.id == self.node_id)
     }
 }
 
@@ -82,10 +90,19 @@ impl ViewReader {
     #[inline]
     pub fn current(&mut self, router: &SlotRouter) -> &Rc<VersionedView> {
         let version = router.view_version();
-        if self.0.as_ref().is_some_and(|known| known.version != version) {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|known| known.version != version)
+        {
             self.0 = None;
         }
-        self.0.get_or_insert_with(|| Rc::new(VersionedView { version, view: router.view() }))
+        self.0.get_or_insert_with(|| {
+            Rc::new(VersionedView {
+                version,
+                view: router.view(),
+            })
+        })
     }
 }
 
@@ -136,13 +153,19 @@ impl SlotRouter {
     fn new(clustered: bool, bits: u64) -> Self {
         Self {
             clustered,
-            served: SlotSet::hash_slots().0.map(|word| AtomicU64::new(word & bits)).into(),
+            served: SlotSet::hash_slots()
+                .0
+                .map(|word| AtomicU64::new(word & bits))
+                .into(),
             arriving: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             copied: SharedSlotSet::default(),
             lease_until_ns: AtomicU64::new(bits),
             has_paused_slots: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
-            view: RwLock::new(Arc::new(RoutingView::new(Arc::default(), NodeId::default()))),
+            view: RwLock::new(Arc::new(RoutingView::new(
+                Arc::default(),
+                NodeId::default(),
+            ))),
             view_version: AtomicU64::new(1),
         }
     }
@@ -160,14 +183,15 @@ impl SlotRouter {
         self.served[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
     }
 
-    /// Whether this node has a copy of the slot from which clients may read, if outdated values are acceptable.
-    /// Call it under the lock of the slot's shard.
+    /// Whether this node has a copy of the slot from which clients may read, if outdated values are
+    /// acceptable. Call it under the lock of the slot's shard.
     pub fn has_copy(&self, slot: Slot) -> bool {
         self.copied.contains(slot)
     }
 
-    /// Replaces the set of slots from whose copies clients may read. Before the keys of other slots are changed
-    /// otherwise than by the stream of their primary, the locks of their shards must be acquired.
+    /// Replaces the set of slots from whose copies clients may read. Before the keys of other slots
+    /// are changed otherwise than by the stream of their primary, the locks of their shards must be
+    /// acquired.
     pub fn set_copies(&self, slots: &SlotSet) {
         self.copied.store(slots);
     }
@@ -178,32 +202,40 @@ impl SlotRouter {
         boot_ns < self.lease_until_ns.load(Ordering::Acquire)
     }
 
-    /// Whether the lease is valid for long enough after `boot_ns` to execute a request of a gateway.
+    /// Whether the lease is valid for long enough after `boot_ns` to execute a request of a
+    /// gateway.
     #[inline]
     pub fn has_lasting_lease(&self, boot_ns: u64) -> bool {
         self.is_leased(boot_ns + GATEWAY_LEASE_MARGIN_MS * 1_000_000)
     }
 
     /// Whether slots are changing their owner: a migration from this node is paused, or slots are
-    /// [arriving](Self::set_arriving). A command on all keys of the node must wait. Otherwise its change could
-    /// be lost between the two owners, or affect keys of the new one. Call it under the locks of all shards.
+    /// [arriving](Self::set_arriving). A command on all keys of the node must wait. Otherwise its
+    /// change could be lost between the two owners, or affect keys of the new one. Call it under
+    /// the locks of all shards.
     pub fn is_ownership_changing(&self) -> bool {
         self.has_paused_slots.load(Ordering::Acquire)
             || self.is_stopped()
-            || self.arriving.iter().any(|word| word.load(Ordering::Acquire) != 0)
+            || self
+                .arriving
+                .iter()
+                .any(|word| word.load(Ordering::Acquire) != 0)
     }
 
-    /// Records whether slots are paused. Set it before the slots [stop being served](Self::stop_serving).
+    /// Records whether slots are paused. Set it before the slots
+    /// [stop being served](Self::stop_serving).
     pub fn set_has_paused_slots(&self, paused: bool) {
         self.has_paused_slots.store(paused, Ordering::Release);
     }
 
-    /// Whether this process has stopped serving for good. It still redirects clients, also without a lease.
+    /// Whether this process has stopped serving for good. It still redirects clients, also without
+    /// a lease.
     pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)
     }
 
-    /// Records that this process will never serve again. Set it before the slots [stop being served](Self::stop_serving).
+    /// Records that this process will never serve again. Set it before the slots
+    /// [stop being served](Self::stop_serving).
     pub fn set_stopped(&self) {
         self.is_stopped.store(true, Ordering::Release);
     }
@@ -228,9 +260,9 @@ impl SlotRouter {
         Arc::clone(&self.view.read())
     }
 
-    /// Number of the current view, at least 1. A caller that reads it before the view may get a later view,
-    /// never an earlier one. Slots that a view assigns to this node are [served](Self::serves) only once its
-    /// number is current.
+    /// Number of the current view, at least 1. A caller that reads it before the view may get a
+    /// later view, never an earlier one. Slots that a view assigns to this node are
+    /// [served](Self::serves) only once its number is current.
     #[inline]
     pub fn view_version(&self) -> u64 {
         self.view_version.load(Ordering::Acquire)
@@ -244,7 +276,8 @@ impl SlotRouter {
         }
         let number = slot.number();
         if self.arriving[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0 {
-            // The owner may already redirect here. Redirecting back would send the client in circles.
+            // The owner may already redirect here. Redirecting back would send the client in
+            // circles.
             return SlotLocation::Paused;
         }
         match view.owner(slot).filter(|owner| owner.is_present()) {
@@ -252,16 +285,19 @@ impl SlotRouter {
             // The leader is about to name the next owner.
             None if view.table.unplaced_since.is_some() => SlotLocation::Paused,
             None => SlotLocation::Unassigned,
-            Some(owner) if owner.id == view.node_id && self.is_stopped() => SlotLocation::Unassigned,
+            Some(owner) if owner.id == view.node_id && self.is_stopped() => {
+                SlotLocation::Unassigned
+            }
             Some(owner) if owner.id == view.node_id => SlotLocation::Paused,
             Some(owner) => SlotLocation::Remote(&owner.client_address),
         }
     }
 
-    /// Installs the view of another table. Slots that it takes from this node must have [stopped being
-    /// served](Self::stop_serving), with no command still running on them.
+    /// Installs the view of another table. Slots that it takes from this node must have
+    /// [stopped being served](Self::stop_serving), with no command still running on them.
     pub fn install_view(&self, view: Arc<RoutingView>) {
-        // The version changes under the lock. So once any thread has seen the view, no reader keeps the old one.
+        // The version changes under the lock. So once any thread has seen the view, no reader keeps
+        // the old one.
         let mut installed = self.view.write();
         *installed = view;
         self.view_version.fetch_add(1, Ordering::AcqRel);
@@ -274,7 +310,8 @@ impl SlotRouter {
         }
     }
 
-    /// Stops serving these slots. The caller must then acquire and release the locks of their shards.
+    /// Stops serving these slots. The caller must then acquire and release the locks of their
+    /// shards.
     pub fn stop_serving(&self, slots: &SlotSet) {
         for (word, bits) in self.served.iter().zip(&slots.0) {
             word.fetch_and(!*bits, Ordering::AcqRel);
@@ -329,7 +366,12 @@ mod tests {
             set.insert(slot(*number));
         }
         assert!(set.iter().map(Slot::number).eq(numbers));
-        assert!(SlotSet::hash_slots().iter().map(Slot::number).eq(0..SLOT_COUNT as u16));
+        assert!(
+            SlotSet::hash_slots()
+                .iter()
+                .map(Slot::number)
+                .eq(0..SLOT_COUNT as u16)
+        );
         assert_eq!(SlotSet::default().iter().next(), None);
     }
 
@@ -337,12 +379,18 @@ mod tests {
     fn a_slot_is_paused_until_it_is_served_here_or_remotely() {
         let router = SlotRouter::clustered();
         let mut views = ViewReader::default();
-        assert_eq!(router.locate(views.current(&router), slot(1)), SlotLocation::Unassigned);
+        assert_eq!(
+            router.locate(views.current(&router), slot(1)),
+            SlotLocation::Unassigned
+        );
         let table = Arc::new(table_of(2));
         let local = table.merged_ranges(member(0).id)[0].0;
         let other = table.merged_ranges(member(1).id)[0].0;
         router.install_view(Arc::new(RoutingView::new(table, member(0).id)));
-        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Paused);
+        assert_eq!(
+            router.locate(views.current(&router), slot(local)),
+            SlotLocation::Paused
+        );
         assert_eq!(
             router.locate(views.current(&router), slot(other)),
             SlotLocation::Remote(&member(1).client_address)
@@ -363,9 +411,15 @@ mod tests {
         );
         slots.insert(slot(local));
         router.serve(&slots);
-        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Local);
+        assert_eq!(
+            router.locate(views.current(&router), slot(local)),
+            SlotLocation::Local
+        );
         router.stop_serving(&slots);
-        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Paused);
+        assert_eq!(
+            router.locate(views.current(&router), slot(local)),
+            SlotLocation::Paused
+        );
         assert!(!router.is_leased(0), "no lease was granted");
         router.extend_lease(10);
         router.extend_lease(5);

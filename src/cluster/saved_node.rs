@@ -1,5 +1,5 @@
-//! The state that a cluster node saves with its keys at a shutdown. With it, the next process continues like one that
-//! was suspended (R15). Slots are given as inclusive ranges.
+//! The state that a cluster node saves with its keys at a shutdown. With it, the next process
+//! continues like one that was suspended (R15). Slots are given as inclusive ranges.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,22 +16,27 @@ pub struct SavedNode {
     pub incarnation: u64,
     /// The last table that the process has followed. It names the slots that the process owned.
     pub table: SlotTable,
-    /// Slots of which it was a replica with all keys, and own ones of which all in-sync members had every write.
+    /// Slots of which it was a replica with all keys, and own ones of which all in-sync members had
+    /// every write.
     pub complete: Vec<(u16, u16)>,
-    /// Slots with other copies. They only shorten the next copy. Own slots among them were withheld for lack of a copy.
+    /// Slots with other copies. They only shorten the next copy. Own slots among them were withheld
+    /// for lack of a copy.
     pub outdated: Vec<(u16, u16)>,
 }
 
 impl SavedNode {
-    /// The slots of this snapshot that have started empty since, by the `table` that lists the next process.
+    /// The slots of this snapshot that have started empty since, by the `table` that lists the next
+    /// process.
     pub fn lost_slots(&self, table: &SlotTable) -> SlotSet {
-        let emptied = table.slots_where(|range| range.epoch > self.table.version && range.continues == 0);
+        let emptied =
+            table.slots_where(|range| range.epoch > self.table.version && range.continues == 0);
         let held = SlotSet::from_ranges(&self.complete).union(&self.table.owned_slots(self.id));
-        held.intersection(&emptied).without(&table.in_sync_slots(self.id))
+        held.intersection(&emptied)
+            .without(&table.in_sync_slots(self.id))
     }
 
-    /// Its own slots that `table` does not show to continue. A table knows only the last change of the owner, so a slot
-    /// that has moved twice may have started empty or not.
+    /// Its own slots that `table` does not show to continue. A table knows only the last change of
+    /// the owner, so a slot that has moved twice may have started empty or not.
     pub fn untraced_slots(&self, table: &SlotTable) -> SlotSet {
         let is_own = |range: &SlotRange| table.index_of(self.id) == Some(usize::from(range.owner));
         let mut untraced = SlotSet::default();
@@ -39,12 +44,14 @@ impl SavedNode {
             let continued = table.slots_where(|range| {
                 range.continues == saved.epoch || range.epoch == saved.epoch && is_own(range)
             });
-            untraced = untraced.union(&SlotSet::from_ranges(&[(saved.start, saved.end)]).without(&continued));
+            untraced = untraced
+                .union(&SlotSet::from_ranges(&[(saved.start, saved.end)]).without(&continued));
         }
         untraced.without(&table.in_sync_slots(self.id))
     }
 
-    /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields of a file.
+    /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields
+    /// of a file.
     pub fn encode(&self) -> String {
         let bytes = postcard::to_allocvec(self).unwrap_or_default();
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -58,10 +65,15 @@ impl SavedNode {
     /// # Errors
     /// The text has a level that is not among the `known` ones.
     pub fn decode(text: &[u8], known: FormatLevels) -> Result<Option<Self>, UnknownLevel> {
-        let Some((level, digits)) = str::from_utf8(text).ok().and_then(|text| text.split_once(':')) else {
+        let Some((level, digits)) = str::from_utf8(text)
+            .ok()
+            .and_then(|text| text.split_once(':'))
+        else {
             return Ok(None);
         };
-        let Ok(level) = level.parse() else { return Ok(None) };
+        let Ok(level) = level.parse() else {
+            return Ok(None);
+        };
         known.check(level)?;
         let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
         let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
@@ -92,7 +104,10 @@ mod tests {
         let level = node.table.level;
         let decode = |known| SavedNode::decode(node.encode().as_bytes(), known);
         for release in [level, level + 1] {
-            assert_eq!(decode(FormatLevels::of_release(release)), Ok(Some(node.clone())));
+            assert_eq!(
+                decode(FormatLevels::of_release(release)),
+                Ok(Some(node.clone()))
+            );
         }
         let known = FormatLevels::of_release(level + 2);
         assert_eq!(decode(known), Err(UnknownLevel { level, known }));
@@ -102,10 +117,18 @@ mod tests {
     fn only_slots_that_no_copy_continues_are_lost() {
         for replicas in [0, 1] {
             let mut table = replicated(3, replicas);
-            let node = SavedNode { id: member(1).id, table: table.clone(), ..SavedNode::default() };
+            let node = SavedNode {
+                id: member(1).id,
+                table: table.clone(),
+                ..SavedNode::default()
+            };
             assert!(node.lost_slots(&table).is_empty());
             lose(&mut table, 1);
-            let expected = if replicas == 0 { node.table.owned_slots(node.id).len() } else { 0 };
+            let expected = if replicas == 0 {
+                node.table.owned_slots(node.id).len()
+            } else {
+                0
+            };
             assert_eq!(node.lost_slots(&table).len(), expected);
         }
     }
@@ -115,8 +138,19 @@ mod tests {
         let mut node = saved();
         let text = node.encode();
         node.table.members.clear();
-        for text in ["", "00", "x:00", &text[..text.len() - 2], &text.replace('0', "é"), &node.encode()] {
-            assert_eq!(SavedNode::decode(text.as_bytes(), FormatLevels::default()), Ok(None), "{text}");
+        for text in [
+            "",
+            "00",
+            "x:00",
+            &text[..text.len() - 2],
+            &text.replace('0', "é"),
+            &node.encode(),
+        ] {
+            assert_eq!(
+                SavedNode::decode(text.as_bytes(), FormatLevels::default()),
+                Ok(None),
+                "{text}"
+            );
         }
     }
 

@@ -17,7 +17,8 @@ impl Default for SlotSet {
     }
 }
 
-/// A set that one task replaces, and that commands read without a lock. A replacement is atomic for each slot.
+/// A set that one task replaces, and that commands read without a lock. A replacement is atomic for
+/// each slot.
 #[derive(Debug)]
 pub struct SharedSlotSet(Box<[AtomicU64]>);
 
@@ -166,7 +167,10 @@ impl SlotSet {
 
     /// Whether the two sets share a slot.
     pub fn intersects(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).any(|(own, others)| own & others != 0)
+        self.0
+            .iter()
+            .zip(&other.0)
+            .any(|(own, others)| own & others != 0)
     }
 
     /// Slots in ascending order.
@@ -195,6 +199,9 @@ mod tests {
         let ranges = [(0, 0), (2, 63), (65, 128), (191, 16_383)];
         assert_eq!(SlotSet::from_ranges(&ranges).to_ranges(), ranges);
         let invalid = [(16_380, u16::MAX), (9, 3), (20_000, 20_001)];
-        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, ALL_SLOTS_COUNT as u16 - 1)]);
+        assert_eq!(
+            SlotSet::from_ranges(&invalid).to_ranges(),
+            [(16_380, ALL_SLOTS_COUNT as u16 - 1)]
+        );
     }
 }

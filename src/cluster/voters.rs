@@ -1,8 +1,9 @@
-//! Choice of the voters: one for up to two members, three for up to four, five for more, spread over as many
-//! zones as possible. Absent members count, so a voter that stops or fails stays one until it is drained or replaced.
+//! Choice of the voters: one for up to two members, three for up to four, five for more, spread
+//! over as many zones as possible. Absent members count, so a voter that stops or fails stays one
+//! until it is drained or replaced.
 //!
-//! Voters stay as long as they can. Each change costs a Raft round, and the cluster tolerates fewer failures
-//! until it is complete.
+//! Voters stay as long as they can. Each change costs a Raft round, and the cluster tolerates fewer
+//! failures until it is complete.
 
 use std::collections::BTreeMap;
 
@@ -29,15 +30,19 @@ pub fn voter_count(members: usize) -> usize {
 
 /// Chooses the voters, sorted by id, from the current ones and all members.
 ///
-/// If too few members are eligible, ineligible voters stay: a smaller set would not tolerate more failures. The
-/// result is empty only if there are no members.
+/// If too few members are eligible, ineligible voters stay: a smaller set would not tolerate more
+/// failures. The result is empty only if there are no members.
 pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
     let count = voter_count(members.len());
-    let mut chosen: Vec<&VoterCandidate> =
-        members.iter().filter(|member| current.contains(&member.id)).collect();
+    let mut chosen: Vec<&VoterCandidate> = members
+        .iter()
+        .filter(|member| current.contains(&member.id))
+        .collect();
     chosen.sort_by_key(|member| member.id);
-    let mut spare: Vec<&VoterCandidate> =
-        members.iter().filter(|member| member.is_eligible && !current.contains(&member.id)).collect();
+    let mut spare: Vec<&VoterCandidate> = members
+        .iter()
+        .filter(|member| member.is_eligible && !current.contains(&member.id))
+        .collect();
     spare.sort_by_key(|member| member.id);
 
     // Eligible members replace ineligible voters first.
@@ -60,14 +65,17 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
     {
         chosen.push(spare.remove(best));
     }
-    // An even number of voters tolerates no more failures than one voter less, and needs one more to be up.
+    // An even number of voters tolerates no more failures than one voter less, and needs one more
+    // to be up.
     if chosen.len().is_multiple_of(2) && chosen.len() > current.len() {
         spare.extend(chosen.pop());
     }
     // A zone with at least two voters more than another gives one of them up.
     while let Some(best) = least_represented(&spare, &chosen) {
         let last = most_represented(&chosen);
-        if count_in_zone(&chosen, &chosen[last].zone) < count_in_zone(&chosen, &spare[best].zone) + 2 {
+        if count_in_zone(&chosen, &chosen[last].zone)
+            < count_in_zone(&chosen, &spare[best].zone) + 2
+        {
             break;
         }
         chosen[last] = spare.remove(best);
@@ -97,7 +105,12 @@ fn most_represented(chosen: &[&VoterCandidate]) -> usize {
         *counts.entry(&member.zone).or_default() += 1;
     }
     (0..chosen.len())
-        .max_by_key(|at| (counts.get(chosen[*at].zone.as_str()).copied(), chosen[*at].id))
+        .max_by_key(|at| {
+            (
+                counts.get(chosen[*at].zone.as_str()).copied(),
+                chosen[*at].id,
+            )
+        })
         .unwrap_or_default()
 }
 
@@ -185,9 +198,21 @@ mod tests {
     #[test]
     fn voters_are_spread_over_zones() {
         check(&[], &candidates_in(&["a", "a", "b", "c"]), &[0, 2, 3]);
-        check(&[0, 1, 2], &candidates_in(&["a", "a", "b", "c"]), &[0, 2, 3]);
-        check(&[0, 1, 3], &candidates_in(&["a", "a", "a", "b"]), &[0, 1, 3]);
-        check(&[], &candidates_in(&["a", "a", "a", "b", "b", "b", "c"]), &[0, 1, 3, 4, 6]);
+        check(
+            &[0, 1, 2],
+            &candidates_in(&["a", "a", "b", "c"]),
+            &[0, 2, 3],
+        );
+        check(
+            &[0, 1, 3],
+            &candidates_in(&["a", "a", "a", "b"]),
+            &[0, 1, 3],
+        );
+        check(
+            &[],
+            &candidates_in(&["a", "a", "a", "b", "b", "b", "c"]),
+            &[0, 1, 3, 4, 6],
+        );
     }
 
     property! {

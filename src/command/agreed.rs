@@ -1,12 +1,14 @@
-//! Agreed settings: they are changed at one node of a cluster and hold at all. The slot table carries them, so a node
-//! has them before it gets a lease; [`new_settings`](super::new_settings) installs them.
+//! Agreed settings: they are changed at one node of a cluster and hold at all. The slot table
+//! carries them, so a node has them before it gets a lease; [`new_settings`](super::new_settings)
+//! installs them.
 //!
-//! A command derives its change from the settings of this node, proposes it, and is retried until the outcome is known.
-//! It first waits for an earlier change of the same kind at this node. If a change at another node came first, the command
-//! derives its own again. It replies when all reachable nodes have the result.
+//! A command derives its change from the settings of this node, proposes it, and is retried until
+//! the outcome is known. It first waits for an earlier change of the same kind at this node. If a
+//! change at another node came first, the command derives its own again. It replies when all
+//! reachable nodes have the result.
 //!
-//! Each kind has a budget of its own, so the libraries of an application cannot keep an operator from changing users. The
-//! compare-and-set on the kind makes the check at this node exact.
+//! Each kind has a budget of its own, so the libraries of an application cannot keep an operator
+//! from changing users. The compare-and-set on the kind makes the check at this node exact.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -37,7 +39,12 @@ const REVOCATIONS_BYTES: usize = 48 * 1024;
 const LOCK_OUTS_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(
-    USERS_BYTES + REVOCATIONS_BYTES + LOCK_OUTS_BYTES + LIBRARIES_BYTES + RULES_BYTES + PARAMETERS_BYTES
+    USERS_BYTES
+        + REVOCATIONS_BYTES
+        + LOCK_OUTS_BYTES
+        + LIBRARIES_BYTES
+        + RULES_BYTES
+        + PARAMETERS_BYTES
         <= SETTINGS_MAX_BYTES
 );
 
@@ -72,17 +79,23 @@ fn budget_bytes(kind: &str, urgency: Urgency) -> usize {
 /// New values by name; `None` removes one.
 pub(crate) type Entries = Vec<(String, Option<Arc<[u8]>>)>;
 
-/// Changes settings of one kind to the entries that `plan` derives from the state of this node. Returns the number of
-/// these entries, or `None` if the command must retry.
+/// Changes settings of one kind to the entries that `plan` derives from the state of this node.
+/// Returns the number of these entries, or `None` if the command must retry.
 ///
 /// # Errors
-/// Those of `plan`; the command is part of a transaction; the settings would be too large; no leader responds.
+/// Those of `plan`; the command is part of a transaction; the settings would be too large; no
+/// leader responds.
 pub(crate) fn change(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
 ) -> Result<Option<usize>, Error> {
-    carry_out(cx, kind, |cx| Ok(Plan { entries: plan(cx)?, urgency: Urgency::Grant }))
+    carry_out(cx, kind, |cx| {
+        Ok(Plan {
+            entries: plan(cx)?,
+            urgency: Urgency::Grant,
+        })
+    })
 }
 
 /// As [`change`], for users. An urgent change fits also if they have filled their budget.
@@ -102,7 +115,9 @@ fn carry_out(
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Option<usize>, Error> {
     if cx.data.keeps_locks {
-        return Err(Error::err(format_args!("{kind} of a cluster cannot change inside a transaction")));
+        return Err(Error::err(format_args!(
+            "{kind} of a cluster cannot change inside a transaction"
+        )));
     }
     if let Some(mut proposal) = cx.session.login.proposal.take() {
         match proposal.outcome.poll() {
@@ -113,7 +128,8 @@ fn carry_out(
             None => cx.session.login.proposal = Some(proposal),
         }
     } else if cx.session.pending_remote_view() == 0 {
-        // The requests that a gateway has forwarded before this one have run with the old settings by now.
+        // The requests that a gateway has forwarded before this one have run with the old settings
+        // by now.
         cx.session.login.proposal = propose(cx, kind, plan)?.map(Box::new);
     }
     cx.must_retry = true;
@@ -127,41 +143,73 @@ fn propose(
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Option<Proposal>, Error> {
     let is_submitting = cx.hub.cluster.is_submitting(kind);
-    // All waiting commands fail together. Otherwise the last one would wait for the timeouts of all others.
+    // All waiting commands fail together. Otherwise the last one would wait for the timeouts of all
+    // others.
     let without_leader = cx.hub.cluster.submissions_without_leader();
-    if *cx.session.login.submissions_without_leader.get_or_insert(without_leader) != without_leader {
+    if *cx
+        .session
+        .login
+        .submissions_without_leader
+        .get_or_insert(without_leader)
+        != without_leader
+    {
         return Err(refusal(kind, AdminError::NoLeader));
     }
     if is_submitting {
         return Ok(None);
     }
-    // Settings are installed before their table, so the plan sees those of this table or of a later one.
+    // Settings are installed before their table, so the plan sees those of this table or of a later
+    // one.
     let view = cx.hub.cluster.router.view();
     if !view.table.cluster.is_bootstrapped() {
-        return Err(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"));
+        return Err(Error::Fixed(
+            "CLUSTERDOWN This node has not joined a cluster yet",
+        ));
     }
     let present = view.table.settings_of(kind);
-    let Plan { mut entries, urgency } = plan(cx)?;
+    let Plan {
+        mut entries,
+        urgency,
+    } = plan(cx)?;
     let budget_bytes = budget_bytes(kind, urgency);
     let planned = entries.len();
     // Without entries, the leader still checks that the plan has seen the latest settings.
     entries.retain(|(name, value)| present.entries.get(name) != value.as_ref());
-    let changes = SettingChanges { kind: kind.to_owned(), entries, known: present.version };
+    let changes = SettingChanges {
+        kind: kind.to_owned(),
+        entries,
+        known: present.version,
+    };
     // A change that frees bytes always fits.
     if view.table.changed_settings(&changes).bytes() > budget_bytes.max(present.bytes()) {
         return Err(refusal(
             kind,
-            format_args!("they must not exceed {} KiB; remove some first", budget_bytes / 1024),
+            format_args!(
+                "they must not exceed {} KiB; remove some first",
+                budget_bytes / 1024
+            ),
         ));
     }
-    let Some(outcome) = cx.hub.cluster.begin_submission(changes).map_err(Error::err)? else {
+    let Some(outcome) = cx
+        .hub
+        .cluster
+        .begin_submission(changes)
+        .map_err(Error::err)?
+    else {
         // A command at another worker was quicker.
         return Ok(None);
     };
     cx.session.login.submissions_without_leader = None;
-    Ok(Some(Proposal { outcome, entries: planned, command: cx.command.id, is_audited: false }))
+    Ok(Some(Proposal {
+        outcome,
+        entries: planned,
+        command: cx.command.id,
+        is_audited: false,
+    }))
 }
 
 fn refusal(kind: &str, why: impl Display) -> Error {
-    Error::err(format_args!("cannot change the {kind} of the cluster: {why}"))
+    Error::err(format_args!(
+        "cannot change the {kind} of the cluster: {why}"
+    ))
 }

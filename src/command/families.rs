@@ -8,8 +8,8 @@ use crate::admin::{
 use crate::core::registry::{self, CommandTable};
 use crate::core::spec::Spec;
 use crate::data::{
-    bitmap, dump, expire, geo, hash, hyperloglog, keyspace, list, object, scan, set, sort, stream, string,
-    zset,
+    bitmap, dump, expire, geo, hash, hyperloglog, keyspace, list, object, scan, set, sort, stream,
+    string, zset,
 };
 use crate::scripting::{self, function};
 use crate::{cache, cluster, pubsub, transaction};

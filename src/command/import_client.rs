@@ -1,5 +1,5 @@
-//! A client within the server, without a socket. It loads the functions of a snapshot, and applies the commands of a
-//! primary. One such client exists at a time.
+//! A client within the server, without a socket. It loads the functions of a snapshot, and applies
+//! the commands of a primary. One such client exists at a time.
 
 use std::sync::Arc;
 use std::thread;
@@ -28,12 +28,18 @@ impl ImportClient {
     pub fn new(hub: Arc<Hub>) -> Self {
         let mut session = Session::new(Client::detached(hub.clock.wall_ms()), true);
         session.origin = Origin::Internal;
-        Self { worker: WorkerLocal::for_import_thread(hub), session, reply: Reply::new(Proto::Resp2) }
+        Self {
+            worker: WorkerLocal::for_import_thread(hub),
+            session,
+            reply: Reply::new(Proto::Resp2),
+        }
     }
 
     /// Makes the server keep expired keys for this client, until it is dropped.
     pub fn set_import_source(&self) {
-        self.worker.hub.set_import_source(&self.session.client, true);
+        self.worker
+            .hub
+            .set_import_source(&self.session.client, true);
     }
 
     /// Runs a command in a database that exists. Returns its reply in RESP2.
@@ -48,7 +54,9 @@ impl ImportClient {
                 }
                 _ => {
                     self.worker.state.pending_wait = None;
-                    break self.reply.error(&Error::err("the command cannot run without waiting"));
+                    break self
+                        .reply
+                        .error(&Error::err("the command cannot run without waiting"));
                 }
             }
         }

@@ -19,7 +19,8 @@ impl SettingsInstaller for NewSettings {
         let is_recovery = table.generation != before.generation;
         let changed = |kind: &str| {
             let settings = table.settings_of(kind);
-            (settings.version != before.settings_of(kind).version || is_recovery).then_some(settings)
+            (settings.version != before.settings_of(kind).version || is_recovery)
+                .then_some(settings)
         };
         // A restarted node may have saved later users than those of its first tables.
         if AgreedUsers::version_in(table) > hub.security.users.read(|users| users.agreed_version) {

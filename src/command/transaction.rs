@@ -1,9 +1,10 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs the queue.
-//! Writers set the flag under the key's lock, so EXEC misses no change. A transaction with a script first takes the
-//! [script lock](larder_hub::scripting::script_lock), because it cannot restart. So does one that may add much memory,
-//! because all share the room above `maxmemory`.
+//! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs
+//! the queue. Writers set the flag under the key's lock, so EXEC misses no change. A transaction
+//! with a script first takes the [script lock](larder_hub::scripting::script_lock), because it
+//! cannot restart. So does one that may add much memory, because all share the room above
+//! `maxmemory`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::core::registry::Command;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
-    ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_SLOWLOG, STALE, WRITE,
+    ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_SLOWLOG, STALE,
+    WRITE,
 };
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
@@ -94,8 +96,8 @@ pub const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-/// Returns whether CLIENT PAUSE WRITE blocks the command: it may write or publish. Scripts with the flag
-/// `no-writes` run.
+/// Returns whether CLIENT PAUSE WRITE blocks the command: it may write or publish. Scripts with the
+/// flag `no-writes` run.
 pub fn is_paused(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
     command.spec.flags & (WRITE | MAY_REPLICATE) != 0 && !declares_no_writes(hub, command, args)
 }
@@ -103,9 +105,13 @@ pub fn is_paused(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
 /// Returns whether the command is EXEC, and CLIENT PAUSE WRITE blocks one of its commands.
 pub(crate) fn is_exec_paused(hub: &Hub, command: &Command, session: &Session) -> bool {
     let has_paused_command = |transaction: &Transaction| {
-        transaction.queue.iter().any(|(command, args)| is_paused(hub, command, args.as_args()))
+        transaction
+            .queue
+            .iter()
+            .any(|(command, args)| is_paused(hub, command, args.as_args()))
     };
-    command.spec.multi == MultiRule::Exec && session.transaction.as_ref().is_some_and(has_paused_command)
+    command.spec.multi == MultiRule::Exec
+        && session.transaction.as_ref().is_some_and(has_paused_command)
 }
 
 /// Ends a transaction and unwatches all keys. No lock may be held.
@@ -138,15 +144,23 @@ fn multi(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     }
     cx.session.transaction = Some(Transaction::default());
     cx.session.client.set(flag::MULTI, true);
-    cx.session.client.queued_commands.store(0, Ordering::Relaxed);
+    cx.session
+        .client
+        .queued_commands
+        .store(0, Ordering::Relaxed);
     cx.reply.ok();
     Ok(())
 }
 
 fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let Some(transaction) = cx.session.transaction.take() else { return Err(Error::ExecWithoutMulti) };
+    let Some(transaction) = cx.session.transaction.take() else {
+        return Err(Error::ExecWithoutMulti);
+    };
     cx.session.client.set(flag::MULTI, false);
-    cx.session.client.queued_commands.store(-1, Ordering::Relaxed);
+    cx.session
+        .client
+        .queued_commands
+        .store(-1, Ordering::Relaxed);
     let result = run_transaction(cx, transaction);
     write_order::evict_late_fills(cx);
     locks::unlock(cx);
@@ -160,21 +174,33 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Error> {
     if transaction.aborted {
-        return Err(transaction.rejection.map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
+        return Err(transaction
+            .rejection
+            .map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
     let result = lock_and_run(cx, &transaction);
     if cx.must_retry {
         cx.session.client.set(flag::MULTI, true);
-        cx.session.client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
+        cx.session
+            .client
+            .queued_commands
+            .store(transaction.queue.len() as i32, Ordering::Relaxed);
         cx.session.transaction = Some(transaction);
     }
     result
 }
 
 fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
-    let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
+    let has_script = transaction
+        .queue
+        .iter()
+        .any(|(command, _)| command.spec.script.is_some());
     let needs_script_lock = has_script || may_add_much(cx, transaction);
-    let _script_lock = if needs_script_lock { Some(locks::take_script_lock(cx)?) } else { None };
+    let _script_lock = if needs_script_lock {
+        Some(locks::take_script_lock(cx)?)
+    } else {
+        None
+    };
     check_memory(cx, transaction, has_script).map_err(|error| Error::exec_aborted_by(&error))?;
     let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {
@@ -184,8 +210,10 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         shards.insert(cx.hub.keyspace.map_of(watched.db).key(&watched.key).shard);
     }
     cx.data.lock_shards(shards);
-    let changes_all_keys =
-        transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
+    let changes_all_keys = transaction
+        .queue
+        .iter()
+        .any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     locks::recheck_ownership(cx, changes_all_keys)?;
     for (command, args) in &transaction.queue {
         write_order::check_late(cx, command.spec, &args.as_args())?;
@@ -215,26 +243,41 @@ fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
             None if command.spec.copies_keys() => usize::MAX,
             None => continue,
         };
-        let bytes = expansions.entry(args.get(1).unwrap_or_default()).or_default();
+        let bytes = expansions
+            .entry(args.get(1).unwrap_or_default())
+            .or_default();
         *bytes = estimate.max(*bytes);
     }
-    expansions.into_values().fold(written_bytes(transaction), usize::saturating_add)
+    expansions
+        .into_values()
+        .fold(written_bytes(transaction), usize::saturating_add)
         > cx.hub.keyspace.ledger.budget().allowance() as usize
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.
 fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) -> Result<(), Error> {
-    let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
+    let grows = transaction
+        .queue
+        .iter()
+        .any(|(command, _)| command.spec.has(DENYOOM));
     if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
     growth::make_room_for_transaction(cx, written_bytes(transaction))?;
-    // A script cannot evict under the locks of EXEC, and its flags decide what it may do without memory.
+    // A script cannot evict under the locks of EXEC, and its flags decide what it may do without
+    // memory.
     let keyspace = &cx.hub.keyspace;
     cx.worker.has_exec_found_no_room = (grows || has_script)
         && keyspace.is_full_for(cx.session.db)
-        && keyspace.reclaimer(cx.data.shard_map().any_shard(0)).before_write(0).is_err();
-    if grows && cx.worker.has_exec_found_no_room { Err(Error::OutOfMemory) } else { Ok(()) }
+        && keyspace
+            .reclaimer(cx.data.shard_map().any_shard(0))
+            .before_write(0)
+            .is_err();
+    if grows && cx.worker.has_exec_found_no_room {
+        Err(Error::OutOfMemory)
+    } else {
+        Ok(())
+    }
 }
 
 /// Runs the commands of a transaction under the locks of all its shards.
@@ -255,8 +298,15 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     for (command, args) in &transaction.queue {
         let mark = cx.reply.mark();
         let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
-        let context = DenialContext { name: "multi", command: cx.command };
-        let request = AclRequest { command, args: args.as_args(), context };
+        let context = DenialContext {
+            name: "multi",
+            command: cx.command,
+        };
+        let request = AclRequest {
+            command,
+            args: args.as_args(),
+            context,
+        };
         match acl::check::check(cx.hub, cx.worker, cx.session, request) {
             Ok(()) => run::run_queued(cx, command, args.as_args()),
             Err(error) => cx.reply.error(&Error::Custom(format!(
@@ -269,7 +319,12 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
             keep_pushes(cx, mark);
         }
         // Without a write, the values that the reply shares are all in the store.
-        if !is_read || cx.reply.limit_bytes().is_some_and(|limit| cx.reply.memory_bytes() > limit) {
+        if !is_read
+            || cx
+                .reply
+                .limit_bytes()
+                .is_some_and(|limit| cx.reply.memory_bytes() > limit)
+        {
             cx.reply.enforce_limit(start);
         }
         if let Err(error) = locks::check_slot_kept(cx) {
@@ -277,11 +332,17 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
             return Err(error);
         }
     }
-    // The transaction and its watched keys must stay for a retry, so this cannot be left to the caller.
-    if cx.reply.is_truncated() { cx.claim_reply_memory(start) } else { Ok(()) }
+    // The transaction and its watched keys must stay for a retry, so this cannot be left to the
+    // caller.
+    if cx.reply.is_truncated() {
+        cx.claim_reply_memory(start)
+    } else {
+        Ok(())
+    }
 }
 
-/// After the transaction has turned replies off: drops the last command's reply, but keeps push messages.
+/// After the transaction has turned replies off: drops the last command's reply, but keeps push
+/// messages.
 fn keep_pushes(cx: &mut Cx<'_>, mark: OutputMark) {
     if cx.session.reply_mode == ReplyMode::Off {
         cx.reply.truncate_to(mark);
@@ -291,13 +352,22 @@ fn keep_pushes(cx: &mut Cx<'_>, mark: OutputMark) {
     }
 }
 
-/// Returns whether a watched key has expired since WATCH, even if it still exists, or its slot has left this node.
+/// Returns whether a watched key has expired since WATCH, even if it still exists, or its slot has
+/// left this node.
 fn has_outdated_watched_key(cx: &mut Cx<'_>) -> bool {
-    let Cx { hub, data, session, now_ms, .. } = cx;
+    let Cx {
+        hub,
+        data,
+        session,
+        now_ms,
+        ..
+    } = cx;
     session.watched.iter().any(|watched| {
         let key = hub.keyspace.map_of(watched.db).key(&watched.key);
         let db = data.db_by_number(&key, watched.db);
-        let has_expired = db.peek(&key).is_some_and(|found| !db.is_fresh(found, *now_ms));
+        let has_expired = db
+            .peek(&key)
+            .is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed
             || hub.keyspace.slot_losses(slot_in(watched.db, &watched.key)) != watched.slot_losses
     })
@@ -321,13 +391,29 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let key = cx.data.key(bytes);
         // Removes an expired key first, so that its removal does not count as a change.
         let existed = cx.data.find(&key).is_some();
-        if cx.data.db(&key).observers_mut().watch(bytes, Arc::clone(&cx.session.watch_flag)) {
+        if cx
+            .data
+            .db(&key)
+            .observers_mut()
+            .watch(bytes, Arc::clone(&cx.session.watch_flag))
+        {
             let slot_losses = cx.hub.keyspace.slot_losses(slot_in(number, bytes));
-            cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed, slot_losses });
-            cx.session.client.watched_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+            cx.session.watched.push(WatchedKey {
+                db: number,
+                key: bytes.into(),
+                existed,
+                slot_losses,
+            });
+            cx.session
+                .client
+                .watched_bytes
+                .fetch_add(bytes.len(), Ordering::Relaxed);
         }
     }
-    cx.session.client.watched_keys.store(cx.session.watched.len() as u32, Ordering::Relaxed);
+    cx.session
+        .client
+        .watched_keys
+        .store(cx.session.watched.len() as u32, Ordering::Relaxed);
     cx.reply.ok();
     Ok(())
 }

@@ -34,15 +34,22 @@ impl ClientsLimit {
 
 impl Value for ClientsLimit {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = match (text.strip_suffix('%').map(str::parse::<u64>), parse_memory(text)) {
+        *self = match (
+            text.strip_suffix('%').map(str::parse::<u64>),
+            parse_memory(text),
+        ) {
             _ if text.eq_ignore_ascii_case("auto") => Self::Auto,
             (Some(Ok(percent @ 0..=100)), _) => Self::Percent(percent),
             (Some(Ok(_)), _) => {
-                return Err(InvalidValue::new("percentage argument must be less or equal to 100"));
+                return Err(InvalidValue::new(
+                    "percentage argument must be less or equal to 100",
+                ));
             }
             (None, Some(bytes)) => Self::Bytes(bytes),
             _ => {
-                return Err(InvalidValue::new("argument must be a memory or percent value"));
+                return Err(InvalidValue::new(
+                    "argument must be a memory or percent value",
+                ));
             }
         };
         Ok(())
@@ -69,9 +76,15 @@ impl ScriptsLimit {
     /// The limit for this `maxmemory`. Without that, it follows the memory of the machine.
     #[inline]
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| container::memory_bytes().unwrap_or(0));
-        let base_bytes = if maxmemory_bytes == 0 { *MACHINE_BYTES } else { maxmemory_bytes };
-        self.0.unwrap_or_else(|| Budget::of(base_bytes).margin().cast_unsigned())
+        static MACHINE_BYTES: LazyLock<u64> =
+            LazyLock::new(|| container::memory_bytes().unwrap_or(0));
+        let base_bytes = if maxmemory_bytes == 0 {
+            *MACHINE_BYTES
+        } else {
+            maxmemory_bytes
+        };
+        self.0
+            .unwrap_or_else(|| Budget::of(base_bytes).margin().cast_unsigned())
     }
 }
 
@@ -88,7 +101,8 @@ impl Value for ScriptsLimit {
     }
 
     fn print(&self, kind: &ValueKind) -> String {
-        self.0.map_or_else(|| "auto".to_owned(), |bytes| bytes.print(kind))
+        self.0
+            .map_or_else(|| "auto".to_owned(), |bytes| bytes.print(kind))
     }
 
     fn expects(kind: &ValueKind) -> String {

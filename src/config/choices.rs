@@ -4,7 +4,8 @@ use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
 
-/// An enumeration that a parameter can hold. A variant's first name is printed; further names are synonyms.
+/// An enumeration that a parameter can hold. A variant's first name is printed; further names are
+/// synonyms.
 trait Choice: Copy + PartialEq + 'static {
     /// Names and their variants, in the order in which errors list them.
     const NAMES: &'static [(&'static str, Self)];
@@ -25,7 +26,10 @@ fn names<T: Choice>() -> Vec<&'static str> {
 
 impl<T: Choice> Value for T {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        match T::NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
+        match T::NAMES
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(text))
+        {
             Some(&(_, choice)) => {
                 *self = choice;
                 Ok(())
@@ -45,7 +49,10 @@ impl<T: Choice> Value for T {
     }
 
     fn expects(_: &ValueKind) -> String {
-        let quoted: Vec<String> = names::<T>().iter().map(|name| format!("`{name}`")).collect();
+        let quoted: Vec<String> = names::<T>()
+            .iter()
+            .map(|name| format!("`{name}`"))
+            .collect();
         quoted.join(", ")
     }
 }
@@ -73,12 +80,18 @@ pub enum EvictionPolicy {
 impl EvictionPolicy {
     /// The name that Redis uses.
     pub fn name(self) -> &'static str {
-        Self::NAMES.iter().find(|&&(_, choice)| choice == self).map_or("", |&(name, _)| name)
+        Self::NAMES
+            .iter()
+            .find(|&&(_, choice)| choice == self)
+            .map_or("", |&(name, _)| name)
     }
 
     /// Whether the policy evicts only keys with a TTL.
     pub const fn is_volatile(self) -> bool {
-        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+        matches!(
+            self,
+            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl
+        )
     }
 
     /// Whether the policy evicts by frequency.
@@ -168,8 +181,11 @@ pub enum WriteAcks {
 }
 
 impl Choice for WriteAcks {
-    const NAMES: &'static [(&'static str, Self)] =
-        &[("auto", Self::Auto), ("all", Self::All), ("none", Self::None)];
+    const NAMES: &'static [(&'static str, Self)] = &[
+        ("auto", Self::Auto),
+        ("all", Self::All),
+        ("none", Self::None),
+    ];
 }
 
 /// Value of `tls-auth-clients`.
@@ -182,8 +198,11 @@ pub enum ClientAuth {
 }
 
 impl Choice for ClientAuth {
-    const NAMES: &'static [(&'static str, Self)] =
-        &[("no", Self::No), ("yes", Self::Yes), ("optional", Self::Optional)];
+    const NAMES: &'static [(&'static str, Self)] = &[
+        ("no", Self::No),
+        ("yes", Self::Yes),
+        ("optional", Self::Optional),
+    ];
 }
 
 /// Value of `tls-auth-clients-user`.
@@ -211,13 +230,19 @@ impl Value for TlsVersions {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let lower = text.to_ascii_lowercase();
         let words: Vec<&str> = lower.split_whitespace().collect();
-        let is_known = words.iter().all(|word| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(word));
+        let is_known = words
+            .iter()
+            .all(|word| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(word));
         *self = match (words.contains(&"tlsv1.2"), words.contains(&"tlsv1.3")) {
             _ if words.is_empty() => Self::Both,
             (true, true) if is_known => Self::Both,
             (true, false) if is_known => Self::Only12,
             (false, true) if is_known => Self::Only13,
-            _ => return Err(InvalidValue::new("argument must be 'TLSv1.2', 'TLSv1.3' or both")),
+            _ => {
+                return Err(InvalidValue::new(
+                    "argument must be 'TLSv1.2', 'TLSv1.3' or both",
+                ));
+            }
         };
         Ok(())
     }
@@ -263,7 +288,8 @@ impl Choice for Allowed {
         &[("no", Self::No), ("yes", Self::Yes), ("local", Self::Local)];
 }
 
-/// Fsync policy of the append-only file. Larder has no such file; the parameter is accepted without effect.
+/// Fsync policy of the append-only file. Larder has no such file; the parameter is accepted without
+/// effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AppendFsync {
     #[default]
@@ -273,8 +299,11 @@ pub enum AppendFsync {
 }
 
 impl Choice for AppendFsync {
-    const NAMES: &'static [(&'static str, Self)] =
-        &[("everysec", Self::EverySec), ("always", Self::Always), ("no", Self::No)];
+    const NAMES: &'static [(&'static str, Self)] = &[
+        ("everysec", Self::EverySec),
+        ("always", Self::Always),
+        ("no", Self::No),
+    ];
 }
 
 /// Keyspace event classes of `notify-keyspace-events`, as bits.
@@ -328,20 +357,29 @@ impl KeyspaceEvents {
         ('d', Self::MODULE),
     ];
     /// Letters outside `A`.
-    const MARKS: [(char, u32); 4] =
-        [('K', Self::KEYSPACE), ('E', Self::KEYEVENT), ('m', Self::MISS), ('n', Self::NEW)];
+    const MARKS: [(char, u32); 4] = [
+        ('K', Self::KEYSPACE),
+        ('E', Self::KEYEVENT),
+        ('m', Self::MISS),
+        ('n', Self::NEW),
+    ];
 }
 
 impl Value for KeyspaceEvents {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let mut bits = 0;
         for letter in text.chars() {
-            let known = Self::LETTERS.iter().chain(&Self::MARKS).find(|(known, _)| *known == letter);
+            let known = Self::LETTERS
+                .iter()
+                .chain(&Self::MARKS)
+                .find(|(known, _)| *known == letter);
             bits |= match (letter, known) {
                 ('A', _) => Self::ALL,
                 (_, Some((_, bit))) => *bit,
                 _ => {
-                    return Err(InvalidValue::new("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."));
+                    return Err(InvalidValue::new(
+                        "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",
+                    ));
                 }
             };
         }
@@ -354,9 +392,19 @@ impl Value for KeyspaceEvents {
         if self.0 & Self::ALL == Self::ALL {
             text.push('A');
         } else {
-            text.extend(Self::LETTERS.iter().filter(|(_, bit)| self.0 & bit != 0).map(|(letter, _)| letter));
+            text.extend(
+                Self::LETTERS
+                    .iter()
+                    .filter(|(_, bit)| self.0 & bit != 0)
+                    .map(|(letter, _)| letter),
+            );
         }
-        text.extend(Self::MARKS.iter().filter(|(_, bit)| self.0 & bit != 0).map(|(letter, _)| letter));
+        text.extend(
+            Self::MARKS
+                .iter()
+                .filter(|(_, bit)| self.0 & bit != 0)
+                .map(|(letter, _)| letter),
+        );
         text
     }
 
@@ -376,7 +424,9 @@ mod tests {
         let mut level = LogLevel::default();
         level.assign(&ValueKind::Typed, "WARN").expect("a synonym");
         assert_eq!(level.print(&ValueKind::Typed), "warning");
-        let why = level.assign(&ValueKind::Typed, "loud").expect_err("no such level");
+        let why = level
+            .assign(&ValueKind::Typed, "loud")
+            .expect_err("no such level");
         assert_eq!(
             why.to_string(),
             "argument(s) must be one of the following: debug, verbose, notice, warning, error, nothing"
@@ -405,6 +455,10 @@ mod tests {
             events.assign(&ValueKind::Typed, given).expect(given);
             assert_eq!(events.print(&ValueKind::Typed), printed);
         }
-        assert!(KeyspaceEvents::default().assign(&ValueKind::Typed, "KQ").is_err());
+        assert!(
+            KeyspaceEvents::default()
+                .assign(&ValueKind::Typed, "KQ")
+                .is_err()
+        );
     }
 }

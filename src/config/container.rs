@@ -1,10 +1,12 @@
-//! The cores and the memory that this process may use, in a container or outside. Also the name of its machine.
+//! The cores and the memory that this process may use, in a container or outside. Also the name of
+//! its machine.
 
 use std::sync::LazyLock;
 
 use larder_base::os::{OS, OperatingSystem};
 
-/// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
+/// The name of the machine, which is that of the pod or the id of the container; empty if it is
+/// unknown.
 pub(crate) static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| OS.machine_name());
 
 /// Cores available to this process by CPU affinity and cgroup quota; at least 1.
@@ -13,9 +15,13 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Memory available to this process: the smaller of cgroup limit and physical memory; `None` if both are unknown.
+/// Memory available to this process: the smaller of cgroup limit and physical memory; `None` if
+/// both are unknown.
 pub fn memory_bytes() -> Option<u64> {
-    OS.memory_limit_bytes().into_iter().chain(OS.physical_bytes()).min()
+    OS.memory_limit_bytes()
+        .into_iter()
+        .chain(OS.physical_bytes())
+        .min()
 }
 
 #[cfg(test)]

@@ -6,13 +6,20 @@ use crate::sources::{Setting, Source};
 
 /// The beginning of the names of all variables.
 pub const PREFIX: &str = "LARDER_";
-/// With this beginning, a variable only changes a default. An image uses it, so that a mounted file still decides.
+/// With this beginning, a variable only changes a default. An image uses it, so that a mounted file
+/// still decides.
 const DEFAULT_PREFIX: &str = "LARDER_DEFAULT_";
 const FILE_VARIABLE: &str = "LARDER_CONFIG";
 /// Set by the image, where Redis's variables for the password apply under each name of the server.
 const IMAGE_VARIABLE: &str = "LARDER_IN_IMAGE";
 /// Beginnings of variables that name no parameter. Tests and benchmarks set them.
-const FOREIGN: [&str; 5] = ["LARDER_TEST_", "LARDER_SIM_", "LARDER_WRITE_", "LARDER_FUZZ_", "LARDER_BENCH_"];
+const FOREIGN: [&str; 5] = [
+    "LARDER_TEST_",
+    "LARDER_SIM_",
+    "LARDER_WRITE_",
+    "LARDER_FUZZ_",
+    "LARDER_BENCH_",
+];
 
 /// Settings from the environment.
 #[derive(Clone, Debug, Default)]
@@ -48,26 +55,38 @@ impl Environment {
                 found.passwords.insert(variable, text);
                 continue;
             }
-            if is_link(&variable, &text) || FOREIGN.iter().any(|foreign| variable.starts_with(foreign)) {
+            if is_link(&variable, &text)
+                || FOREIGN.iter().any(|foreign| variable.starts_with(foreign))
+            {
                 continue;
             }
-            let (name, source) = match (variable.strip_prefix(DEFAULT_PREFIX), variable.strip_prefix(PREFIX))
-            {
+            let (name, source) = match (
+                variable.strip_prefix(DEFAULT_PREFIX),
+                variable.strip_prefix(PREFIX),
+            ) {
                 (Some(name), _) => (name, Source::Default),
                 (None, Some(name)) => (name, Source::Environment),
                 (None, None) => continue,
             };
             let name = name.to_ascii_lowercase().replace('_', "-");
-            found.settings.push(Setting { name, text, origin: variable, source });
+            found.settings.push(Setting {
+                name,
+                text,
+                origin: variable,
+                source,
+            });
         }
         found
     }
 }
 
-/// Whether Kubernetes or Docker has set the variable, to describe a service such as `larder` or `larder-metrics`.
+/// Whether Kubernetes or Docker has set the variable, to describe a service such as `larder` or
+/// `larder-metrics`.
 fn is_link(variable: &str, text: &str) -> bool {
     let is_number = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
-    ["_SERVICE_HOST", "_SERVICE_PORT", "_ENV_"].iter().any(|part| variable.contains(part))
+    ["_SERVICE_HOST", "_SERVICE_PORT", "_ENV_"]
+        .iter()
+        .any(|part| variable.contains(part))
         || variable.split("_PORT_").skip(1).any(is_number)
         || variable.ends_with("_PORT") && text.contains("://")
         || variable.ends_with("_NAME") && text.starts_with('/')
@@ -79,7 +98,10 @@ mod tests {
     use crate::params::PARAMS;
 
     fn read(list: &[(&str, &str)]) -> Environment {
-        Environment::read(list.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())))
+        Environment::read(
+            list.iter()
+                .map(|&(name, value)| (name.to_owned(), value.to_owned())),
+        )
     }
 
     #[test]
@@ -91,15 +113,24 @@ mod tests {
             ("LARDER_TEST_SERVER", "x"),
         ]);
         assert_eq!(found.file.as_deref(), Some("/etc/larder.toml"));
-        let names: Vec<&str> = found.settings.iter().map(|setting| setting.name.as_str()).collect();
+        let names: Vec<&str> = found
+            .settings
+            .iter()
+            .map(|setting| setting.name.as_str())
+            .collect();
         assert_eq!(names, ["maxmemory-policy"]);
     }
 
     #[test]
     fn the_links_of_any_service_are_ignored() {
-        for service in
-            ["LARDER", "LARDER_METRICS", "LARDER_GATEWAY", "LARDER_NODE", "LARDER_PORT_X", "LARDER_0"]
-        {
+        for service in [
+            "LARDER",
+            "LARDER_METRICS",
+            "LARDER_GATEWAY",
+            "LARDER_NODE",
+            "LARDER_PORT_X",
+            "LARDER_0",
+        ] {
             for (ending, text) in [
                 ("SERVICE_HOST", "10.0.0.7"),
                 ("SERVICE_PORT", "9121"),
@@ -121,7 +152,10 @@ mod tests {
     #[test]
     fn every_parameter_has_a_variable_that_finds_it() {
         for param in PARAMS {
-            assert_eq!(read(&[(&param.variable(), param.default)]).settings[0].name, param.name);
+            assert_eq!(
+                read(&[(&param.variable(), param.default)]).settings[0].name,
+                param.name
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Errors of values and of settings. Their texts are for the user.
 
-/// A value that a parameter does not accept. The text says what the argument must be, in Redis's words where Redis
-/// has them.
+/// A value that a parameter does not accept. The text says what the argument must be, in Redis's
+/// words where Redis has them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidValue(pub String);
@@ -13,7 +13,8 @@ impl InvalidValue {
     }
 }
 
-/// Settings that the server cannot use, or an unusable file that they name. The text has one line for each mistake.
+/// Settings that the server cannot use, or an unusable file that they name. The text has one line
+/// for each mistake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SettingError(pub String);

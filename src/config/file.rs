@@ -1,7 +1,7 @@
 //! The configuration file: TOML, one `name = value` line per parameter, no tables.
 //!
-//! Each setting has its file and line number, for errors. Writing is atomic: a temporary file is synced, then renamed
-//! over the old one.
+//! Each setting has its file and line number, for errors. Writing is atomic: a temporary file is
+//! synced, then renamed over the old one.
 
 use crate::error::SettingError;
 use crate::param::{self, Param};
@@ -23,15 +23,21 @@ const OWNER_AND_GROUP: u32 = 0o770;
 /// Maximum line length of written comments.
 const COMMENT_WIDTH: usize = 110;
 
-/// Whether a file has the format of a `redis.conf`. Its extension decides, or else its first setting.
+/// Whether a file has the format of a `redis.conf`. Its extension decides, or else its first
+/// setting.
 pub fn is_redis_conf(path: &Path, text: &str) -> bool {
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("conf") => true,
         Some("toml") => false,
         _ => {
-            let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
-            let behind_name =
-                first.and_then(|line| line.find([' ', '\t', '=']).map(|at| line[at..].trim_start()));
+            let first = text
+                .lines()
+                .map(str::trim)
+                .find(|line| !line.is_empty() && !line.starts_with('#'));
+            let behind_name = first.and_then(|line| {
+                line.find([' ', '\t', '='])
+                    .map(|at| line[at..].trim_start())
+            });
             behind_name.is_some_and(|rest| !rest.starts_with('='))
         }
     }
@@ -48,7 +54,10 @@ pub fn bytes(path: &Path) -> Result<Vec<u8>, SettingError> {
 }
 
 fn unreadable(path: &Path, why: impl std::fmt::Display) -> SettingError {
-    SettingError(format!("cannot read the configuration file {}: {why}", path.display()))
+    SettingError(format!(
+        "cannot read the configuration file {}: {why}",
+        path.display()
+    ))
 }
 
 /// Parses settings from `text`. Errors call the file `name`.
@@ -56,7 +65,9 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, SettingError> {
     let document = Document::parse(text).map_err(|error| {
         let line = line_of(text, error.span());
         let what = error.message().lines().next().unwrap_or("not TOML");
-        SettingError(format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML)"))
+        SettingError(format!(
+            "{name}:{line}: {what}; expected lines such as `port = 6379` (TOML)"
+        ))
     })?;
     let mut settings = Vec::new();
     for (key, item) in document.iter() {
@@ -68,9 +79,16 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, SettingError> {
 }
 
 /// Parses one line. `earlier` holds the settings before it, to detect duplicates.
-fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Result<Setting, SettingError> {
+fn setting(
+    key: &str,
+    item: &Item,
+    origin: String,
+    earlier: &[Setting],
+) -> Result<Setting, SettingError> {
     let param = param::find(key);
-    if let Some(earlier) = param.and_then(|param| earlier.iter().find(|known| param.is_named(&known.name))) {
+    if let Some(earlier) =
+        param.and_then(|param| earlier.iter().find(|known| param.is_named(&known.name)))
+    {
         return Err(SettingError(format!(
             "{origin}: '{key}' sets the same parameter as {}; keep one of the two",
             earlier.origin
@@ -78,18 +96,29 @@ fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Resul
     }
     let Some(text) = words(item, param.map_or(" ", Param::separator)) else {
         let expected = param.map_or_else(|| "a value".to_owned(), Param::expects);
-        return Err(SettingError(format!("{origin}: {key}: expected {expected}, not a table")));
+        return Err(SettingError(format!(
+            "{origin}: {key}: expected {expected}, not a table"
+        )));
     };
-    Ok(Setting { name: key.to_owned(), text, origin, source: Source::Toml })
+    Ok(Setting {
+        name: key.to_owned(),
+        text,
+        origin,
+        source: Source::Toml,
+    })
 }
 
 /// The line number, from 1, at which `span` begins.
 fn line_of(text: &str, span: Option<Range<usize>>) -> usize {
     let start = span.map_or(0, |span| span.start.min(text.len()));
-    1 + text.as_bytes()[..start].iter().filter(|&&byte| byte == b'\n').count()
+    1 + text.as_bytes()[..start]
+        .iter()
+        .filter(|&&byte| byte == b'\n')
+        .count()
 }
 
-/// A TOML value in the words of CONFIG SET, with `separator` between the elements of a list; `None` for tables and dates.
+/// A TOML value in the words of CONFIG SET, with `separator` between the elements of a list; `None`
+/// for tables and dates.
 fn words(item: &Item, separator: &str) -> Option<String> {
     match item.as_value()? {
         Value::Array(list) => {
@@ -110,8 +139,8 @@ fn word(value: &Value) -> Option<String> {
     }
 }
 
-/// A complete file for `config`, with each parameter's documentation. The secrets among `overridden` are commented out,
-/// without their values.
+/// A complete file for `config`, with each parameter's documentation. The secrets among
+/// `overridden` are commented out, without their values.
 pub fn render(config: &Config, overridden: &[&str]) -> String {
     let mut text = String::from(
         "# Configuration of Larder with every parameter, as printed by `larder --print-config`.\n\
@@ -121,7 +150,8 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
     let defaults = Config::default();
     let mut section = "";
     for param in param::effective() {
-        // An unlisted parameter needs a line if it was changed, or the file would result in another configuration.
+        // An unlisted parameter needs a line if it was changed, or the file would result in another
+        // configuration.
         if !param.listed && param.print(config) == param.print(&defaults) {
             continue;
         }
@@ -130,7 +160,11 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
             text.push_str(&format!("\n# ==== {section} ====\n"));
         }
         let is_hidden = is_withheld(param, overridden) && !param.print(config).is_empty();
-        let value = if is_hidden { Value::from(HIDDEN) } else { param.toml(config) };
+        let value = if is_hidden {
+            Value::from(HIDDEN)
+        } else {
+            param.toml(config)
+        };
         text.push('\n');
         for line in wrapped(&comment_for(param, &value)) {
             text.push_str(&format!("# {line}\n"));
@@ -141,7 +175,8 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
     text
 }
 
-/// Whether the parameter is a secret from the environment or from a flag. The operator keeps it out of the file.
+/// Whether the parameter is a secret from the environment or from a flag. The operator keeps it out
+/// of the file.
 pub(super) fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
     param.secret && overridden.contains(&param.name)
 }
@@ -150,8 +185,16 @@ pub(super) fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
 fn comment_for(param: &Param, value: &Value) -> String {
     let expects = param.expects();
     let is_obvious = value.is_bool() || expects == "text";
-    let takes = if is_obvious { String::new() } else { format!(" Takes {expects}.") };
-    let when = if param.mutable { "" } else { " Requires a restart." };
+    let takes = if is_obvious {
+        String::new()
+    } else {
+        format!(" Takes {expects}.")
+    };
+    let when = if param.mutable {
+        ""
+    } else {
+        " Requires a restart."
+    };
     format!("{}{takes}{when}", param.doc())
 }
 
@@ -171,8 +214,9 @@ fn wrapped(text: &str) -> Vec<String> {
 }
 
 /// CONFIG REWRITE: writes `config` into the TOML file at `path`.
-/// Changed values are replaced; missing ones are appended unless they are the default. Comments and order stay.
-/// `overridden` has the parameters that the environment or flags define; their secrets are not written.
+/// Changed values are replaced; missing ones are appended unless they are the default. Comments and
+/// order stay. `overridden` has the parameters that the environment or flags define; their secrets
+/// are not written.
 pub fn rewrite(
     path: &Path,
     config: &Config,
@@ -180,9 +224,14 @@ pub fn rewrite(
     dialect: Dialect,
 ) -> Result<(), SettingError> {
     let old = contents(path)?;
-    let document: DocumentMut =
-        old.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
-    let written = || PARAMS.iter().filter(|param| !is_withheld(param, overridden));
+    let document: DocumentMut = old
+        .parse()
+        .map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
+    let written = || {
+        PARAMS
+            .iter()
+            .filter(|param| !is_withheld(param, overridden))
+    };
     let has_secrets = written().any(|param| param.secret && !param.print(config).is_empty());
     let text = updated(document, config, dialect, written());
     replace(path, text, has_secrets).map_err(|error| SettingError(error.to_string()))
@@ -196,11 +245,17 @@ fn updated(
 ) -> String {
     // An empty `save` in the file turns this off.
     let save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
-    let defaults =
-        Config { save_on_shutdown, compression: dialect.default_compression(), ..Config::default() };
+    let defaults = Config {
+        save_on_shutdown,
+        compression: dialect.default_compression(),
+        ..Config::default()
+    };
     for param in params {
         let value = param.toml(config);
-        let present = document.iter().map(|(key, _)| String::from(key)).find(|key| param.is_named(key));
+        let present = document
+            .iter()
+            .map(|(key, _)| String::from(key))
+            .find(|key| param.is_named(key));
         match present {
             Some(key) => {
                 let Some(Item::Value(old)) = document.get_mut(&key) else {
@@ -229,15 +284,23 @@ fn effective_value(param: &Param, value: &Value) -> Option<String> {
     Some(param.print(&config))
 }
 
-/// Atomically replaces an operator's file, or the target of such a link. It keeps its mode, except that only its owner
-/// and its group keep their access to a text with secrets.
+/// Atomically replaces an operator's file, or the target of such a link. It keeps its mode, except
+/// that only its owner and its group keep their access to a text with secrets.
 ///
 /// # Errors
 /// Those of the system. The file is unchanged.
 pub fn replace(path: &Path, text: impl AsRef<[u8]>, has_secrets: bool) -> std::io::Result<()> {
     let target = fs::canonicalize(path)?;
     let mode = file::open(&target)?.metadata()?.permissions().mode();
-    file::replace(&target, text.as_ref(), if has_secrets { mode & OWNER_AND_GROUP } else { mode })
+    file::replace(
+        &target,
+        text.as_ref(),
+        if has_secrets {
+            mode & OWNER_AND_GROUP
+        } else {
+            mode
+        },
+    )
 }
 
 #[cfg(test)]
@@ -250,7 +313,9 @@ mod tests {
     use std::path::Path;
 
     fn read(text: &str) -> Config {
-        configure(&parse("f", text).expect("settings"), Dialect::Larder).expect("values").config
+        configure(&parse("f", text).expect("settings"), Dialect::Larder)
+            .expect("values")
+            .config
     }
 
     #[test]
@@ -258,12 +323,15 @@ mod tests {
         let is_redis = |name: &str, text: &str| is_redis_conf(Path::new(name), text);
         assert!(is_redis("redis.conf", "") && is_redis("secret", "# a = b\nrequirepass a=b\n"));
         assert!(
-            !is_redis("a.toml", "port 1") && !is_redis("larder", "port = 1") && !is_redis("larder", "port=1")
+            !is_redis("a.toml", "port 1")
+                && !is_redis("larder", "port = 1")
+                && !is_redis("larder", "port=1")
         );
     }
 
     fn complaint(text: &str) -> String {
-        let parsed = parse("f.toml", text).and_then(|settings| configure(&settings, Dialect::Larder));
+        let parsed =
+            parse("f.toml", text).and_then(|settings| configure(&settings, Dialect::Larder));
         parsed.expect_err("the text is wrong").to_string()
     }
 
@@ -274,15 +342,24 @@ mod tests {
                 "port = 1\n\nmaxmemry = 5\n",
                 "f.toml:3: unknown parameter 'maxmemry'; did you mean 'maxmemory'?",
             ),
-            ("# x\nport = \"high\"\n", "f.toml:2: port: expected an integer from 0 to 65535, got 'high'"),
-            ("port = 70000\n", "f.toml:1: port: expected an integer from 0 to 65535, got '70000'"),
+            (
+                "# x\nport = \"high\"\n",
+                "f.toml:2: port: expected an integer from 0 to 65535, got 'high'",
+            ),
+            (
+                "port = 70000\n",
+                "f.toml:1: port: expected an integer from 0 to 65535, got '70000'",
+            ),
             ("hz = 1\nhz = 2\n", "f.toml:2: "),
             (
                 "lua-time-limit = 1\nbusy-reply-threshold = 2\n",
                 "f.toml:2: 'busy-reply-threshold' sets the same parameter as f.toml:1; keep one of the two",
             ),
             ("port 6379\n", "f.toml:1: "),
-            ("[port]\nx = 1\n", "f.toml:1: port: expected an integer from 0 to 65535, not a table"),
+            (
+                "[port]\nx = 1\n",
+                "f.toml:1: port: expected an integer from 0 to 65535, not a table",
+            ),
             ("bind = [[1]]\n", "f.toml:1: bind: expected"),
         ] {
             let got = complaint(text);
@@ -293,16 +370,27 @@ mod tests {
 
     #[test]
     fn all_mistakes_are_reported_at_once() {
-        let got = complaint("port = 70000\nmaxmemry = 5\nhz = 10\ndaemonize = true\nmaxmemory = \"101%\"\n");
+        let got = complaint(
+            "port = 70000\nmaxmemry = 5\nhz = 10\ndaemonize = true\nmaxmemory = \"101%\"\n",
+        );
         let lines: Vec<&str> = got.lines().collect();
         assert_eq!(lines.len(), 4, "{got}");
-        assert_eq!(lines[0], "f.toml:1: port: expected an integer from 0 to 65535, got '70000'");
-        assert!(lines[1].starts_with("f.toml:2: unknown parameter 'maxmemry'"), "{got}");
+        assert_eq!(
+            lines[0],
+            "f.toml:1: port: expected an integer from 0 to 65535, got '70000'"
+        );
+        assert!(
+            lines[1].starts_with("f.toml:2: unknown parameter 'maxmemry'"),
+            "{got}"
+        );
         assert_eq!(
             lines[2],
             "f.toml:4: daemonize is not supported: the server runs in the foreground; start it by systemd, or with `&`"
         );
-        assert!(lines[3].ends_with("got '101%' (percentage argument must be between 1 and 100)"), "{got}");
+        assert!(
+            lines[3].ends_with("got '101%' (percentage argument must be between 1 and 100)"),
+            "{got}"
+        );
     }
 
     #[test]
@@ -325,7 +413,8 @@ mod tests {
     fn rewrite_keeps_comments_order_and_permissions() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("larder.toml");
-        let text = "# top\nhz = 20 # often\n\n# memory\nmaxmemory = \"1gb\"\nlua-time-limit = 5\n# end\n";
+        let text =
+            "# top\nhz = 20 # often\n\n# memory\nmaxmemory = \"1gb\"\nlua-time-limit = 5\n# end\n";
         fs::write(&path, text).expect("a file");
         let mut config = read(text);
         rewrite(&path, &config, &[], Dialect::Larder).expect("nothing to change");
@@ -344,7 +433,10 @@ mod tests {
             "timeout = 7",
             "# end",
         ] {
-            assert!(after.lines().any(|known| known == line), "{line} not in\n{after}");
+            assert!(
+                after.lines().any(|known| known == line),
+                "{line} not in\n{after}"
+            );
         }
         assert_eq!(read(&after), config);
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 1);
@@ -356,7 +448,10 @@ mod tests {
         let path = folder.path().join("larder.toml");
         fs::write(&path, "").expect("a file");
         rewrite(&path, &Config::default(), &[], Dialect::Redis).expect("one change");
-        assert_eq!(fs::read_to_string(&path).expect("text"), "compression = \"auto\"\n");
+        assert_eq!(
+            fs::read_to_string(&path).expect("text"),
+            "compression = \"auto\"\n"
+        );
     }
 
     #[test]
@@ -364,7 +459,11 @@ mod tests {
         let text = render(&Config::default(), &[]);
         for param in PARAMS {
             let line = format!("{} = ", param.name);
-            assert_eq!(text.lines().any(|known| known.starts_with(&line)), param.listed, "{line}");
+            assert_eq!(
+                text.lines().any(|known| known.starts_with(&line)),
+                param.listed,
+                "{line}"
+            );
         }
         assert!(text.lines().all(|line| line.len() <= 120));
     }

@@ -1,13 +1,14 @@
-//! Configuration: one table of parameters ([`params`]) defines the file, the environment variables, the flags,
-//! CONFIG GET / SET / REWRITE and the documentation.
+//! Configuration: one table of parameters ([`params`]) defines the file, the environment variables,
+//! the flags, CONFIG GET / SET / REWRITE and the documentation.
 //!
-//! It converts text to immutable [`Config`] snapshots and back, and publishes them through [`store::ConfigStore`].
-//! It opens no sockets, writes no log and knows no commands.
+//! It converts text to immutable [`Config`] snapshots and back, and publishes them through
+//! [`store::ConfigStore`]. It opens no sockets, writes no log and knows no commands.
 //!
 //! - [`params`]: the table of parameters; add a parameter there
 //! - [`param`]: a row of the table, and lookup by name
 //! - [`redis`]: settings that were written for Redis or Valkey
-//! - [`types`], [`choices`], [`persistence`], [`buffer_limits`]: value types, their parsing and printing
+//! - [`types`], [`choices`], [`persistence`], [`buffer_limits`]: value types, their parsing and
+//!   printing
 //! - [`file`](mod@file), [`environment`]: the TOML file, and the variables
 //! - [`sources`]: precedence of flags, environment and file
 //! - `rules`: the prefix rules

@@ -1,6 +1,7 @@
 //! A row of the parameter table, and the lookup of rows by name.
 //!
-//! Rows are constants. They hold no value, only the functions that read and write one in a [`Config`].
+//! Rows are constants. They hold no value, only the functions that read and write one in a
+//! [`Config`].
 
 use crate::error::InvalidValue;
 use crate::params::{Config, PARAMS};
@@ -8,7 +9,16 @@ use crate::params::{Config, PARAMS};
 /// Longest name that is compared to find a similar one; bounds the work per unknown name.
 const NAME_COMPARED_MAX: usize = 64;
 /// Ends of the names of addresses, ports and paths, which belong to one node.
-const OWN_ENDINGS: [&str; 8] = ["bind", "port", "-ip", "-host", "-hostname", "file", "filename", "dir"];
+const OWN_ENDINGS: [&str; 8] = [
+    "bind",
+    "port",
+    "-ip",
+    "-host",
+    "-hostname",
+    "file",
+    "filename",
+    "dir",
+];
 /// Other parameters that describe the machine of a node, or matter only while it joins.
 const OWN_NAMES: [&str; 10] = [
     "node-name",
@@ -146,10 +156,15 @@ impl Param {
 
     /// The text between the elements of a list, and between the values of a repeated flag.
     pub(crate) fn separator(&self) -> &'static str {
-        if matches!(self.name, "user" | "prefix-rule") { "\n" } else { " " }
+        if matches!(self.name, "user" | "prefix-rule") {
+            "\n"
+        } else {
+            " "
+        }
     }
 
-    /// Whether a repeated flag or line of a `redis.conf` adds to the value, instead of replacing it.
+    /// Whether a repeated flag or line of a `redis.conf` adds to the value, instead of replacing
+    /// it.
     pub(crate) fn adds_up(&self) -> bool {
         matches!(self.name, "user" | "prefix-rule" | "save" | "cluster-seeds")
     }
@@ -216,7 +231,8 @@ impl Param {
 
     /// Whether the nodes of a cluster may well have different values.
     pub fn is_per_node(&self) -> bool {
-        OWN_NAMES.contains(&self.name) || OWN_ENDINGS.iter().any(|ending| self.name.ends_with(ending))
+        OWN_NAMES.contains(&self.name)
+            || OWN_ENDINGS.iter().any(|ending| self.name.ends_with(ending))
     }
 
     /// Whether its value is the path of a file.
@@ -283,15 +299,30 @@ mod tests {
     #[test]
     fn addresses_and_machines_belong_to_one_node() {
         let is_per_node = |name| find(name).expect("a parameter").is_per_node();
-        assert!(OWN_NAMES.iter().all(|name| find(name).is_some_and(|param| param.name == *name)));
-        assert!(["bind", "cluster-announce-ip", "tls-cert-file", "dir"].into_iter().all(is_per_node));
-        assert!(!["maxmemory-policy", "cluster-announce-replicas", "timeout"].into_iter().any(is_per_node));
+        assert!(
+            OWN_NAMES
+                .iter()
+                .all(|name| find(name).is_some_and(|param| param.name == *name))
+        );
+        assert!(
+            ["bind", "cluster-announce-ip", "tls-cert-file", "dir"]
+                .into_iter()
+                .all(is_per_node)
+        );
+        assert!(
+            !["maxmemory-policy", "cluster-announce-replicas", "timeout"]
+                .into_iter()
+                .any(is_per_node)
+        );
     }
 
     #[test]
     fn names_are_found_in_any_letter_case_and_by_alias() {
         assert_eq!(find("MaxMemory").map(|param| param.name), Some("maxmemory"));
-        assert_eq!(find("slave-read-only").map(|param| param.name), Some("replica-read-only"));
+        assert_eq!(
+            find("slave-read-only").map(|param| param.name),
+            Some("replica-read-only")
+        );
         assert!(find("maxmemor").is_none());
     }
 
@@ -310,20 +341,39 @@ mod tests {
         for param in PARAMS {
             for name in param.names() {
                 assert!(seen.insert(name), "{name} twice");
-                assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'), "{name}");
+                assert!(
+                    name.bytes()
+                        .all(|byte| byte.is_ascii_lowercase() || byte == b'-'),
+                    "{name}"
+                );
             }
-            assert!(param.doc().ends_with('.'), "{}: say what it does", param.name);
+            assert!(
+                param.doc().ends_with('.'),
+                "{}: say what it does",
+                param.name
+            );
             assert!(!param.expects().is_empty() && !param.section.is_empty());
             let says_so = param.doc().starts_with("No effect") || param.doc().starts_with("Always");
-            assert_eq!(param.effective, !says_so, "{}: doc and row disagree", param.name);
+            assert_eq!(
+                param.effective, !says_so,
+                "{}: doc and row disagree",
+                param.name
+            );
             let is_among_ineffective = param.section.ends_with("without effect");
-            assert_eq!(param.effective, !is_among_ineffective, "{}: under the wrong heading", param.name);
+            assert_eq!(
+                param.effective, !is_among_ineffective,
+                "{}: under the wrong heading",
+                param.name
+            );
         }
     }
 
     #[test]
     fn names_of_valkey_are_aliases() {
-        for (other, ours) in [("availability-zone", "cluster-zone"), ("log-format", "logformat")] {
+        for (other, ours) in [
+            ("availability-zone", "cluster-zone"),
+            ("log-format", "logformat"),
+        ] {
             assert_eq!(find(other).map(|param| param.name), Some(ours));
         }
     }
@@ -332,7 +382,12 @@ mod tests {
     fn the_readme_table_names_the_listed_parameters() {
         let text = Config::markdown();
         for param in PARAMS {
-            assert_eq!(text.contains(&format!("| `{}`", param.name)), param.listed, "{}", param.name);
+            assert_eq!(
+                text.contains(&format!("| `{}`", param.name)),
+                param.listed,
+                "{}",
+                param.name
+            );
         }
     }
 }

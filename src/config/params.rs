@@ -1,25 +1,28 @@
 //! The table of parameters: name, documentation, type, bounds and default of each.
 //!
-//! To add a parameter, add a row: a doc comment, a field, its type and its properties. The macro derives the
-//! struct [`Config`] and the list [`PARAMS`]. A parameter that is `.ineffective()` exists only because clients and tools
-//! use it with CONFIG GET and SET. One that is `.unlisted()` works, but only tests and special cases need it.
+//! To add a parameter, add a row: a doc comment, a field, its type and its properties. The macro
+//! derives the struct [`Config`] and the list [`PARAMS`]. A parameter that is `.ineffective()`
+//! exists only because clients and tools use it with CONFIG GET and SET. One that is `.unlisted()`
+//! works, but only tests and special cases need it.
 
 use std::path::{Path, PathBuf};
 
 use crate::buffer_limits::{ClientsLimit, ScriptsLimit};
 use crate::choices::{
-    Allowed, AppendFsync, CertificateUser, ClientAuth, Compression, EvictionPolicy, InitialChannels,
-    KeyspaceEvents, LogFormat, LogLevel, TlsVersions, WriteAcks,
+    Allowed, AppendFsync, CertificateUser, ClientAuth, Compression, EvictionPolicy,
+    InitialChannels, KeyspaceEvents, LogFormat, LogLevel, TlsVersions, WriteAcks,
 };
 use crate::container;
 use crate::param::{self, Access, Param};
 use crate::persistence::{FileName, HostAndPort, SavePoints};
 use crate::secret::{Lines, Secret};
-use crate::types::{BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value};
+use crate::types::{
+    BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
+};
 use larder_base::format::FormatLevels;
 use larder_base::limits::{
-    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
-    SHARDS_MAX,
+    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX,
+    READ_BYTES, SHARDS_MAX,
 };
 use larder_base::rules::definition::RuleDefinitions;
 use larder_base::version::{REDIS_VERSION, RedisVersion};
@@ -32,14 +35,17 @@ const SIZE_MAX: u64 = i64::MAX as u64;
 const LUA_LIMIT_MIN: u64 = 1 << 20;
 /// Most workers when `threads` is 0. A container without a CPU limit sees all cores of its host.
 const DEFAULT_WORKERS_MAX: usize = 16;
-/// Minimum memory per worker when `threads` is 0. Each takes 1 to 2 MB beside the ledger, which must fit into the margin.
+/// Minimum memory per worker when `threads` is 0. Each takes 1 to 2 MB beside the ledger, which
+/// must fit into the margin.
 const WORKER_BYTES_MIN: u64 = 32 << 20;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
 const SHARDS_PER_WORKER: usize = 8;
-/// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about 400 KB of free cells.
+/// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about
+/// 400 KB of free cells.
 const SHARD_BYTES_MIN: u64 = 8 << 20;
-/// Minimum memory per shard with a single worker, which rarely waits for a lock and so needs few shards. Larger shards have
-/// fewer free cells: values of mixed sizes fill 95 % of this size, and 91 % of [`SHARD_BYTES_MIN`].
+/// Minimum memory per shard with a single worker, which rarely waits for a lock and so needs few
+/// shards. Larger shards have fewer free cells: values of mixed sizes fill 95 % of this size, and
+/// 91 % of [`SHARD_BYTES_MIN`].
 const SINGLE_WORKER_SHARD_BYTES_MIN: u64 = 32 << 20;
 
 macro_rules! parameters {
@@ -69,9 +75,11 @@ macro_rules! parameters {
 
 parameters! {
     "Network" {
-        /// Addresses or host names to listen on. Prefix one with `-` to ignore it if this machine does not have it.
+        /// Addresses or host names to listen on. Prefix one with `-` to ignore it if this machine
+        /// does not have it.
         bind: Vec<BindAddress> = Param::typed("bind", "127.0.0.1 -::1").many();
-        /// TCP port for clients. 0 for none if there is a unix socket or a `tls-port`, otherwise for any free port.
+        /// TCP port for clients. 0 for none if there is a unix socket or a `tls-port`, otherwise
+        /// for any free port.
         port: u16 = Param::integer("port", 0, 65535, "6379");
         /// Path of the unix socket for clients; empty for none.
         unixsocket: String = Param::typed("unixsocket", "");
@@ -93,93 +101,110 @@ parameters! {
         requirepass: Secret = Param::typed("requirepass", "").mutable().secret();
     }
     "Security" {
-        /// File with the value of `requirepass`; empty for none. A change of its contents takes effect within a second.
+        /// File with the value of `requirepass`; empty for none. A change of its contents takes
+        /// effect within a second.
         requirepass_file: String = Param::typed("requirepass-file", "");
-        /// File with ACL users, one `user` line each; empty for none. SIGHUP and ACL LOAD read it again.
+        /// File with ACL users, one `user` line each; empty for none. SIGHUP and ACL LOAD read it
+        /// again.
         aclfile: String = Param::typed("aclfile", "");
-        /// ACL users in place of `aclfile`: a name and its rules on each line, or in each element of a list.
+        /// ACL users in place of `aclfile`: a name and its rules on each line, or in each element
+        /// of a list.
         user: Lines = Param::typed("user", "").many().secret();
         /// The channels of a new user: none, or all as in Redis 6.
         acl_pubsub_default: InitialChannels = Param::typed("acl-pubsub-default", "resetchannels").mutable();
         /// Maximum number of entries in ACL LOG.
         acllog_max_len: u64 = Param::integer("acllog-max-len", 0, INT_MAX, "128").mutable();
-        /// Close a connection that has not authenticated or ended its TLS handshake after this many seconds; 0 to
-        /// disable.
+        /// Close a connection that has not authenticated or ended its TLS handshake after this many
+        /// seconds; 0 to disable.
         auth_timeout: u64 = Param::integer("auth-timeout", 0, INT_MAX, "60").mutable();
-        /// Whether the log records connections, authentications, administrative commands, flushes and purges.
+        /// Whether the log records connections, authentications, administrative commands, flushes
+        /// and purges.
         audit_log: bool = Param::typed("audit-log", "no").mutable();
-        /// Whether the log leaves out keys, channels, names of clients, and arguments of commands other than settings.
+        /// Whether the log leaves out keys, channels, names of clients, and arguments of commands
+        /// other than settings.
         hide_user_data_from_log: bool = Param::typed("hide-user-data-from-log", "no").mutable();
     }
     "TLS" {
         /// TCP port for clients with TLS; 0 for none.
         tls_port: u16 = Param::integer("tls-port", 0, 65535, "0");
-        /// PEM file with the server's certificate chain. New contents of the three files take effect within a second.
+        /// PEM file with the server's certificate chain. New contents of the three files take
+        /// effect within a second.
         tls_cert_file: String = Param::typed("tls-cert-file", "").mutable();
         /// PEM file with the private key of that certificate, without a passphrase.
         tls_key_file: String = Param::typed("tls-key-file", "").mutable();
         /// PEM file with the authorities that sign the certificates of clients and of other nodes.
         tls_ca_cert_file: String = Param::typed("tls-ca-cert-file", "").mutable();
-        /// Whether clients need a certificate. With `optional`, only one that they present must be valid.
+        /// Whether clients need a certificate. With `optional`, only one that they present must be
+        /// valid.
         tls_auth_clients: ClientAuth = Param::typed("tls-auth-clients", "yes").mutable();
-        /// With `CN`, a client is the user that the common name of its certificate names, without a password.
+        /// With `CN`, a client is the user that the common name of its certificate names, without a
+        /// password.
         tls_auth_clients_user: CertificateUser = Param::typed("tls-auth-clients-user", "off").mutable();
         /// Versions of TLS that clients may use; empty for both. Older ones are never offered.
         tls_protocols: TlsVersions = Param::typed("tls-protocols", "").many();
-        /// PEM file with the certificate chain that this program presents as a client, for `REPLICAOF` and in its
-        /// subcommands; empty for `tls-cert-file`.
+        /// PEM file with the certificate chain that this program presents as a client, for
+        /// `REPLICAOF` and in its subcommands; empty for `tls-cert-file`.
         tls_client_cert_file: String = Param::typed("tls-client-cert-file", "");
         /// PEM file with the private key of that certificate, without a passphrase.
         tls_client_key_file: String = Param::typed("tls-client-key-file", "");
-        /// PEM file with the certificate chain of `cluster-external-port`, which then uses TLS; empty for none.
+        /// PEM file with the certificate chain of `cluster-external-port`, which then uses TLS;
+        /// empty for none.
         tls_external_cert_file: String = Param::typed("tls-external-cert-file", "");
         /// PEM file with the private key of that certificate, without a passphrase.
         tls_external_key_file: String = Param::typed("tls-external-key-file", "");
-        /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
+        /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not
+        /// to the probes.
         tls_metrics: bool = Param::typed("tls-metrics", "no");
-        /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts `tls-ca-cert-file`, or the system's CAs without one.
+        /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts
+        /// `tls-ca-cert-file`, or the system's CAs without one.
         tls_replication: bool = Param::typed("tls-replication", "no").mutable();
-        /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and `cluster-external-port`
-        /// then use TLS, too. All nodes need the same value.
+        /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and
+        /// `cluster-external-port` then use TLS, too. All nodes need the same value.
         tls_cluster: bool = Param::typed("tls-cluster", "no");
     }
     "Threads" {
-        /// Worker threads; 0 for one per available core (CPU affinity and container quota), but at most 16, and at
-        /// most one for each 32 MB of `maxmemory` at the start.
+        /// Worker threads; 0 for one per available core (CPU affinity and container quota), but at
+        /// most 16, and at most one for each 32 MB of `maxmemory` at the start.
         threads: u64 = Param::integer("threads", 0, 1024, "0");
-        /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread,
-        /// or fewer with a small `maxmemory`. A cluster node has at most 128.
+        /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for
+        /// eight per thread, or fewer with a small `maxmemory`. A cluster node has at most 128.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
-        /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port` only.
+        /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port`
+        /// only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
     }
     "Memory" {
-        /// Memory limit for the data: bytes, or a percentage of the container's or machine's memory. 0 for no limit. `auto` is
-        /// the most with which the whole process fits: 75 % less 26 MB. At the limit, `maxmemory-policy` selects the keys to evict.
+        /// Memory limit for the data: bytes, or a percentage of the container's or machine's
+        /// memory. 0 for no limit. `auto` is the most with which the whole process fits: 75 % less
+        /// 26 MB. At the limit, `maxmemory-policy` selects the keys to evict.
         maxmemory: MemoryLimit = Param::typed("maxmemory", "auto").mutable();
-        /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
-        /// or a percentage of `maxmemory`. 0 for no limit. `auto` is an eighth of `maxmemory` and 12 MB, and more while the cache has
-        /// room. With `auto`, keys are evicted for larger requests and replies, up to half of `maxmemory`. Beyond the limit, the
-        /// largest clients are disconnected.
+        /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all
+        /// clients together: bytes, or a percentage of `maxmemory`. 0 for no limit. `auto` is an
+        /// eighth of `maxmemory` and 12 MB, and more while the cache has room. With `auto`, keys
+        /// are evicted for larger requests and replies, up to half of `maxmemory`. Beyond the
+        /// limit, the largest clients are disconnected.
         maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "auto").mutable();
-        /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
-        /// policies S3-FIFO.
+        /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO,
+        /// the `lfu` policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
-        /// Whether strings and small hashes are compressed in memory, with a dictionary that is trained on them. `auto` begins near
-        /// `maxmemory`, and `yes` at once. An RDB file has the plain bytes, so it can be several times `maxmemory`. As
-        /// `redis-server`, or with a `redis.conf`, the default is `no`.
+        /// Whether strings and small hashes are compressed in memory, with a dictionary that is
+        /// trained on them. `auto` begins near `maxmemory`, and `yes` at once. An RDB file has the
+        /// plain bytes, so it can be several times `maxmemory`. As `redis-server`, or with a
+        /// `redis.conf`, the default is `no`.
         compression: Compression = Param::typed("compression", "auto").mutable();
-        /// For tests of compression: every string and hash is compressed, and the dictionary changes several times a second.
+        /// For tests of compression: every string and hash is compressed, and the dictionary
+        /// changes several times a second.
         debug_compress_all: bool = Param::typed("debug-compress-all", "no").mutable().unlisted();
         /// Whether FLUSHALL and FLUSHDB without ASYNC or SYNC free memory in the background.
         lazyfree_lazy_user_flush: bool = Param::typed("lazyfree-lazy-user-flush", "no").mutable();
     }
     "Prefix rules" {
-        /// Stampede protection for all keys: after a miss, one client loads the value while the others wait for it.
-        /// It only delays reads, and changes no reply.
+        /// Stampede protection for all keys: after a miss, one client loads the value while the
+        /// others wait for it. It only delays reads, and changes no reply.
         guard: bool = Param::typed("guard", "no");
-        /// Rules for the keys with a prefix: the arguments of PREFIX SET on each line, or in each element of a list.
-        /// `guard` is the rule for the empty prefix. PREFIX SET overrides a rule until PREFIX DEL.
+        /// Rules for the keys with a prefix: the arguments of PREFIX SET on each line, or in each
+        /// element of a list. `guard` is the rule for the empty prefix. PREFIX SET overrides a rule
+        /// until PREFIX DEL.
         prefix_rule: RuleDefinitions = Param::typed("prefix-rule", "").many();
     }
     "Data types" {
@@ -189,7 +214,8 @@ parameters! {
         /// Maximum length, in bytes, of a field or value in a listpack-encoded hash.
         hash_max_listpack_value: u64 = Param::memory("hash-max-listpack-value", 0, SIZE_MAX, "64")
             .alias(&["hash-max-ziplist-value"]).mutable();
-        /// Maximum number of elements per list node, or its size: -1 to -5 for 4, 8, 16, 32 and 64 KiB.
+        /// Maximum number of elements per list node, or its size: -1 to -5 for 4, 8, 16, 32 and
+        /// 64 KiB.
         list_max_listpack_size: i64 = Param::integer("list-max-listpack-size", i32::MIN as i64, INT_MAX, "-2")
             .alias(&["list-max-ziplist-size"]).mutable();
         /// Maximum number of members of a set with the intset encoding.
@@ -218,49 +244,56 @@ parameters! {
             Param::memory("hll-sparse-max-bytes", 0, SIZE_MAX, "3000").mutable();
     }
     "Scripts" {
-        /// Maximum time, in milliseconds, a script runs before other clients get BUSY; 0 for no limit. BUSY
-        /// answers commands that need the script's keys, and commands without keys. SCRIPT KILL then stops a
-        /// script that has not written.
+        /// Maximum time, in milliseconds, a script runs before other clients get BUSY; 0 for no
+        /// limit. BUSY answers commands that need the script's keys, and commands without keys.
+        /// SCRIPT KILL then stops a script that has not written.
         busy_reply_threshold: u64 = Param::integer("busy-reply-threshold", 0, i64::MAX, "5000")
             .alias(&["lua-time-limit"]).mutable();
-        /// Maximum memory for the scripts of one worker; a script that exceeds it is aborted with an error. `auto` is
-        /// an eighth of `maxmemory` and 12 MB.
+        /// Maximum memory for the scripts of one worker; a script that exceeds it is aborted with
+        /// an error. `auto` is an eighth of `maxmemory` and 12 MB.
         lua_memory_limit: ScriptsLimit = Param::memory("lua-memory-limit", LUA_LIMIT_MIN, SIZE_MAX, "auto").mutable();
     }
     "Event notification" {
-        /// Keyspace events to publish: `K` for keyspace channels, `E` for keyevent channels, then classes out of
-        /// `g$lshzxetdmn` or `A`. Events without subscribers cost nothing, unless another node has a gateway.
+        /// Keyspace events to publish: `K` for keyspace channels, `E` for keyevent channels, then
+        /// classes out of `g$lshzxetdmn` or `A`. Events without subscribers cost nothing, unless
+        /// another node has a gateway.
         notify_keyspace_events: KeyspaceEvents = Param::typed("notify-keyspace-events", "").mutable();
     }
     "Snapshots" {
-        /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none; a restart then
-        /// loses all keys, and a node restarts as a new one. With `save`, the default is the working directory.
+        /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none;
+        /// a restart then loses all keys, and a node restarts as a new one. With `save`, the
+        /// default is the working directory.
         dir: String = Param::typed("dir", "");
-        /// Name of the snapshot in `dir`, an RDB file that is loaded at the start. A stop writes its own file, with the suffix `.restart`.
+        /// Name of the snapshot in `dir`, an RDB file that is loaded at the start. A stop writes
+        /// its own file, with the suffix `.restart`.
         dbfilename: FileName = Param::typed("dbfilename", "dump.rdb");
         /// Whether RDB files compress their strings by LZF, as in Redis.
         rdbcompression: bool = Param::typed("rdbcompression", "yes").mutable();
-        /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the last one. Empty for
-        /// no periodic snapshots.
+        /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the
+        /// last one. Empty for no periodic snapshots.
         save: SavePoints = Param::typed("save", "").mutable().many();
-        /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`. As in Redis, setting `save` to "" turns this off, unless
-        /// this is set, too.
+        /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`. As in Redis, setting `save` to ""
+        /// turns this off, unless this is set, too.
         save_on_shutdown: bool = Param::typed("save-on-shutdown", "yes").mutable();
-        /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
+        /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no
+        /// limit.
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
     }
     "Replication from Redis" {
-        /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
+        /// Host and port of a Redis or Valkey that a single server replicates from its start; empty
+        /// for none.
         replicaof: HostAndPort = Param::typed("replicaof", "").alias(&["slaveof"]).many();
         /// User for that server; empty for `default`.
         masteruser: String = Param::typed("masteruser", "").alias(&["primaryuser"]).mutable();
         /// Password of that user; empty for none.
         masterauth: Secret = Param::typed("masterauth", "").alias(&["primaryauth"]).mutable().secret();
-        /// File with the value of `masterauth`; empty for none. A change of its contents takes effect within a second.
+        /// File with the value of `masterauth`; empty for none. A change of its contents takes
+        /// effect within a second.
         masterauth_file: String = Param::typed("masterauth-file", "");
     }
     "Shutdown" {
-        /// Maximum time, in seconds, that a shutdown waits for running commands, and for clients to read their replies.
+        /// Maximum time, in seconds, that a shutdown waits for running commands, and for clients to
+        /// read their replies.
         shutdown_timeout: u64 = Param::integer("shutdown-timeout", 0, INT_MAX, "10").mutable();
     }
     "Client limits" {
@@ -269,49 +302,57 @@ parameters! {
             Param::memory("client-query-buffer-limit", BULK_LIMIT_MIN, SIZE_MAX, "1gb").mutable();
         /// Maximum size of a single argument of a request.
         proto_max_bulk_len: u64 = Param::memory("proto-max-bulk-len", BULK_LIMIT_MIN, SIZE_MAX, "512mb").mutable();
-        /// Limits for a client's unread replies, by class: the connection is closed above `hard` bytes, or above
-        /// `soft` bytes for `seconds`. 0 disables a limit. The first 16 KB do not count.
+        /// Limits for a client's unread replies, by class: the connection is closed above `hard`
+        /// bytes, or above `soft` bytes for `seconds`. 0 disables a limit. The first 16 KB do not
+        /// count.
         client_output_buffer_limit: OutputLimits = Param::typed(
             "client-output-buffer-limit",
             "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60",
         ).mutable().many();
-        /// Size of a client's unread replies above which its next requests wait; 0 for no limit. If the client
-        /// keeps sending without reading, its requests are buffered.
+        /// Size of a client's unread replies above which its next requests wait; 0 for no limit. If
+        /// the client keeps sending without reading, its requests are buffered.
         client_output_high_watermark: u64 =
             Param::memory("client-output-high-watermark", 0, SIZE_MAX, "1mb").mutable();
-        /// Maximum number of keys in the invalidation table of CLIENT TRACKING; 0 for no limit. Beyond it, the
-        /// oldest keys are removed and their clients get an invalidation.
+        /// Maximum number of keys in the invalidation table of CLIENT TRACKING; 0 for no limit.
+        /// Beyond it, the oldest keys are removed and their clients get an invalidation.
         tracking_table_max_keys: u64 = Param::integer("tracking-table-max-keys", 0, i64::MAX, "1000000").mutable();
     }
     "Cluster" {
         /// Whether this server is a cluster node. Setting `cluster-seeds` enables it too.
         cluster_enabled: bool = Param::typed("cluster-enabled", "no");
-        /// Other nodes to contact first: addresses or host names, all of whose addresses count, with a port unless
-        /// it is this node's `cluster-port`. The list may include this node. A name that has never resolved delays
-        /// the bootstrap of a new cluster by 30 seconds, and without `dir` until it resolves.
+        /// Other nodes to contact first: addresses or host names, all of whose addresses count,
+        /// with a port unless it is this node's `cluster-port`. The list may include this node. A
+        /// name that has never resolved delays the bootstrap of a new cluster by 30 seconds, and
+        /// without `dir` until it resolves.
         cluster_seeds: Vec<String> = Param::typed("cluster-seeds", "").many();
-        /// Number of nodes that bootstrap a new cluster together. A node that finds an existing cluster of the
-        /// same name joins it instead. With 1 and seeds, a node first searches for others for 3 seconds.
+        /// Number of nodes that bootstrap a new cluster together. A node that finds an existing
+        /// cluster of the same name joins it instead. With 1 and seeds, a node first searches for
+        /// others for 3 seconds.
         cluster_bootstrap_expect: u64 =
             Param::integer("cluster-bootstrap-expect", 1, CLUSTER_NODES_MAX as i64, "1");
         /// Name of the cluster, up to 255 bytes. Nodes with different names ignore each other.
         cluster_name: String = Param::typed("cluster-name", "larder");
         /// Secret shared by all nodes; encrypts and authenticates the connections between them.
         cluster_secret: Secret = Param::typed("cluster-secret", "").secret();
-        /// File with the value of `cluster-secret`, which is read again when it changes; empty for none.
+        /// File with the value of `cluster-secret`, which is read again when it changes; empty for
+        /// none.
         cluster_secret_file: String = Param::typed("cluster-secret-file", "");
-        /// A second secret that this node accepts from others while the secret is being changed; empty for none.
+        /// A second secret that this node accepts from others while the secret is being changed;
+        /// empty for none.
         cluster_secret_accepted: Secret = Param::typed("cluster-secret-accepted", "").secret();
-        /// File with the value of `cluster-secret-accepted`, which is read again when it changes; empty for none.
+        /// File with the value of `cluster-secret-accepted`, which is read again when it changes;
+        /// empty for none.
         cluster_secret_accepted_file: String = Param::typed("cluster-secret-accepted-file", "");
-        /// Allow connections between nodes without `cluster-secret` on addresses other than loopback.
+        /// Allow connections between nodes without `cluster-secret` on addresses other than
+        /// loopback.
         cluster_allow_insecure: bool = Param::typed("cluster-allow-insecure", "no");
-        /// TCP port for the other nodes; 0 for `port` + 10000, or with `tls-cluster` for `tls-port` + 10000.
+        /// TCP port for the other nodes; 0 for `port` + 10000, or with `tls-cluster` for
+        /// `tls-port` + 10000.
         cluster_port: u16 = Param::integer("cluster-port", 0, 65535, "0");
         /// Addresses to listen on for the other nodes; empty for those of `bind`.
         cluster_bind: Vec<BindAddress> = Param::typed("cluster-bind", "").many();
-        /// Address to announce to clients and nodes. Empty to announce the address of `bind` to clients and that
-        /// of `cluster-bind` to nodes, or to detect it.
+        /// Address to announce to clients and nodes. Empty to announce the address of `bind` to
+        /// clients and that of `cluster-bind` to nodes, or to detect it.
         cluster_announce_ip: String = Param::typed("cluster-announce-ip", "");
         /// Client port to announce; 0 for `port`.
         cluster_announce_port: u16 = Param::integer("cluster-announce-port", 0, 65535, "0");
@@ -319,111 +360,132 @@ parameters! {
         cluster_announce_bus_port: u16 = Param::integer("cluster-announce-bus-port", 0, 65535, "0");
         /// Host name to announce in addition to the address; empty for none.
         cluster_announce_hostname: String = Param::typed("cluster-announce-hostname", "");
-        /// TCP port for clients outside the cluster's network; they get the external addresses of all nodes. 0 for
-        /// none.
+        /// TCP port for clients outside the cluster's network; they get the external addresses of
+        /// all nodes. 0 for none.
         cluster_external_port: u16 = Param::integer("cluster-external-port", 0, 65535, "0");
-        /// Address or host name to announce to clients of `cluster-external-port`; empty for the internal one.
+        /// Address or host name to announce to clients of `cluster-external-port`; empty for the
+        /// internal one.
         cluster_announce_external_host: String = Param::typed("cluster-announce-external-host", "");
         /// Port to announce to clients of `cluster-external-port`; 0 for `cluster-external-port`.
         cluster_announce_external_port: u16 = Param::integer("cluster-announce-external-port", 0, 65535, "0");
-        /// Failure domain of this node, such as a rack or availability zone, up to 255 characters; empty for none.
+        /// Failure domain of this node, such as a rack or availability zone, up to 255 characters;
+        /// empty for none.
         cluster_zone: String = Param::typed("cluster-zone", "").alias(&["availability-zone"]);
-        /// Share of slots relative to other nodes; 0 for a node that only votes, -1 to derive it from `maxmemory`.
+        /// Share of slots relative to other nodes; 0 for a node that only votes, -1 to derive it
+        /// from `maxmemory`.
         cluster_weight: i64 = Param::integer("cluster-weight", -1, 1 << 40, "-1");
-        /// Milliseconds without a lease renewal after which this node stops serving. Shortly afterwards the others
-        /// declare it dead and reassign its slots. Nodes may have different values during a change.
+        /// Milliseconds without a lease renewal after which this node stops serving. Shortly
+        /// afterwards the others declare it dead and reassign its slots. Nodes may have different
+        /// values during a change.
         cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "2000");
-        /// Maximum time, in seconds, that a shutdown spends migrating this node's slots to others; 0 to skip it.
+        /// Maximum time, in seconds, that a shutdown spends migrating this node's slots to others;
+        /// 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
-        /// Time, in seconds, for which the slots of a failed node wait for it if they have no replica. Their commands fail
-        /// in that time, and then they start empty. So a shorter pause of the node costs no key.
+        /// Time, in seconds, for which the slots of a failed node wait for it if they have no
+        /// replica. Their commands fail in that time, and then they start empty. So a shorter pause
+        /// of the node costs no key.
         cluster_failure_grace: u64 = Param::integer("cluster-failure-grace", 0, 3600, "10").mutable();
-        /// The same for a node that restarts with a snapshot. Its copies of other slots are not replaced in that time
-        /// either. The time begins again whenever its save or load makes progress. With 0 a node drains at each shutdown.
+        /// The same for a node that restarts with a snapshot. Its copies of other slots are not
+        /// replaced in that time either. The time begins again whenever its save or load makes
+        /// progress. With 0 a node drains at each shutdown.
         cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 3600, "30").mutable();
-        /// Time, in seconds, after which a node that stops for a restart drains instead, unless all other nodes are
-        /// stopping, too. It is for supervisors that remove a node in the same way as they restart it. 0 for never.
+        /// Time, in seconds, after which a node that stops for a restart drains instead, unless all
+        /// other nodes are stopping, too. It is for supervisors that remove a node in the same way
+        /// as they restart it. 0 for never.
         cluster_drain_after: u64 = Param::integer("cluster-drain-after", 0, 3600, "0").mutable();
-        /// Time, in seconds, for which a node that has given its slots away still redirects connected clients. It
-        /// stays up to four times as long while they need redirects. 0 for none.
+        /// Time, in seconds, for which a node that has given its slots away still redirects
+        /// connected clients. It stays up to four times as long while they need redirects. 0 for
+        /// none.
         cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable().unlisted();
-        /// Time, in seconds, for which a new node has only one slot before it gets its share of the slots. Clients
-        /// that refresh their slot table periodically find the node in that time. 0 for none.
+        /// Time, in seconds, for which a new node has only one slot before it gets its share of the
+        /// slots. Clients that refresh their slot table periodically find the node in that time. 0
+        /// for none.
         cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable().unlisted();
-        /// Number of replicas of each slot: nodes that have a copy of its keys. The nodes that bootstrap a cluster
-        /// determine it. 0 for none.
+        /// Number of replicas of each slot: nodes that have a copy of its keys. The nodes that
+        /// bootstrap a cluster determine it. 0 for none.
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
-        /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
-        /// all except a SET or MSET without a condition that creates its keys in database 0. That waits only while a replica
-        /// lags by 100 ms.
+        /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or
+        /// with `auto` all except a SET or MSET without a condition that creates its keys in
+        /// database 0. That waits only while a replica lags by 100 ms.
         cluster_write_acks: WriteAcks = Param::typed("cluster-write-acks", "auto").mutable();
-        /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS. 0 for no such check.
+        /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS.
+        /// 0 for no such check.
         min_replicas_to_write: u64 = Param::integer("min-replicas-to-write", 0, i32::MAX as i64, "0")
             .alias(&["min-slaves-to-write"]).mutable();
-        /// 0 turns `min-replicas-to-write` off. Other values are alike, because `cluster-node-timeout` bounds the lag of a
-        /// replica in sync.
+        /// 0 turns `min-replicas-to-write` off. Other values are alike, because
+        /// `cluster-node-timeout` bounds the lag of a replica in sync.
         min_replicas_max_lag: u64 = Param::integer("min-replicas-max-lag", 0, i32::MAX as i64, "10")
             .alias(&["min-slaves-max-lag"]).mutable();
-        /// For tests of upgrades: the server acts as a release with this format level. 0 for that of this release.
+        /// For tests of upgrades: the server acts as a release with this format level. 0 for that
+        /// of this release.
         debug_format_level: u16 = Param::integer("debug-format-level", 0, 1000, "0");
         /// For tests of restarts: microseconds by which each key delays the load of a snapshot.
         debug_load_delay: u64 = Param::integer("debug-load-delay", 0, 1_000_000, "0");
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
         cluster_announce_replicas: bool = Param::typed("cluster-announce-replicas", "no").mutable();
-        /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
+        /// TCP port for clients without cluster support: any node serves every key there. 0 for
+        /// none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
-        /// Time, in milliseconds, for which the gateway holds a request that no node can execute, as during a failover.
-        /// 0 for five times `cluster-node-timeout`.
+        /// Time, in milliseconds, for which the gateway holds a request that no node can execute,
+        /// as during a failover. 0 for five times `cluster-node-timeout`.
         gateway_hold_timeout: u64 = Param::integer("gateway-hold-timeout", 0, 3_600_000, "0").mutable();
-        /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
-        /// fails with `CROSSSLOT`.
+        /// Whether the gateway runs a transaction over several slots as one transaction for each
+        /// slot. If not, `EXEC` fails with `CROSSSLOT`.
         gateway_split_transactions: bool = Param::typed("gateway-split-transactions", "yes").mutable();
-        /// Database that takes the place of database 0 at `gateway-port`: connections start there, and `SELECT 0`
-        /// selects it.
+        /// Database that takes the place of database 0 at `gateway-port`: connections start there,
+        /// and `SELECT 0` selects it.
         gateway_default_database: u64 = Param::integer("gateway-default-database", 0, DATABASES_MAX as i64 - 1, "0");
-        /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for none. Needs `gateway-port`.
+        /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for
+        /// none. Needs `gateway-port`.
         sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
         /// Name of the master for the clients of `sentinel-port`. All nodes need the same value.
         sentinel_master_name: String = Param::typed("sentinel-master-name", "mymaster");
-        /// Whether `sentinel-port` tells clients without a password the addresses of the gateway and the nodes.
+        /// Whether `sentinel-port` tells clients without a password the addresses of the gateway
+        /// and the nodes.
         sentinel_anonymous_discovery: bool = Param::typed("sentinel-anonymous-discovery", "no");
     }
     "Logging and metrics" {
-        /// Name of this server in events and in the status, unique in its cluster; empty for the host's name and the
-        /// port.
+        /// Name of this server in events and in the status, unique in its cluster; empty for the
+        /// host's name and the port.
         node_name: NodeName = Param::typed("node-name", "");
-        /// Version of Redis that INFO, HELLO and scripts report. With a higher one, clients may send commands that Larder lacks.
+        /// Version of Redis that INFO, HELLO and scripts report. With a higher one, clients may
+        /// send commands that Larder lacks.
         redis_version: RedisVersion = Param::typed("redis-version", REDIS_VERSION);
-        /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are
-        /// synonyms.
+        /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and
+        /// `off` are synonyms.
         loglevel: LogLevel = Param::typed("loglevel", "notice").mutable();
         /// Log format: human-readable text, or one JSON object per line.
         logformat: LogFormat = Param::typed("logformat", "text").alias(&["log-format"]);
         /// Log file, opened for appending; empty for the standard output.
         logfile: String = Param::typed("logfile", "");
-        /// HTTP port for the live page (`/`), Prometheus (`/metrics`) and probes (`/healthz`, `/readyz`); 0 for none.
+        /// HTTP port for the live page (`/`), Prometheus (`/metrics`) and probes (`/healthz`,
+        /// `/readyz`); 0 for none.
         metrics_port: u16 = Param::integer("metrics-port", 0, 65535, "9121");
         /// Addresses of the HTTP port.
         metrics_bind: Vec<BindAddress> = Param::typed("metrics-bind", "127.0.0.1").many();
-        /// Log commands that take at least this many microseconds in the slow log; 0 for all, -1 for none.
+        /// Log commands that take at least this many microseconds in the slow log; 0 for all, -1
+        /// for none.
         slowlog_log_slower_than: i64 = Param::integer("slowlog-log-slower-than", -1, i64::MAX, "10000").mutable();
         /// Maximum number of entries in the slow log.
         slowlog_max_len: u64 = Param::integer("slowlog-max-len", 0, i64::MAX, "128").mutable();
-        /// Log events that take at least this many milliseconds in the latency monitor; 0 to disable.
+        /// Log events that take at least this many milliseconds in the latency monitor; 0 to
+        /// disable.
         latency_monitor_threshold: u64 = Param::integer("latency-monitor-threshold", 0, i64::MAX, "0").mutable();
         /// Whether to record a latency histogram per command.
         latency_tracking: bool = Param::typed("latency-tracking", "yes").mutable();
         /// Percentiles of the command latencies in INFO latencystats.
         latency_tracking_info_percentiles: Percentiles =
             Param::typed("latency-tracking-info-percentiles", "50 99 99.9").mutable().many();
-        /// Clients that may use DEBUG: `no` for none, `yes` for all, `local` for those on this machine.
+        /// Clients that may use DEBUG: `no` for none, `yes` for all, `local` for those on this
+        /// machine.
         enable_debug_command: Allowed = Param::typed("enable-debug-command", "no");
     }
     "Accepted for clients and tools, without effect" {
-        /// No effect: eviction does not sample. `lru` and `lfu` use queues, `ttl` finds the shortest TTL, `random`
-        /// picks one key.
+        /// No effect: eviction does not sample. `lru` and `lfu` use queues, `ttl` finds the
+        /// shortest TTL, `random` picks one key.
         maxmemory_samples: u64 = Param::integer("maxmemory-samples", 1, INT_MAX, "5").mutable().ineffective();
-        /// No effect: a write evicts in proportion to the memory it adds; background work does the rest.
+        /// No effect: a write evicts in proportion to the memory it adds; background work does the
+        /// rest.
         maxmemory_eviction_tenacity: u64 =
             Param::integer("maxmemory-eviction-tenacity", 0, 100, "10").mutable().ineffective();
         /// No effect: the expiry cycle adapts to the number of expired keys, in bounded slices.
@@ -504,8 +566,8 @@ impl Config {
         cores.min(by_memory).clamp(1, DEFAULT_WORKERS_MAX)
     }
 
-    /// Applies dependencies between parameters: seeds enable the cluster. A cluster has all databases, because any
-    /// node may become the owner of one.
+    /// Applies dependencies between parameters: seeds enable the cluster. A cluster has all
+    /// databases, because any node may become the owner of one.
     pub(crate) fn reconcile(&mut self) {
         if self.is_clustered() {
             self.cluster_enabled = true;
@@ -518,7 +580,8 @@ impl Config {
         (!self.dir.is_empty()).then(|| Path::new(&self.dir).join(&self.dbfilename.0))
     }
 
-    /// Whether the server saves snapshots in `dir` without a command: periodically, or when it stops.
+    /// Whether the server saves snapshots in `dir` without a command: periodically, or when it
+    /// stops.
     pub fn saves_unasked(&self) -> bool {
         self.save_on_shutdown || !self.save.0.is_empty()
     }
@@ -529,7 +592,8 @@ impl Config {
         self.maxmemory_clients.bytes(self.maxmemory.bytes())
     }
 
-    /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no limit.
+    /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no
+    /// limit.
     pub fn shared_limit_bytes(&self) -> u64 {
         self.clients_limit_bytes().div_ceil(4)
     }
@@ -540,8 +604,9 @@ impl Config {
         self.lua_memory_limit.bytes(self.maxmemory.bytes())
     }
 
-    /// The bytes that may wait before backpressure begins: the unexecuted input of a client, its forwarded requests, and
-    /// those on one link. They stay far below `maxmemory-clients`, so that a long pipeline is slowed and not evicted.
+    /// The bytes that may wait before backpressure begins: the unexecuted input of a client, its
+    /// forwarded requests, and those on one link. They stay far below `maxmemory-clients`, so that
+    /// a long pipeline is slowed and not evicted.
     pub fn backlog_bytes(&self) -> usize {
         match self.shared_limit_bytes() as usize {
             0 => BACKLOG_MAX_BYTES,
@@ -549,7 +614,8 @@ impl Config {
         }
     }
 
-    /// `gateway-hold-timeout` in effect. The loss of the leader takes two node timeouts, and more if an election fails.
+    /// `gateway-hold-timeout` in effect. The loss of the leader takes two node timeouts, and more
+    /// if an election fails.
     pub fn gateway_hold_ms(&self) -> u64 {
         match self.gateway_hold_timeout {
             0 => 5 * self.cluster_node_timeout,
@@ -562,16 +628,29 @@ impl Config {
         self.tls_cluster || self.tls_port != 0 && self.port == 0
     }
 
-    /// `node-name`, or else the host's name and the port. `bound_port` is the port for clients, if it is bound already.
+    /// `node-name`, or else the host's name and the port. `bound_port` is the port for clients, if
+    /// it is bound already.
     pub fn own_name(&self, bound_port: Option<u16>) -> String {
         if !self.node_name.0.is_empty() {
             return self.node_name.0.clone();
         }
         let announced = &self.cluster_announce_hostname;
-        let host: &str = if announced.is_empty() { &container::MACHINE_NAME } else { announced };
+        let host: &str = if announced.is_empty() {
+            &container::MACHINE_NAME
+        } else {
+            announced
+        };
         // The first label is short enough for gossip.
-        let label = host.split('.').next().filter(|label| NodeName::is_valid(label)).unwrap_or_default();
-        let configured = if self.prefers_tls_port() { self.tls_port } else { self.port };
+        let label = host
+            .split('.')
+            .next()
+            .filter(|label| NodeName::is_valid(label))
+            .unwrap_or_default();
+        let configured = if self.prefers_tls_port() {
+            self.tls_port
+        } else {
+            self.port
+        };
         format!("{label}:{}", bound_port.unwrap_or(configured))
     }
 
@@ -588,30 +667,45 @@ impl Config {
     /// Number of in-sync replicas without which a slot takes no write.
     #[inline]
     pub fn required_replicas(&self) -> usize {
-        if self.min_replicas_max_lag == 0 { 0 } else { self.min_replicas_to_write as usize }
+        if self.min_replicas_max_lag == 0 {
+            0
+        } else {
+            self.min_replicas_to_write as usize
+        }
     }
 
     /// The reason why this server cannot keep the promise of `min-replicas-to-write`, if it cannot.
     pub(super) fn min_replicas_mistake(&self) -> Option<&'static str> {
-        (self.min_replicas_to_write > 0 && !self.is_clustered())
-            .then_some("a single server accepts writes without replicas; use a cluster, or set it to 0")
+        (self.min_replicas_to_write > 0 && !self.is_clustered()).then_some(
+            "a single server accepts writes without replicas; use a cluster, or set it to 0",
+        )
     }
 
-    /// Number of shards for the hash slots: a power of two, at most [`SHARDS_MAX`] or [`CLUSTER_HASH_SHARDS_MAX`].
+    /// Number of shards for the hash slots: a power of two, at most [`SHARDS_MAX`] or
+    /// [`CLUSTER_HASH_SHARDS_MAX`].
     ///
-    /// By default each shard gets at least `SHARD_BYTES_MIN` of memory. Below some 4,000 entries, a shard's
-    /// eviction policy has up to 3 % more misses.
+    /// By default each shard gets at least `SHARD_BYTES_MIN` of memory. Below some 4,000 entries, a
+    /// shard's eviction policy has up to 3 % more misses.
     pub fn shard_count(&self) -> usize {
-        let limit = if self.is_clustered() { CLUSTER_HASH_SHARDS_MAX } else { SHARDS_MAX };
+        let limit = if self.is_clustered() {
+            CLUSTER_HASH_SHARDS_MAX
+        } else {
+            SHARDS_MAX
+        };
         let by_workers = match self.shards {
             0 => self.worker_count() * SHARDS_PER_WORKER,
             shards => return (shards as usize).next_power_of_two().min(limit),
         };
-        let shard_bytes =
-            if self.worker_count() == 1 { SINGLE_WORKER_SHARD_BYTES_MIN } else { SHARD_BYTES_MIN };
+        let shard_bytes = if self.worker_count() == 1 {
+            SINGLE_WORKER_SHARD_BYTES_MIN
+        } else {
+            SHARD_BYTES_MIN
+        };
         let by_memory = match self.maxmemory.bytes() {
             0 => SHARDS_MAX,
-            bytes => usize::try_from(bytes / shard_bytes).unwrap_or(SHARDS_MAX).max(1),
+            bytes => usize::try_from(bytes / shard_bytes)
+                .unwrap_or(SHARDS_MAX)
+                .max(1),
         };
         let max = by_memory.min(limit);
         by_workers.next_power_of_two().min(1 << max.ilog2())
@@ -655,7 +749,12 @@ mod tests {
         for param in PARAMS {
             let mut config = Config::blank();
             param.assign(&mut config, param.default).expect(param.name);
-            assert_eq!(param.print(&config), param.print(&defaults), "{}", param.name);
+            assert_eq!(
+                param.print(&config),
+                param.print(&defaults),
+                "{}",
+                param.name
+            );
             let printed = param.print(&config);
             param.assign(&mut config, &printed).expect(param.name);
             assert_eq!(param.print(&config), printed, "{}", param.name);
@@ -675,7 +774,11 @@ mod tests {
             ("64gb", 4, 4),
         ] {
             assert!(maxmemory.assign(&mut config, limit).is_ok());
-            assert_eq!(config.default_worker_count(cores), workers, "{limit} and {cores} cores");
+            assert_eq!(
+                config.default_worker_count(cores),
+                workers,
+                "{limit} and {cores} cores"
+            );
         }
     }
 

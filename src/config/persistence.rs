@@ -14,7 +14,9 @@ pub struct FileName(pub String);
 impl Value for FileName {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         if text.contains('/') || matches!(text, "" | "." | "..") {
-            return Err(InvalidValue::new("argument must be a file name, not a path"));
+            return Err(InvalidValue::new(
+                "argument must be a file name, not a path",
+            ));
         }
         self.0 = text.to_owned();
         Ok(())
@@ -36,13 +38,18 @@ pub struct SavePoints(pub Vec<(u64, u64)>);
 impl SavePoints {
     /// Whether one of the conditions is met, by the seconds and changes since the last snapshot.
     pub fn is_reached(&self, seconds: u64, changes: u64) -> bool {
-        self.0.iter().any(|point| seconds >= point.0 && changes >= point.1)
+        self.0
+            .iter()
+            .any(|point| seconds >= point.0 && changes >= point.1)
     }
 }
 
 impl Value for SavePoints {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        let numbers: Vec<Option<u64>> = text.split_whitespace().map(|word| word.parse().ok()).collect();
+        let numbers: Vec<Option<u64>> = text
+            .split_whitespace()
+            .map(|word| word.parse().ok())
+            .collect();
         let point = |pair: &[Option<u64>]| match *pair {
             [Some(seconds @ 1..), Some(changes)] => Some((seconds, changes)),
             _ => None,
@@ -56,8 +63,11 @@ impl Value for SavePoints {
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        let pairs: Vec<String> =
-            self.0.iter().map(|(seconds, changes)| format!("{seconds} {changes}")).collect();
+        let pairs: Vec<String> = self
+            .0
+            .iter()
+            .map(|(seconds, changes)| format!("{seconds} {changes}"))
+            .collect();
         pairs.join(" ")
     }
 
@@ -76,14 +86,19 @@ impl Value for HostAndPort {
         self.0 = match text.split_whitespace().collect::<Vec<_>>()[..] {
             [] => None,
             [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => None,
-            [host, port] => Some((host.to_owned(), port.parse().map_err(|_| InvalidValue::new(INVALID))?)),
+            [host, port] => Some((
+                host.to_owned(),
+                port.parse().map_err(|_| InvalidValue::new(INVALID))?,
+            )),
             _ => return Err(InvalidValue::new(INVALID)),
         };
         Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        self.0.as_ref().map_or_else(String::new, |(host, port)| format!("{host} {port}"))
+        self.0
+            .as_ref()
+            .map_or_else(String::new, |(host, port)| format!("{host} {port}"))
     }
 
     fn expects(_: &ValueKind) -> String {
@@ -94,6 +109,9 @@ impl Value for HostAndPort {
 impl Config {
     /// The file that a stop writes for the next process; `None` without `dir`.
     pub fn restart_path(&self) -> Option<PathBuf> {
-        Some(larder_base::file::with_suffix(&self.snapshot_path()?, ".restart"))
+        Some(larder_base::file::with_suffix(
+            &self.snapshot_path()?,
+            ".restart",
+        ))
     }
 }

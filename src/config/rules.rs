@@ -30,7 +30,13 @@ impl Config {
     pub fn rules(&self) -> RuleDefinitions {
         let mut rules = self.prefix_rule.clone();
         if self.guard {
-            rules.insert(RuleScope::default(), RuleOptions { guard: true, ..RuleOptions::default() });
+            rules.insert(
+                RuleScope::default(),
+                RuleOptions {
+                    guard: true,
+                    ..RuleOptions::default()
+                },
+            );
         }
         rules
     }
@@ -42,10 +48,14 @@ impl Config {
                 "prefix-rule: guard also defines the rule for \"\"; remove it, and add GUARD yes to that rule",
             ));
         }
-        match self.prefix_rule.keys().find(|scope| scope.db.is_some_and(|db| db as u64 >= self.databases)) {
-            Some(scope) => {
-                Err(SettingError(format!("prefix-rule: {scope}: this server has no such database")))
-            }
+        match self
+            .prefix_rule
+            .keys()
+            .find(|scope| scope.db.is_some_and(|db| db as u64 >= self.databases))
+        {
+            Some(scope) => Err(SettingError(format!(
+                "prefix-rule: {scope}: this server has no such database"
+            ))),
             None => Ok(()),
         }
     }

@@ -9,7 +9,8 @@ use crate::param::ValueKind;
 use crate::types::Value;
 use crate::{Config, file};
 
-/// CONFIG GET shows this in place of a secret. Setting it changes nothing, so tools can restore what they have read.
+/// CONFIG GET shows this in place of a secret. Setting it changes nothing, so tools can restore
+/// what they have read.
 pub const HIDDEN: &str = "(hidden)";
 
 /// A shorter cluster secret, such as `change-me`, can be guessed from a recorded handshake.
@@ -36,7 +37,11 @@ impl Secret {
         }
         match file::contents(Path::new(path))?.trim_end_matches(['\r', '\n']) {
             // A file that is being written must not remove the password.
-            "" => return Err(SettingError(format!("the file {path} is empty; write the secret into it"))),
+            "" => {
+                return Err(SettingError(format!(
+                    "the file {path} is empty; write the secret into it"
+                )));
+            }
             text => self.from_file = Some(text.to_owned()),
         }
         Ok(())
@@ -45,7 +50,11 @@ impl Secret {
 
 impl fmt::Debug for Secret {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(if self.expose().is_empty() { "none" } else { "***" })
+        formatter.write_str(if self.expose().is_empty() {
+            "none"
+        } else {
+            "***"
+        })
     }
 }
 
@@ -53,9 +62,15 @@ impl Value for Secret {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match text {
             HIDDEN if !self.expose().is_empty() => {}
-            HIDDEN => return Err(InvalidValue::new("CONFIG GET shows this text in place of the secret")),
+            HIDDEN => {
+                return Err(InvalidValue::new(
+                    "CONFIG GET shows this text in place of the secret",
+                ));
+            }
             _ if self.from_file.is_some() => {
-                return Err(InvalidValue::new("the value comes from a file; change the file"));
+                return Err(InvalidValue::new(
+                    "the value comes from a file; change the file",
+                ));
             }
             _ => self.text = text.to_owned(),
         }
@@ -83,7 +98,12 @@ impl fmt::Debug for Lines {
 
 impl Value for Lines {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        self.0 = text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect();
+        self.0 = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .map(str::to_owned)
+            .collect();
         Ok(())
     }
 
@@ -105,7 +125,10 @@ impl Config {
     ///
     /// # Errors
     /// Other machines can reach the node, and a secret is missing or short.
-    pub fn check_cluster_secret(&self, mut ips: impl Iterator<Item = IpAddr>) -> Result<(), SettingError> {
+    pub fn check_cluster_secret(
+        &self,
+        mut ips: impl Iterator<Item = IpAddr>,
+    ) -> Result<(), SettingError> {
         if self.cluster_allow_insecure || ips.all(|ip| ip.is_loopback()) {
             return Ok(());
         }
@@ -153,8 +176,10 @@ impl Config {
     /// # Errors
     /// A file is unreadable or empty.
     pub fn read_cluster_secret_files(&mut self) -> Result<(), SettingError> {
-        // A rotation writes the files in the other order, so an old secret is never read with a later accepted one.
-        self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
+        // A rotation writes the files in the other order, so an old secret is never read with a
+        // later accepted one.
+        self.cluster_secret_accepted
+            .read(&self.cluster_secret_accepted_file)?;
         self.cluster_secret.read(&self.cluster_secret_file)
     }
 }

@@ -1,6 +1,7 @@
 //! Settings from all sources, their precedence, and the configuration that results from them.
 //!
-//! Parsing the command line and a `redis.conf` belongs to `cli`; here they are already [`Setting`]s.
+//! Parsing the command line and a `redis.conf` belongs to `cli`; here they are already
+//! [`Setting`]s.
 
 use std::collections::HashMap;
 
@@ -53,12 +54,18 @@ impl Setting {
     /// The origin, and the name unless the origin contains it.
     pub fn place(&self) -> String {
         let is_in_file = matches!(self.source, Source::Toml | Source::RedisConf);
-        if is_in_file { format!("{}: {}", self.origin, self.name) } else { self.origin.clone() }
+        if is_in_file {
+            format!("{}: {}", self.origin, self.name)
+        } else {
+            self.origin.clone()
+        }
     }
 
-    /// Whether Redis would add its value to that of an earlier setting, as for the lines of `save` and `user`.
+    /// Whether Redis would add its value to that of an earlier setting, as for the lines of `save`
+    /// and `user`.
     fn continues(&self, earlier: &Self) -> bool {
-        let is_like_redis = |setting: &Self| matches!(setting.source, Source::RedisConf | Source::Flag);
+        let is_like_redis =
+            |setting: &Self| matches!(setting.source, Source::RedisConf | Source::Flag);
         is_like_redis(self) && is_like_redis(earlier)
     }
 }
@@ -84,12 +91,15 @@ pub struct Startup {
     pub access: Access,
 }
 
-/// The settings that decide who may connect. `command/acl/protection.rs` checks them against the resulting users.
+/// The settings that decide who may connect. `command/acl/protection.rs` checks them against the
+/// resulting users.
 #[derive(Debug, Default)]
 pub struct Access {
-    /// Those for the password and the users, in the order of their precedence. Replaced ones are included.
+    /// Those for the password and the users, in the order of their precedence. Replaced ones are
+    /// included.
     pub settings: Vec<Setting>,
-    /// The error, if the server is open although a variable that sets no parameter asks for a password.
+    /// The error, if the server is open although a variable that sets no parameter asks for a
+    /// password.
     pub objection: Option<String>,
     /// The warning, if the server is open.
     pub warning: Option<String>,
@@ -119,16 +129,27 @@ impl<'a> Builder<'a> {
                 self.store(param, setting, &setting.text)?;
             }
             Effect::Replaced { name, text, caveat } => {
-                self.store(param::find(name).expect("a parameter of Larder"), setting, &text)?;
+                self.store(
+                    param::find(name).expect("a parameter of Larder"),
+                    setting,
+                    &text,
+                )?;
                 if is_final && let Some(caveat) = caveat {
-                    self.startup.warnings.push(format!("{place} is taken as `{name} {text}`; {caveat}"));
+                    self.startup
+                        .warnings
+                        .push(format!("{place} is taken as `{name} {text}`; {caveat}"));
                 }
             }
             // A later setting has replaced this one, as `--daemonize no` does for a line of a file.
             _ if !is_final => {}
             Effect::None => self.note_without_effect(setting),
-            Effect::Ignored(why) => self.startup.warnings.push(format!("{place} is ignored: {why}")),
-            Effect::Refused(why) => return Err(SettingError(format!("{place} is not supported: {why}"))),
+            Effect::Ignored(why) => self
+                .startup
+                .warnings
+                .push(format!("{place} is ignored: {why}")),
+            Effect::Refused(why) => {
+                return Err(SettingError(format!("{place} is not supported: {why}")));
+            }
         }
         Ok(())
     }
@@ -141,7 +162,12 @@ impl<'a> Builder<'a> {
     }
 
     /// Stores a value. The error is one line with the place and the expected value.
-    fn store(&mut self, param: &'static Param, setting: &'a Setting, text: &str) -> Result<(), SettingError> {
+    fn store(
+        &mut self,
+        param: &'static Param,
+        setting: &'a Setting,
+        text: &str,
+    ) -> Result<(), SettingError> {
         let earlier = self.applied.iter().rfind(|(name, ..)| *name == param.name);
         let whole = match earlier {
             Some((_, earlier, before))
@@ -151,7 +177,9 @@ impl<'a> Builder<'a> {
             }
             _ => text.to_owned(),
         };
-        param.assign(&mut self.startup.config, &whole).map_err(|why| invalid(param, setting, &why))?;
+        param
+            .assign(&mut self.startup.config, &whole)
+            .map_err(|why| invalid(param, setting, &why))?;
         self.applied.retain(|(name, ..)| *name != param.name);
         self.applied.push((param.name, setting, whole));
         if !param.effective {
@@ -172,7 +200,12 @@ impl<'a> Builder<'a> {
     /// Derives the values that depend on several settings, and checks those.
     fn finish(self, dialect: Dialect, append_only: AppendOnly) -> Result<Startup, SettingError> {
         let mut startup = self.startup;
-        let setting_of = |wanted| self.applied.iter().find(|(name, ..)| *name == wanted).map(|found| found.1);
+        let setting_of = |wanted| {
+            self.applied
+                .iter()
+                .find(|(name, ..)| *name == wanted)
+                .map(|found| found.1)
+        };
         for &(name, setting, _) in &self.applied {
             if setting.source > Source::Default {
                 startup.explicit.push(name);
@@ -186,7 +219,12 @@ impl<'a> Builder<'a> {
         if setting_of("compression").is_none() {
             config.compression = dialect.default_compression();
         }
-        disk::complete(config, dialect, &startup.explicit, append_only.request.is_some());
+        disk::complete(
+            config,
+            dialect,
+            &startup.explicit,
+            append_only.request.is_some(),
+        );
         check(config)?;
         let has_other_listener = config.tls_port != 0 || !config.unixsocket.is_empty();
         if dialect == Dialect::Redis
@@ -198,12 +236,19 @@ impl<'a> Builder<'a> {
             return Err(SettingError::new(why).at(port.place()));
         }
         if let Some(file) = setting_of("requirepass-file") {
-            config.requirepass.read(&config.requirepass_file).map_err(|why| why.at(file.place()))?;
+            config
+                .requirepass
+                .read(&config.requirepass_file)
+                .map_err(|why| why.at(file.place()))?;
         }
         if !config.is_clustered()
             && let Some(databases) = setting_of("databases")
         {
-            let count = databases.text.parse().ok().filter(|count| *count > DATABASES_MAX as u64);
+            let count = databases
+                .text
+                .parse()
+                .ok()
+                .filter(|count| *count > DATABASES_MAX as u64);
             startup.promised_databases = count.unwrap_or(0);
         }
         config.read_secret_files()?;
@@ -217,10 +262,15 @@ impl<'a> Builder<'a> {
         }
         if !self.without_effect.is_empty() {
             let names = self.without_effect.join(", ");
-            startup.without_effect =
-                Some(format!("Larder needs none of these settings, and ignores them: {names}"));
+            startup.without_effect = Some(format!(
+                "Larder needs none of these settings, and ignores them: {names}"
+            ));
         }
-        Ok(Startup { append_only, dialect, ..startup })
+        Ok(Startup {
+            append_only,
+            dialect,
+            ..startup
+        })
     }
 }
 
@@ -228,23 +278,39 @@ impl<'a> Builder<'a> {
 fn invalid(param: &Param, setting: &Setting, why: &InvalidValue) -> SettingError {
     // A password may be in a URL, or behind a forgotten quote or dash.
     let may_be_secret = param.secret || setting.text.contains(['@', ' ']);
-    let got = if may_be_secret { "something else".to_owned() } else { format!("'{}'", setting.text) };
+    let got = if may_be_secret {
+        "something else".to_owned()
+    } else {
+        format!("'{}'", setting.text)
+    };
     // Redis's texts for CONFIG SET only repeat the expected value.
-    let is_usual = ["argument", "Invalid"].iter().any(|usual| why.0.starts_with(usual));
+    let is_usual = ["argument", "Invalid"]
+        .iter()
+        .any(|usual| why.0.starts_with(usual));
     let reason = match param.kind {
         ValueKind::Only { why, .. } => format!(": {why}"),
         _ if is_usual => String::new(),
         _ => format!(" ({why})"),
     };
-    SettingError(format!("{}: expected {}, got {got}{reason}", setting.place(), param.expects()))
+    SettingError(format!(
+        "{}: expected {}, got {got}{reason}",
+        setting.place(),
+        param.expects()
+    ))
 }
 
 /// The last settings for an append-only file.
 fn append_only(settings: &[&Setting]) -> AppendOnly {
     let last = |name: &str| settings.iter().rfind(|setting| setting.is_named(name));
-    let text = |name, default: &str| last(name).map_or(default, |setting| &setting.text).to_owned();
+    let text = |name, default: &str| {
+        last(name)
+            .map_or(default, |setting| &setting.text)
+            .to_owned()
+    };
     AppendOnly {
-        request: last("appendonly").filter(|setting| is_append_only(setting)).map(|setting| setting.place()),
+        request: last("appendonly")
+            .filter(|setting| is_append_only(setting))
+            .map(|setting| setting.place()),
         directory: text("appenddirname", "appendonlydir"),
         file: text("appendfilename", "appendonly.aof"),
     }
@@ -259,14 +325,24 @@ fn is_append_only(setting: &Setting) -> bool {
 /// # Errors
 /// One line for each mistake.
 pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, SettingError> {
-    let defaults = if dialect == Dialect::Redis { network_defaults(settings) } else { Vec::new() };
+    let defaults = if dialect == Dialect::Redis {
+        network_defaults(settings)
+    } else {
+        Vec::new()
+    };
     let mut settings: Vec<&Setting> = defaults.iter().chain(settings).collect();
     settings.sort_by_key(|setting| setting.source);
-    let lower_names = settings.iter().map(|setting| setting.name.to_ascii_lowercase());
+    let lower_names = settings
+        .iter()
+        .map(|setting| setting.name.to_ascii_lowercase());
     let last_places: HashMap<String, usize> = lower_names.zip(0..).collect();
     let mut builder = Builder::default();
     let mut mistakes = Vec::new();
-    for (at, setting) in settings.iter().enumerate().filter(|(_, setting)| !is_append_only(setting)) {
+    for (at, setting) in settings
+        .iter()
+        .enumerate()
+        .filter(|(_, setting)| !is_append_only(setting))
+    {
         let is_final = last_places[&setting.name.to_ascii_lowercase()] == at;
         if let Err(mistake) = builder.apply(setting, is_final) {
             mistakes.push(mistake.0);
@@ -275,8 +351,14 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
     if !mistakes.is_empty() {
         return Err(SettingError(mistakes.join("\n")));
     }
-    let decides_access = |setting: &&Setting| ACCESS_PARAMETERS.iter().any(|name| setting.is_named(name));
-    builder.startup.access.settings = settings.iter().copied().filter(decides_access).cloned().collect();
+    let decides_access =
+        |setting: &&Setting| ACCESS_PARAMETERS.iter().any(|name| setting.is_named(name));
+    builder.startup.access.settings = settings
+        .iter()
+        .copied()
+        .filter(decides_access)
+        .cloned()
+        .collect();
     builder.finish(dialect, append_only(&settings))
 }
 
@@ -291,7 +373,11 @@ fn check(config: &Config) -> Result<(), SettingError> {
         "user: cannot be combined with aclfile; move the users into that file"
     } else if config.tls_cluster && config.tls_port == 0 {
         "tls-cluster: requires tls-port"
-    } else if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
+    } else if config.is_clustered()
+        && config.tls_port != 0
+        && config.port == 0
+        && !config.tls_cluster
+    {
         "port 0: a cluster node with only tls-port requires tls-cluster"
     } else if config.gateway_default_database >= config.databases {
         "gateway-default-database: this server has no such database"
@@ -309,14 +395,23 @@ mod tests {
     use crate::choices::Compression;
 
     fn from(source: Source, name: &str, text: &str) -> Setting {
-        Setting { origin: "here".to_owned(), source, ..Setting::flag(name, text) }
+        Setting {
+            origin: "here".to_owned(),
+            source,
+            ..Setting::flag(name, text)
+        }
     }
 
     #[test]
     fn an_unknown_name_and_a_wrong_value_are_named() {
-        let settings = [from(Source::Environment, "maxmemry", "1"), Setting::flag("timeout", "soon")];
+        let settings = [
+            from(Source::Environment, "maxmemry", "1"),
+            Setting::flag("timeout", "soon"),
+        ];
         assert_eq!(
-            configure(&settings, Dialect::Larder).expect_err("two mistakes").0,
+            configure(&settings, Dialect::Larder)
+                .expect_err("two mistakes")
+                .0,
             "here: unknown parameter 'maxmemry'; did you mean 'maxmemory'?\n\
              --timeout: expected an integer of at least 0, got 'soon'"
         );
@@ -324,16 +419,32 @@ mod tests {
 
     #[test]
     fn a_file_overrides_the_defaults_of_an_image() {
-        let settings =
-            [from(Source::RedisConf, "protected-mode", "yes"), from(Source::Default, "protected-mode", "no")];
-        assert!(configure(&settings, Dialect::Redis).expect("valid").config.protected_mode);
-        assert!(!configure(&settings[1..], Dialect::Redis).expect("valid").config.protected_mode);
+        let settings = [
+            from(Source::RedisConf, "protected-mode", "yes"),
+            from(Source::Default, "protected-mode", "no"),
+        ];
+        assert!(
+            configure(&settings, Dialect::Redis)
+                .expect("valid")
+                .config
+                .protected_mode
+        );
+        assert!(
+            !configure(&settings[1..], Dialect::Redis)
+                .expect("valid")
+                .config
+                .protected_mode
+        );
     }
 
     #[test]
     fn settings_for_redis_compress_only_on_request() {
-        let compression =
-            |settings: &[Setting], dialect| configure(settings, dialect).expect("valid").config.compression;
+        let compression = |settings: &[Setting], dialect| {
+            configure(settings, dialect)
+                .expect("valid")
+                .config
+                .compression
+        };
         assert_eq!(compression(&[], Dialect::Larder), Compression::Auto);
         assert_eq!(compression(&[], Dialect::Redis), Compression::No);
         let request = [from(Source::RedisConf, "compression", "auto")];

@@ -1,7 +1,8 @@
-//! The published configuration. Readers check one atomic and never block; CONFIG SET replaces the whole snapshot.
+//! The published configuration. Readers check one atomic and never block; CONFIG SET replaces the
+//! whole snapshot.
 //!
-//! A change is a transaction. All pairs are parsed into a copy, then the listeners apply it, and it is published
-//! only if all succeed. An error leaves everything unchanged.
+//! A change is a transaction. All pairs are parsed into a copy, then the listeners apply it, and it
+//! is published only if all succeed. An error leaves everything unchanged.
 
 use crate::error::{InvalidValue, SettingError};
 use crate::file;
@@ -28,10 +29,13 @@ const WARNINGS_MAX: usize = 32;
 
 /// Called with the old and the new snapshot before the new one is published.
 ///
-/// An error rejects the whole change; it names the parameter and the reason. The listener must not call the store.
-pub type ChangeListener = Box<dyn Fn(&Config, &Config) -> Result<(), (&'static str, String)> + Send + Sync>;
+/// An error rejects the whole change; it names the parameter and the reason. The listener must not
+/// call the store.
+pub type ChangeListener =
+    Box<dyn Fn(&Config, &Config) -> Result<(), (&'static str, String)> + Send + Sync>;
 
-/// Called with the old and the new snapshot after the new one is published. It must not change the configuration.
+/// Called with the old and the new snapshot after the new one is published. It must not change the
+/// configuration.
 pub type ChangeObserver = Box<dyn Fn(&Config, &Config) + Send + Sync>;
 
 /// Reason why CONFIG SET or CONFIG REWRITE failed, with Redis's error text.
@@ -54,7 +58,8 @@ pub enum ConfigError {
     Rewrite(String),
 }
 
-/// The settings that other commands than CONFIG SET change. As in Redis, CONFIG REWRITE writes them into a `redis.conf`.
+/// The settings that other commands than CONFIG SET change. As in Redis, CONFIG REWRITE writes them
+/// into a `redis.conf`.
 #[derive(Debug, Default)]
 pub struct CommandSettings {
     /// The value of `user` for each user, if they differ from those of the configuration.
@@ -75,7 +80,8 @@ pub struct ConfigStore {
     explicit: Vec<&'static str>,
     /// Parameters that environment or flags define, so that the file does not decide them.
     overridden: Vec<&'static str>,
-    /// The values that a restart would give to the mutable parameters, unless the operator has edited their sources.
+    /// The values that a restart would give to the mutable parameters, unless the operator has
+    /// edited their sources.
     configured: Mutex<BTreeMap<&'static str, String>>,
     warnings: Vec<String>,
     notes: Vec<String>,
@@ -121,16 +127,27 @@ impl ConfigStore {
     /// Publishes the configuration of a start. CONFIG REWRITE writes to `file`.
     pub fn of_startup(startup: Startup, file: Option<PathBuf>) -> Self {
         let is_in_file = |setting: &&Setting| {
-            let named = setting.origin.rsplit_once(':').and_then(|(name, _)| std::path::absolute(name).ok());
+            let named = setting
+                .origin
+                .rsplit_once(':')
+                .and_then(|(name, _)| std::path::absolute(name).ok());
             named.is_some() && named == file
         };
-        let mut users = startup.access.settings.iter().filter(|setting| setting.is_named("user"));
+        let mut users = startup
+            .access
+            .settings
+            .iter()
+            .filter(|setting| setting.is_named("user"));
         Self {
             foreign_user: users.find(|user| !is_in_file(user)).map(Setting::place),
             explicit: startup.explicit,
             overridden: startup.overridden,
             warnings: startup.warnings,
-            notes: startup.other_defaults.into_iter().chain(startup.without_effect).collect(),
+            notes: startup
+                .other_defaults
+                .into_iter()
+                .chain(startup.without_effect)
+                .collect(),
             append_only: startup.append_only,
             promised_databases: startup.promised_databases,
             dialect: startup.dialect,
@@ -182,7 +199,11 @@ impl ConfigStore {
     /// A reader that caches the snapshot until the version changes.
     pub fn reader(self: &Arc<Self>) -> ConfigReader {
         let version = self.version();
-        ConfigReader { snapshot: self.load(), store: Arc::clone(self), version }
+        ConfigReader {
+            snapshot: self.load(),
+            store: Arc::clone(self),
+            version,
+        }
     }
 
     /// The file that CONFIG REWRITE writes; `None` if the server started without one.
@@ -200,8 +221,8 @@ impl ConfigStore {
         self.observers.lock().push(observer);
     }
 
-    /// CONFIG GET: names and values of the parameters that match any pattern, in the table's order, each name
-    /// once.
+    /// CONFIG GET: names and values of the parameters that match any pattern, in the table's order,
+    /// each name once.
     ///
     /// Matching ignores case. A name without wildcards is returned as the client wrote it.
     pub fn get(&self, patterns: &[&[u8]]) -> Vec<(String, String)> {
@@ -209,7 +230,9 @@ impl ConfigStore {
         let mut found = Vec::new();
         for param in PARAMS {
             for name in param.names() {
-                let matching = patterns.iter().find(|pattern| glob::matches(pattern, name.as_bytes(), true));
+                let matching = patterns
+                    .iter()
+                    .find(|pattern| glob::matches(pattern, name.as_bytes(), true));
                 let Some(pattern) = matching else { continue };
                 let shown = match std::str::from_utf8(pattern) {
                     Ok(typed) if typed.eq_ignore_ascii_case(name) => typed,
@@ -231,7 +254,8 @@ impl ConfigStore {
         Ok(())
     }
 
-    /// The configuration that [`set`](Self::set) would publish, unless a listener rejects it. Changes nothing.
+    /// The configuration that [`set`](Self::set) would publish, unless a listener rejects it.
+    /// Changes nothing.
     pub fn preview(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, ConfigError> {
         let mut new = Config::clone(&self.load());
         self.assign(&mut new, &resolve_pairs(pairs)?.changes)?;
@@ -240,11 +264,16 @@ impl ConfigStore {
 
     fn assign(&self, config: &mut Config, changes: &[ParamChange<'_>]) -> Result<(), ConfigError> {
         let had_save_points = !config.save.0.is_empty();
-        let sets_shutdown = changes.iter().any(|change| change.param.name == "save-on-shutdown");
+        let sets_shutdown = changes
+            .iter()
+            .any(|change| change.param.name == "save-on-shutdown");
         for change in changes {
             change
                 .apply(config)
-                .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name.clone(), why })?;
+                .map_err(|InvalidValue(why)| ConfigError::Refused {
+                    name: change.name.clone(),
+                    why,
+                })?;
         }
         if let Some(why) = config.min_replicas_mistake() {
             return Err(ConfigError::Refused {
@@ -272,14 +301,20 @@ impl ConfigStore {
         if new == *old {
             return Ok(());
         }
-        let read =
-            |new: &mut Config| new.read_password_files().map_err(|error| ConfigError::Rewrite(error.0));
-        self.change(read).map_err(|_| SettingError::new("a file with a password has changed again"))?;
+        let read = |new: &mut Config| {
+            new.read_password_files()
+                .map_err(|error| ConfigError::Rewrite(error.0))
+        };
+        self.change(read)
+            .map_err(|_| SettingError::new("a file with a password has changed again"))?;
         tracing::info!("loaded a new password from its file");
         Ok(())
     }
 
-    fn change(&self, edit: impl FnOnce(&mut Config) -> Result<(), ConfigError>) -> Result<(), ConfigError> {
+    fn change(
+        &self,
+        edit: impl FnOnce(&mut Config) -> Result<(), ConfigError>,
+    ) -> Result<(), ConfigError> {
         let listeners = self.listeners.lock();
         let old = self.load();
         let mut new = Config::clone(&old);
@@ -287,7 +322,8 @@ impl ConfigStore {
         for (applied, listener) in listeners.iter().enumerate() {
             if let Err((name, why)) = listener(&old, &new) {
                 for earlier in listeners.iter().take(applied) {
-                    // Restores values that were valid before, so an error cannot be handled further.
+                    // Restores values that were valid before, so an error cannot be handled
+                    // further.
                     let _ = earlier(&new, &old);
                 }
                 let name = String::from(name);
@@ -303,8 +339,8 @@ impl ConfigStore {
         Ok(())
     }
 
-    /// CONFIG REWRITE: writes the current values into the file and keeps its comments and order. Returns whether it
-    /// has written `commands`, which a TOML file does not get.
+    /// CONFIG REWRITE: writes the current values into the file and keeps its comments and order.
+    /// Returns whether it has written `commands`, which a TOML file does not get.
     pub fn rewrite(&self, commands: &CommandSettings) -> Result<bool, ConfigError> {
         let path = self.file.as_deref().ok_or(ConfigError::NoFile)?;
         let _one_at_a_time = self.listeners.lock();
@@ -323,11 +359,15 @@ impl ConfigStore {
         Ok(is_redis_conf)
     }
 
-    /// The parameters that have the value of a variable or a flag. A password from CONFIG SET exists nowhere else, so the
-    /// file must get it.
+    /// The parameters that have the value of a variable or a flag. A password from CONFIG SET
+    /// exists nowhere else, so the file must get it.
     fn still_overridden(&self) -> Vec<&'static str> {
         let changed = self.changed_parameters();
-        self.overridden.iter().copied().filter(|name| !changed.contains(name)).collect()
+        self.overridden
+            .iter()
+            .copied()
+            .filter(|name| !changed.contains(name))
+            .collect()
     }
 
     /// The lines that a `redis.conf` needs to result in `config` and `commands`.
@@ -340,27 +380,40 @@ impl ConfigStore {
         let is_changed = |name: &str| changed.contains(&name);
         let mut replacements = Vec::new();
         let still_overridden = self.still_overridden();
-        for param in PARAMS.iter().filter(|param| !file::is_withheld(param, &still_overridden)) {
+        for param in PARAMS
+            .iter()
+            .filter(|param| !file::is_withheld(param, &still_overridden))
+        {
             // At the next start, a flag that adds to the file's value would add to its own.
             let is_from_flag = self.overridden.contains(&param.name) && !param.adds_up();
             if is_from_flag && param.name == "databases" {
                 let count = self.promised_databases.max(config.databases);
-                replacements.push(Replacement { param, values: vec![count.to_string()] });
+                replacements.push(Replacement {
+                    param,
+                    values: vec![count.to_string()],
+                });
             } else if is_changed(param.name) || is_from_flag {
-                replacements.push(Replacement { param, values: vec![written_value(param, config)] });
+                replacements.push(Replacement {
+                    param,
+                    values: vec![written_value(param, config)],
+                });
             }
         }
         if is_changed("save") || is_changed("save-on-shutdown") {
-            // Redis does not know this parameter, so it gets a line only if `save` does not imply its value.
-            let is_implied =
-                config.save_on_shutdown != config.save.0.is_empty() && !self.is_explicit("save-on-shutdown");
+            // Redis does not know this parameter, so it gets a line only if `save` does not imply
+            // its value.
+            let is_implied = config.save_on_shutdown != config.save.0.is_empty()
+                && !self.is_explicit("save-on-shutdown");
             let value = String::from(if config.save_on_shutdown { "yes" } else { "no" });
             let values = if is_implied { Vec::new() } else { vec![value] };
             replacements.push(Replacement::of("save-on-shutdown", values));
         }
         // The line that has made this server a replica may be in an included file.
         let ended = config.replicaof.0.as_ref().map(|_| "no one".to_owned());
-        replacements.push(Replacement::of("replicaof", Vec::from_iter(commands.primary.clone().or(ended))));
+        replacements.push(Replacement::of(
+            "replicaof",
+            Vec::from_iter(commands.primary.clone().or(ended)),
+        ));
         if let Some(users) = &commands.users {
             if let Some(place) = &self.foreign_user {
                 return Err(ConfigError::Rewrite(format!(
@@ -385,10 +438,14 @@ impl ConfigStore {
 
 /// Names and values of the parameters that CONFIG SET can change.
 fn mutable_values(config: &Config) -> impl Iterator<Item = (&'static str, String)> {
-    PARAMS.iter().filter(|param| param.mutable).map(|param| (param.name, param.print(config)))
+    PARAMS
+        .iter()
+        .filter(|param| param.mutable)
+        .map(|param| (param.name, param.print(config)))
 }
 
-/// A value for a `redis.conf`. Paths are absolute, because relative ones would begin in `dir` there.
+/// A value for a `redis.conf`. Paths are absolute, because relative ones would begin in `dir`
+/// there.
 fn written_value(param: &Param, config: &Config) -> String {
     let value = param.print(config);
     if !param.names_file() && param.name != "dir" {
@@ -400,9 +457,15 @@ fn written_value(param: &Param, config: &Config) -> String {
 /// A value for CONFIG GET.
 fn shown_value(param: &Param, config: &Config) -> String {
     let value = param.print(config);
-    let has_file =
-        || param::find(&format!("{}-file", param.name)).is_some_and(|file| !file.print(config).is_empty());
-    if param.secret && (!value.is_empty() || has_file()) { HIDDEN.to_owned() } else { value }
+    let has_file = || {
+        param::find(&format!("{}-file", param.name))
+            .is_some_and(|file| !file.print(config).is_empty())
+    };
+    if param.secret && (!value.is_empty() || has_file()) {
+        HIDDEN.to_owned()
+    } else {
+        value
+    }
 }
 
 /// One valid pair of CONFIG SET.
@@ -423,8 +486,8 @@ struct Resolved<'a> {
 
 impl ParamChange<'_> {
     fn apply(&self, config: &mut Config) -> Result<(), InvalidValue> {
-        let text =
-            std::str::from_utf8(&self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
+        let text = std::str::from_utf8(&self.value)
+            .map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
         self.param.assign(config, text)
     }
 }
@@ -439,8 +502,8 @@ const CHANGED_BY_COMMAND: [(&str, &str); 4] = [
     ("cluster-replicas", "CLUSTER SET-REPLICAS"),
 ];
 
-/// Looks up the names in `pairs`, and treats Redis's parameters as a start does. The first mistake decides the error, as in
-/// Redis.
+/// Looks up the names in `pairs`, and treats Redis's parameters as a start does. The first mistake
+/// decides the error, as in Redis.
 fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, ConfigError> {
     let mut resolved = Resolved::default();
     for &(name, value) in pairs {
@@ -452,12 +515,20 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
         match found {
             Effect::Unchanged if param.is_none() => return Err(ConfigError::Unknown(name)),
             Effect::Refused(why) if param.is_none() => {
-                return Err(ConfigError::Refused { name, why: why.to_owned() });
+                return Err(ConfigError::Refused {
+                    name,
+                    why: why.to_owned(),
+                });
             }
             Effect::Unchanged | Effect::Refused(_) | Effect::None => {}
             Effect::Ignored(why) => warning = Some(format!("{name} is ignored: {why}")),
-            Effect::Replaced { name: own, text, caveat } => {
-                warning = caveat.map(|caveat| format!("{name} is taken as another value; {caveat}"));
+            Effect::Replaced {
+                name: own,
+                text,
+                caveat,
+            } => {
+                warning =
+                    caveat.map(|caveat| format!("{name} is taken as another value; {caveat}"));
                 param = param::find(own);
                 value = Cow::Owned(text.into_bytes());
             }
@@ -465,11 +536,18 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
         resolved.warnings.extend(warning);
         let Some(param) = param else { continue };
         let why = if !param.mutable {
-            match CHANGED_BY_COMMAND.iter().find(|(name, _)| *name == param.name) {
+            match CHANGED_BY_COMMAND
+                .iter()
+                .find(|(name, _)| *name == param.name)
+            {
                 Some((_, command)) => &format!("{IMMUTABLE}; use {command}"),
                 None => IMMUTABLE,
             }
-        } else if resolved.changes.iter().any(|known| known.param.name == param.name) {
+        } else if resolved
+            .changes
+            .iter()
+            .any(|known| known.param.name == param.name)
+        {
             "duplicate parameter"
         } else {
             resolved.changes.push(ParamChange { param, name, value });
@@ -481,7 +559,8 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
     Ok(resolved)
 }
 
-/// One thread's cached snapshot. [`refresh`](Self::refresh) costs one atomic load while nothing changes.
+/// One thread's cached snapshot. [`refresh`](Self::refresh) costs one atomic load while nothing
+/// changes.
 #[derive(Debug)]
 pub struct ConfigReader {
     store: Arc<ConfigStore>,
@@ -507,7 +586,8 @@ impl ConfigReader {
         true
     }
 
-    /// The version was read first, so a concurrent change is seen at the next refresh at the latest.
+    /// The version was read first, so a concurrent change is seen at the next refresh at the
+    /// latest.
     #[cold]
     fn reload(&mut self, version: u64) {
         self.snapshot = self.store.load();
@@ -526,8 +606,10 @@ mod tests {
     }
 
     fn set(store: &ConfigStore, words: &[&str]) -> Result<(), String> {
-        let pairs: Vec<(&[u8], &[u8])> =
-            words.chunks_exact(2).map(|pair| (pair[0].as_bytes(), pair[1].as_bytes())).collect();
+        let pairs: Vec<(&[u8], &[u8])> = words
+            .chunks_exact(2)
+            .map(|pair| (pair[0].as_bytes(), pair[1].as_bytes()))
+            .collect();
         store.set(&pairs).map_err(|error| error.to_string())
     }
 
@@ -568,13 +650,21 @@ mod tests {
                 "ERR CONFIG SET failed (possibly related to argument 'maxmemory-samples') - argument must be between 1 and 2147483647 inclusive",
             ),
             (
-                ["hash-max-listpack-entries", "1", "hash-max-ziplist-entries", "2"],
+                [
+                    "hash-max-listpack-entries",
+                    "1",
+                    "hash-max-ziplist-entries",
+                    "2",
+                ],
                 "ERR CONFIG SET failed (possibly related to argument 'hash-max-ziplist-entries') - duplicate parameter",
             ),
         ] {
             assert_eq!(set(&store, &words), Err(String::from(text)));
         }
-        assert_eq!((store.version(), get(&store, "hz")), (1, String::from("10")));
+        assert_eq!(
+            (store.version(), get(&store, "hz")),
+            (1, String::from("10"))
+        );
         let binary = store.set(&[(b"requirepass", b"\xff")]);
         assert!(matches!(binary, Err(ConfigError::Refused { .. })));
     }
@@ -594,7 +684,9 @@ mod tests {
         }));
         assert_eq!(
             set(&store, &["hz", "13"]),
-            Err(String::from("ERR CONFIG SET failed (possibly related to argument 'hz') - unlucky"))
+            Err(String::from(
+                "ERR CONFIG SET failed (possibly related to argument 'hz') - unlucky"
+            ))
         );
         assert_eq!(get(&store, "hz"), "10");
         set(&store, &["hz", "14"]).expect("a lucky number");
@@ -623,6 +715,9 @@ mod tests {
 
     #[test]
     fn rewrite_needs_a_file() {
-        assert_eq!(store().rewrite(&CommandSettings::default()), Err(ConfigError::NoFile));
+        assert_eq!(
+            store().rewrite(&CommandSettings::default()),
+            Err(ConfigError::NoFile)
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Value types of parameters: parsing, printing for CONFIG GET, and the form in the configuration file.
+//! Value types of parameters: parsing, printing for CONFIG GET, and the form in the configuration
+//! file.
 //!
-//! Parsing never panics. Errors say what the argument must be, in Redis's words where Redis has them. Printed
-//! values parse back to the same value.
+//! Parsing never panics. Errors say what the argument must be, in Redis's words where Redis has
+//! them. Printed values parse back to the same value.
 
 use crate::container;
 use crate::error::InvalidValue;
@@ -12,7 +13,8 @@ use toml_edit::{Array, Value as Toml};
 
 /// The type of a parameter's field.
 pub trait Value {
-    /// Parses and stores `text`. On error the value is unchanged, and the error says what the argument must be.
+    /// Parses and stores `text`. On error the value is unchanged, and the error says what the
+    /// argument must be.
     fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue>;
     /// The value as CONFIG GET shows it.
     fn print(&self, kind: &ValueKind) -> String;
@@ -26,8 +28,8 @@ pub trait Value {
 
 /// Parses a memory size: digits and an optional unit, ignoring case.
 ///
-/// Units are Redis's: b, k (1000), kb (1024), m, mb, g, gb, t, tb. Kubernetes's ki, mi, gi and ti are binary, too.
-/// Returns `None` for other text and on overflow.
+/// Units are Redis's: b, k (1000), kb (1024), m, mb, g, gb, t, tb. Kubernetes's ki, mi, gi and ti
+/// are binary, too. Returns `None` for other text and on overflow.
 pub(crate) fn parse_memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -73,12 +75,13 @@ fn toml_list<T: Into<String>>(items: impl IntoIterator<Item = T>) -> Toml {
 }
 
 fn parse_integer(kind: &ValueKind, text: &str) -> Result<i64, InvalidValue> {
-    let number: i64 =
-        text.parse().map_err(|_| InvalidValue::new("argument couldn't be parsed into an integer"))?;
+    let number: i64 = text
+        .parse()
+        .map_err(|_| InvalidValue::new("argument couldn't be parsed into an integer"))?;
     match *kind {
-        ValueKind::Integer { min, max } if number < min || number > max => {
-            Err(InvalidValue(format!("argument must be between {min} and {max} inclusive")))
-        }
+        ValueKind::Integer { min, max } if number < min || number > max => Err(InvalidValue(
+            format!("argument must be between {min} and {max} inclusive"),
+        )),
         _ => Ok(number),
     }
 }
@@ -144,9 +147,12 @@ impl Value for u64 {
             *self = parse_integer(kind, text)? as u64;
             return Ok(());
         };
-        let bytes = parse_memory(text).ok_or_else(|| InvalidValue::new("argument must be a memory value"))?;
+        let bytes = parse_memory(text)
+            .ok_or_else(|| InvalidValue::new("argument must be a memory value"))?;
         if bytes < min || bytes > max {
-            return Err(InvalidValue(format!("argument must be between {min} and {max} inclusive")));
+            return Err(InvalidValue(format!(
+                "argument must be between {min} and {max} inclusive"
+            )));
         }
         *self = bytes;
         Ok(())
@@ -212,7 +218,11 @@ impl Value for String {
 
 impl Value for Vec<String> {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = text.split([' ', ',']).filter(|word| !word.is_empty()).map(str::to_owned).collect();
+        *self = text
+            .split([' ', ','])
+            .filter(|word| !word.is_empty())
+            .map(str::to_owned)
+            .collect();
         Ok(())
     }
 
@@ -237,7 +247,9 @@ impl Value for Fixed {
     fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match *kind {
             ValueKind::Only { value, .. } if text.eq_ignore_ascii_case(value) => Ok(()),
-            ValueKind::Only { value, why } => Err(InvalidValue(format!("argument must be '{value}': {why}"))),
+            ValueKind::Only { value, why } => {
+                Err(InvalidValue(format!("argument must be '{value}': {why}")))
+            }
             _ => Err(InvalidValue::new("the parameter has a single valid value")),
         }
     }
@@ -280,7 +292,10 @@ enum LimitSource {
 impl MemoryLimit {
     /// A limit in bytes; 0 for none.
     pub const fn of_bytes(bytes: u64) -> Self {
-        Self { bytes, source: LimitSource::Bytes }
+        Self {
+            bytes,
+            source: LimitSource::Bytes,
+        }
     }
 
     /// The limit in bytes; 0 for none. A percentage is resolved when it is parsed.
@@ -290,10 +305,13 @@ impl MemoryLimit {
     }
 
     fn resolve(source: LimitSource) -> Result<Self, InvalidValue> {
-        let available = container::memory_bytes()
-            .ok_or_else(|| InvalidValue::new("cannot determine total memory; set maxmemory in bytes"))?;
+        let available = container::memory_bytes().ok_or_else(|| {
+            InvalidValue::new("cannot determine total memory; set maxmemory in bytes")
+        })?;
         let bytes = match source {
-            LimitSource::Percent(percent) => (u128::from(available) * u128::from(percent) / 100) as u64,
+            LimitSource::Percent(percent) => {
+                (u128::from(available) * u128::from(percent) / 100) as u64
+            }
             LimitSource::Bytes | LimitSource::Auto => safe_limit_bytes(available),
         };
         Ok(Self { bytes, source })
@@ -307,15 +325,18 @@ impl Value for MemoryLimit {
             return Ok(());
         }
         let Some(number) = text.strip_suffix('%') else {
-            let bytes = parse_memory(text)
-                .ok_or_else(|| InvalidValue::new("argument must be a memory value or a percentage"))?;
+            let bytes = parse_memory(text).ok_or_else(|| {
+                InvalidValue::new("argument must be a memory value or a percentage")
+            })?;
             *self = Self::of_bytes(bytes);
             return Ok(());
         };
         match number.parse::<u8>() {
             Ok(percent @ 1..=100) => *self = Self::resolve(LimitSource::Percent(percent))?,
             _ => {
-                return Err(InvalidValue::new("percentage argument must be between 1 and 100"));
+                return Err(InvalidValue::new(
+                    "percentage argument must be between 1 and 100",
+                ));
             }
         }
         Ok(())
@@ -348,7 +369,8 @@ pub struct BindAddress {
 }
 
 impl BindAddress {
-    /// Parses an address, `*` (all of IPv4) or `::*` (all of IPv6), with a prefix `-` if it is optional.
+    /// Parses an address, `*` (all of IPv4) or `::*` (all of IPv6), with a prefix `-` if it is
+    /// optional.
     pub fn parse(text: &str) -> Option<Self> {
         let (address, optional) = match text.strip_prefix('-') {
             Some(rest) => (rest, true),
@@ -403,7 +425,11 @@ impl Value for FileMode {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match u32::from_str_radix(text, 8) {
             Ok(mode) if mode <= 0o777 => self.0 = mode,
-            _ => return Err(InvalidValue::new("argument must be an octal mode from 0 to 777")),
+            _ => {
+                return Err(InvalidValue::new(
+                    "argument must be an octal mode from 0 to 777",
+                ));
+            }
         }
         Ok(())
     }
@@ -425,9 +451,9 @@ impl Value for Percentiles {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let mut list = Vec::new();
         for word in text.split_whitespace() {
-            let percent: f64 = word
-                .parse()
-                .map_err(|_| InvalidValue::new("Invalid latency-tracking-info-percentiles parameters"))?;
+            let percent: f64 = word.parse().map_err(|_| {
+                InvalidValue::new("Invalid latency-tracking-info-percentiles parameters")
+            })?;
             if !(0.0..=100.0).contains(&percent) {
                 return Err(InvalidValue::new(
                     "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]",
@@ -483,7 +509,11 @@ pub struct OutputLimits {
 impl OutputLimits {
     /// The classes by the names and order of CONFIG GET.
     fn classes(&self) -> [(&'static str, OutputLimit); 3] {
-        [("normal", self.normal), ("slave", self.replica), ("pubsub", self.pubsub)]
+        [
+            ("normal", self.normal),
+            ("slave", self.replica),
+            ("pubsub", self.pubsub),
+        ]
     }
 }
 
@@ -492,7 +522,9 @@ impl Value for OutputLimits {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {
-            return Err(InvalidValue::new("Wrong number of arguments in buffer limit configuration."));
+            return Err(InvalidValue::new(
+                "Wrong number of arguments in buffer limit configuration.",
+            ));
         }
         let mut changed = *self;
         for group in words.chunks_exact(4) {
@@ -506,14 +538,20 @@ impl Value for OutputLimits {
                     ));
                 }
             };
-            let (Some(hard_bytes), Some(soft_bytes), Ok(soft_seconds)) =
-                (parse_memory(group[1]), parse_memory(group[2]), group[3].parse::<u32>())
-            else {
+            let (Some(hard_bytes), Some(soft_bytes), Ok(soft_seconds)) = (
+                parse_memory(group[1]),
+                parse_memory(group[2]),
+                group[3].parse::<u32>(),
+            ) else {
                 return Err(InvalidValue::new(
                     "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
                 ));
             };
-            *target = OutputLimit { hard_bytes, soft_bytes, soft_seconds: u64::from(soft_seconds) };
+            *target = OutputLimit {
+                hard_bytes,
+                soft_bytes,
+                soft_seconds: u64::from(soft_seconds),
+            };
         }
         *self = changed;
         Ok(())
@@ -521,7 +559,11 @@ impl Value for OutputLimits {
 
     fn print(&self, _: &ValueKind) -> String {
         let groups = self.classes().map(|(class, limit)| {
-            let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = limit;
+            let OutputLimit {
+                hard_bytes,
+                soft_bytes,
+                soft_seconds,
+            } = limit;
             format!("{class} {hard_bytes} {soft_bytes} {soft_seconds}")
         });
         groups.join(" ")
@@ -562,7 +604,10 @@ impl NodeName {
 impl Value for NodeName {
     fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         if !Self::is_valid(text) {
-            return Err(InvalidValue::new(format!("argument must be {}", Self::expects(kind))));
+            return Err(InvalidValue::new(format!(
+                "argument must be {}",
+                Self::expects(kind)
+            )));
         }
         self.0 = text.to_owned();
         Ok(())
@@ -573,7 +618,10 @@ impl Value for NodeName {
     }
 
     fn expects(_: &ValueKind) -> String {
-        format!("up to {} letters, digits and the characters `-_.:`", Self::MAX_BYTES)
+        format!(
+            "up to {} letters, digits and the characters `-_.:`",
+            Self::MAX_BYTES
+        )
     }
 }
 
@@ -604,7 +652,17 @@ mod tests {
 
     #[test]
     fn printed_memory_reads_back() {
-        for bytes in [0, 1, 1023, 1024, 1536, 64 << 20, (64 << 20) + 1, 1 << 40, u64::MAX] {
+        for bytes in [
+            0,
+            1,
+            1023,
+            1024,
+            1536,
+            64 << 20,
+            (64 << 20) + 1,
+            1 << 40,
+            u64::MAX,
+        ] {
             assert_eq!(parse_memory(&print_memory(bytes)), Some(bytes));
         }
         assert_eq!(print_memory(256 << 20), "256mb");
@@ -635,11 +693,24 @@ mod tests {
     #[test]
     fn output_limits_change_only_the_classes_named() {
         let mut limits = OutputLimits::default();
-        limits.assign(&ValueKind::Typed, "normal 1mb 2mb 60 REPLICA 3 4 5").expect("two classes");
-        limits.assign(&ValueKind::Typed, "pubsub 6 7 8").expect("one class");
-        assert_eq!(limits.print(&ValueKind::Typed), "normal 1048576 2097152 60 slave 3 4 5 pubsub 6 7 8");
+        limits
+            .assign(&ValueKind::Typed, "normal 1mb 2mb 60 REPLICA 3 4 5")
+            .expect("two classes");
+        limits
+            .assign(&ValueKind::Typed, "pubsub 6 7 8")
+            .expect("one class");
+        assert_eq!(
+            limits.print(&ValueKind::Typed),
+            "normal 1048576 2097152 60 slave 3 4 5 pubsub 6 7 8"
+        );
         let before = limits;
-        for wrong in ["", "normal 1 2", "normal 9 9 9 master 1 2 3", "pubsub 1 2 3s", "pubsub 1 2 -3"] {
+        for wrong in [
+            "",
+            "normal 1 2",
+            "normal 9 9 9 master 1 2 3",
+            "pubsub 1 2 3s",
+            "pubsub 1 2 -3",
+        ] {
             assert!(limits.assign(&ValueKind::Typed, wrong).is_err(), "{wrong}");
         }
         assert_eq!(limits, before);

@@ -1,10 +1,12 @@
 //! Delivers the invalidations of clients that have left, as soon as their slots have an owner.
 //!
-//! Replicas answer reads during a failover, so an application gets as far as its commit. If it then gave up its DEL, and the
-//! gateway dropped that, the old value would stay for good. The stamp keeps such a write from undoing a later one.
+//! Replicas answer reads during a failover, so an application gets as far as its commit. If it then
+//! gave up its DEL, and the gateway dropped that, the old value would stay for good. The stamp
+//! keeps such a write from undoing a later one.
 //!
-//! Bound: [`GATEWAY_ABANDONED_BYTES`] for each worker. Beyond half of that, only the keys are kept, to be evicted. Beyond all
-//! of it, writes are dropped, which is allowed because none of them was acknowledged.
+//! Bound: [`GATEWAY_ABANDONED_BYTES`] for each worker. Beyond half of that, only the keys are kept,
+//! to be evicted. Beyond all of it, writes are dropped, which is allowed because none of them was
+//! acknowledged.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +58,9 @@ impl AbandonedWrite {
         let mut words = vec![&b"UNLINK"[..]];
         words.extend(keys.iter().map(Vec::as_slice));
         let mut bytes = Vec::new();
-        OwnedArgs::from_slices(&words).as_args().encode_into(&mut bytes);
+        OwnedArgs::from_slices(&words)
+            .as_args()
+            .encode_into(&mut bytes);
         self.bytes = bytes.into();
         self.requests = 1;
         self.stamp.wait = Wait::Eviction;
@@ -66,7 +70,8 @@ impl AbandonedWrite {
         PART_BYTES + self.bytes.len()
     }
 
-    /// Takes the result of the last attempt, and makes the next one if it `is_due`. Returns whether none is needed.
+    /// Takes the result of the last attempt, and makes the next one if it `is_due`. Returns whether
+    /// none is needed.
     fn advance(
         &mut self,
         pool: &UpstreamPool,
@@ -93,7 +98,10 @@ impl AbandonedWrite {
         if is_due && let Ok(key) = upstream_key(pool, &self.fence, slot) {
             let upstream = pool.shared_upstream(key);
             if !upstream.is_full(config.backlog_bytes()) {
-                upstream.set_stamp(Stamp { sent_ms: pool.hub.clock.mono_ms(), ..self.stamp });
+                upstream.set_stamp(Stamp {
+                    sent_ms: pool.hub.clock.mono_ms(),
+                    ..self.stamp
+                });
                 self.call = Some(upstream.send(notifier, &self.bytes, self.requests));
             }
         }
@@ -119,7 +127,13 @@ pub(crate) struct AbandonedWrites {
 
 impl AbandonedWrites {
     /// Adds a write of these keys. Returns false if there is no room, and the write is dropped.
-    pub(crate) fn add(&self, slot: Slot, mut write: AbandonedWrite, keys: &[Vec<u8>], now_ms: u64) -> bool {
+    pub(crate) fn add(
+        &self,
+        slot: Slot,
+        mut write: AbandonedWrite,
+        keys: &[Vec<u8>],
+        now_ms: u64,
+    ) -> bool {
         let queues = &mut *self.queues.borrow_mut();
         if queues.bytes + write.memory_bytes() > GATEWAY_ABANDONED_BYTES / 2 {
             write.evict(keys);
@@ -144,7 +158,8 @@ impl AbandonedWrites {
 }
 
 impl Queues {
-    /// Advances the first write of each slot. Those that have failed are sent again only if that `is_due`.
+    /// Advances the first write of each slot. Those that have failed are sent again only if that
+    /// `is_due`.
     fn advance(&mut self, pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, is_due: bool) {
         self.by_slot.retain(|slot, writes| {
             let mut is_due = is_due;
@@ -170,7 +185,8 @@ pub(crate) async fn deliver(pool: &UpstreamPool) {
         pool.abandoned.has_new.notified().await;
         let mut retries = interval(Duration::from_millis(GATEWAY_RETRY_MS));
         retries.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The new owner serves the old values until these writes arrive, so they do not wait for the next retry.
+        // The new owner serves the old values until these writes arrive, so they do not wait for
+        // the next retry.
         let mut resumed = pin!(hub.cluster.resumed());
         poll_fn(|cx| {
             let mut is_due = false;
@@ -183,7 +199,11 @@ pub(crate) async fn deliver(pool: &UpstreamPool) {
             }
             let mut queues = pool.abandoned.queues.borrow_mut();
             queues.advance(pool, &notifier, is_due);
-            if queues.by_slot.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            if queues.by_slot.is_empty() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }

@@ -10,7 +10,8 @@ use crate::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
 use larder_base::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
-/// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
+/// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client
+/// share it.
 pub(crate) struct ReplyNotifier {
     waker: Waker,
     pub account: Rc<Account>,
@@ -24,7 +25,8 @@ pub(crate) struct ReplyNotifier {
     pub is_leaving: Cell<bool>,
     /// Size of the replies that the client has not taken yet.
     pub buffered_bytes: Cell<usize>,
-    /// Expected size of the next reply: the largest recent one, reduced by an eighth with each smaller reply.
+    /// Expected size of the next reply: the largest recent one, reduced by an eighth with each
+    /// smaller reply.
     pub expected_reply_bytes: Cell<usize>,
 }
 
@@ -52,13 +54,18 @@ impl ReplyNotifier {
     /// Prepares for the client's next pipeline, when no request is pending.
     pub(crate) fn reset(&self) {
         self.copies_replies.set(false);
-        self.expected_reply_bytes.set(self.expected_reply_bytes.get().max(GATEWAY_REPLY_RESET_BYTES));
+        self.expected_reply_bytes.set(
+            self.expected_reply_bytes
+                .get()
+                .max(GATEWAY_REPLY_RESET_BYTES),
+        );
     }
 
     fn note_reply(&self, length: usize) {
         self.buffered_bytes.set(self.buffered_bytes.get() + length);
         let before = self.expected_reply_bytes.get();
-        self.expected_reply_bytes.set(length.max(before - before / 8));
+        self.expected_reply_bytes
+            .set(length.max(before - before / 8));
     }
 
     /// Polls the client's task again.
@@ -75,7 +82,8 @@ pub(crate) enum CallOutcome {
     Refused(Refusal),
     /// The upstream failed before any byte of the request was sent.
     Unsent,
-    /// The request was sent, and the other node has closed the link or was declared dead. Its effect is unknown.
+    /// The request was sent, and the other node has closed the link or was declared dead. Its
+    /// effect is unknown.
     Lost,
     /// As `Lost`, but this node has given the link up. So the request may still run.
     TimedOut,
@@ -118,7 +126,9 @@ impl UpstreamCall {
     pub(crate) fn take(&self) -> CallOutcome {
         let outcome = self.outcome.replace(CallOutcome::Pending);
         if let CallOutcome::Reply(reply) = &outcome {
-            self.notifier.buffered_bytes.set(self.notifier.buffered_bytes.get() - reply.len());
+            self.notifier
+                .buffered_bytes
+                .set(self.notifier.buffered_bytes.get() - reply.len());
         }
         outcome
     }
@@ -149,7 +159,10 @@ impl UpstreamCall {
 
     /// Whether its upstream has failed.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.outcome.borrow(), CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::TimedOut)
+        matches!(
+            *self.outcome.borrow(),
+            CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::TimedOut
+        )
     }
 
     /// Whether its upstream has been silent for long, and has not answered it since.
@@ -180,7 +193,8 @@ impl UpstreamCall {
     /// Completes the request with a reply, or with an error if the client has no room for it.
     pub(crate) fn complete_with(&self, reply: Cow<'_, [u8]>) {
         drop(self.arrived.take());
-        let reply = if reply.len() <= SHORT_REPLY_BYTES || reply.len() <= self.notifier.room_bytes() {
+        let reply = if reply.len() <= SHORT_REPLY_BYTES || reply.len() <= self.notifier.room_bytes()
+        {
             PartReply::new(&self.notifier.account, reply.into_owned())
         } else {
             PartReply::short(format!("-{REPLY_TOO_LARGE}\r\n"))

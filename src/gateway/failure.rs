@@ -1,7 +1,7 @@
 //! The table that maps a failure and the class of a request to the gateway's action.
 //!
-//! A failure must reach a client in a form that it knows from Redis: as a delay, or as a closed connection. Libraries
-//! recover from both, and take an `ERR` for a bug.
+//! A failure must reach a client in a form that it knows from Redis: as a delay, or as a closed
+//! connection. Libraries recover from both, and take an `ERR` for a bug.
 
 use larder_cluster::id::NodeId;
 
@@ -26,17 +26,20 @@ pub enum Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
     Read,
-    /// A pop that waits for an element. One that it has just taken is lost either way, and its client would send it again.
+    /// A pop that waits for an element. One that it has just taken is lost either way, and its
+    /// client would send it again.
     BlockedWrite,
     /// An unconditional overwrite, a deletion, a change of a TTL, or GETLEASE.
     IdempotentWrite,
-    /// Any other write. Also any request whose second run could see or undo a later write of its connection.
+    /// Any other write. Also any request whose second run could see or undo a later write of its
+    /// connection.
     Unrepeatable,
     /// A transaction after WATCH. On another link it would run without its watch.
     Watched {
         writes: bool,
     },
-    /// A command that covers all slots in rounds. A second flush or purge causes no more than misses.
+    /// A command that covers all slots in rounds. A second flush or purge causes no more than
+    /// misses.
     AllSlots,
 }
 

@@ -1,7 +1,8 @@
-//! Feeds: connections that receive the invalidations of other nodes, for gateway clients that cache keys.
+//! Feeds: connections that receive the invalidations of other nodes, for gateway clients that cache
+//! keys.
 //!
-//! One worker opens them when a client caches a key of another node or tracks prefixes, and closes them when no
-//! client tracks. `hub::tracking::other_nodes` explains why no invalidation is missed.
+//! One worker opens them when a client caches a key of another node or tracks prefixes, and closes
+//! them when no client tracks. `hub::tracking::other_nodes` explains why no invalidation is missed.
 //!
 //! Bound: two feeds from each other node. A lost one is opened again after [`GATEWAY_TICK_MS`].
 
@@ -34,18 +35,24 @@ pub(crate) async fn maintain_feeds(hub: Arc<Hub>) {
     let mut tasks: HashMap<(SocketAddr, FeedKind), JoinHandle<()>> = HashMap::new();
     loop {
         let requested = hub.tracking.feeds.requested();
-        if FeedKind::ALL.into_iter().any(|kind| hub.tracking.needs_feeds(kind)) {
+        if FeedKind::ALL
+            .into_iter()
+            .any(|kind| hub.tracking.needs_feeds(kind))
+        {
             // The tick finds new nodes and lost feeds.
             drop(timeout(Duration::from_millis(GATEWAY_TICK_MS), requested).await);
         } else {
             requested.await;
         }
         tasks.retain(|_, task| !task.is_finished());
-        for kind in FeedKind::ALL.into_iter().filter(|kind| hub.tracking.needs_feeds(*kind)) {
+        for kind in FeedKind::ALL
+            .into_iter()
+            .filter(|kind| hub.tracking.needs_feeds(*kind))
+        {
             for address in other_nodes(&hub) {
-                tasks
-                    .entry((address, kind))
-                    .or_insert_with(|| spawn_local(run(Feed::new(Arc::clone(&hub), address, kind))));
+                tasks.entry((address, kind)).or_insert_with(|| {
+                    spawn_local(run(Feed::new(Arc::clone(&hub), address, kind)))
+                });
             }
         }
     }
@@ -65,8 +72,8 @@ async fn run(mut feed: Feed) {
     if let Err(error) = feed.serve().await {
         debug!("lost the invalidations of {}: {error}", feed.address);
     }
-    // Invalidations may have been lost with the connection. It is withdrawn first, so that no further read relies on
-    // it.
+    // Invalidations may have been lost with the connection. It is withdrawn first, so that no
+    // further read relies on it.
     if feed.is_open {
         feed.withdraw();
         feed.invalidate_all().await;
@@ -137,7 +144,8 @@ impl Feed {
                     if self.is_open && self.kind == FeedKind::ReadKeys
                         && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
                     {
-                        // A replaced thread of this worker has ended, and with it the feed that was in use.
+                        // A replaced thread of this worker has ended, and with it the feed that was
+                        // in use.
                         self.invalidate_all().await;
                     }
                     // The reply shows that the other node is still there.
@@ -152,7 +160,9 @@ impl Feed {
         let requests = [["HELLO", "3"], ["CLIENT", "ID"]];
         let mut bytes = Vec::new();
         for words in &requests {
-            OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+            OwnedArgs::from_slices(words)
+                .as_args()
+                .encode_into(&mut bytes);
         }
         let mut track = vec![b"CLIENT".as_slice(), b"TRACKING", b"ON"];
         if self.kind == FeedKind::ReadKeys {
@@ -160,9 +170,15 @@ impl Feed {
         } else {
             self.prefixes = self.hub.tracking.gateway_prefixes();
             track.push(b"BCAST");
-            track.extend(self.prefixes.iter().flat_map(|prefix| [b"PREFIX".as_slice(), prefix]));
+            track.extend(
+                self.prefixes
+                    .iter()
+                    .flat_map(|prefix| [b"PREFIX".as_slice(), prefix]),
+            );
         }
-        OwnedArgs::from_slices(&track).as_args().encode_into(&mut bytes);
+        OwnedArgs::from_slices(&track)
+            .as_args()
+            .encode_into(&mut bytes);
         self.missing_replies = requests.len() + 1;
         bytes
     }
@@ -174,12 +190,17 @@ impl Feed {
         }
     }
 
-    /// Whether clients need this connection. It ends when they track further prefixes, so that a new one can
-    /// replace it.
+    /// Whether clients need this connection. It ends when they track further prefixes, so that a
+    /// new one can replace it.
     fn is_needed(&self) -> bool {
         let tracking = &self.hub.tracking;
         let covers = |prefix: &[u8]| self.prefixes.iter().any(|own| prefix.starts_with(own));
-        let covers_all = || tracking.gateway_prefixes().iter().all(|prefix| covers(prefix));
+        let covers_all = || {
+            tracking
+                .gateway_prefixes()
+                .iter()
+                .all(|prefix| covers(prefix))
+        };
         tracking.needs_feeds(self.kind)
             && other_nodes(&self.hub).contains(&self.address)
             && (self.kind == FeedKind::ReadKeys || covers_all())
@@ -189,21 +210,30 @@ impl Feed {
     async fn receive(&mut self, input: &mut Vec<u8>) -> io::Result<()> {
         let mut at = 0;
         while at < input.len() {
-            let end = self.framer.find_end(&input[at..]).map_err(|_| io::ErrorKind::InvalidData)?;
+            let end = self
+                .framer
+                .find_end(&input[at..])
+                .map_err(|_| io::ErrorKind::InvalidData)?;
             let Some(length) = end else { break };
             let message = &input[at..at + length];
             at += length;
             match message.first() {
                 Some(b'>') => self.invalidate(message).await?,
                 Some(b'-' | b'!') => {
-                    return Err(io::Error::other(String::from_utf8_lossy(message).trim_end().to_owned()));
+                    return Err(io::Error::other(
+                        String::from_utf8_lossy(message).trim_end().to_owned(),
+                    ));
                 }
                 _ if self.missing_replies > 0 => self.receive_reply(message).await,
                 _ => {}
             }
         }
         input.drain(..at);
-        if input.len() > GATEWAY_REPLY_MAX_BYTES { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) }
+        if input.len() > GATEWAY_REPLY_MAX_BYTES {
+            Err(io::ErrorKind::InvalidData.into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Handles a reply to the handshake. After the last one, the feed is open.
@@ -235,8 +265,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Invalidates all keys that may be of the other node. Their slots may have moved since, so these are all
-    /// keys.
+    /// Invalidates all keys that may be of the other node. Their slots may have moved since, so
+    /// these are all keys.
     async fn invalidate_all(&self) {
         if self.kind == FeedKind::Prefixes {
             return self.hub.invalidate_gateway_broadcasts();

@@ -1,20 +1,25 @@
-//! Gateway: a cluster proxy for clients without cluster support. `docs/reference/gateway.md` defines its behaviour.
+//! Gateway: a cluster proxy for clients without cluster support. `docs/reference/gateway.md`
+//! defines its behaviour.
 //!
-//! If this node has all keys of a request, the connection that read it executes it in place, as fast as on the
-//! client port. Other requests go to a [`Pipeline`], which keeps the order of the replies.
+//! If this node has all keys of a request, the connection that read it executes it in place, as
+//! fast as on the client port. Other requests go to a [`Pipeline`], which keeps the order of the
+//! replies.
 //!
-//! Each worker has an [`UpstreamPool`] with one pipelined link per node, protocol version and database in use, an
-//! *upstream*. Its gateway clients share them, so many requests leave in one write. WATCH and blocking commands
-//! use dedicated upstreams, at most two for each client. A bounded number of further upstreams serves scripts,
-//! which are mostly short.
+//! Each worker has an [`UpstreamPool`] with one pipelined link per node, protocol version and
+//! database in use, an *upstream*. Its gateway clients share them, so many requests leave in one
+//! write. WATCH and blocking commands use dedicated upstreams, at most two for each client. A
+//! bounded number of further upstreams serves scripts, which are mostly short.
 //!
-//! Links are authenticated and encrypted with the cluster's secret (`peer::transport::gateway`). Their protocol is in
-//! `command::core::link`.
+//! Links are authenticated and encrypted with the cluster's secret (`peer::transport::gateway`).
+//! Their protocol is in `command::core::link`.
 //!
 //! Invariants:
-//! - A write with an unknown result never gets an error. It is repeated if that is harmless, or else its connection closes.
-//! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends its wait.
-//! - A write that has waited never overtakes a later one, and an invalidation is not lost with its client.
+//! - A write with an unknown result never gets an error. It is repeated if that is harmless, or
+//!   else its connection closes.
+//! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends
+//!   its wait.
+//! - A write that has waited never overtakes a later one, and an invalidation is not lost with its
+//!   client.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!
@@ -69,8 +74,8 @@ pub use crate::pool::UpstreamPool;
 pub use crate::remote_blocking::reservation::{give_back, reserve};
 use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 
-/// Does the background work of a worker, as long as that runs. One worker of a node with a gateway also receives the
-/// invalidations of other nodes.
+/// Does the background work of a worker, as long as that runs. One worker of a node with a gateway
+/// also receives the invalidations of other nodes.
 pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
@@ -82,7 +87,11 @@ async fn check_upstreams(pool: &UpstreamPool) {
     loop {
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.
-        let pause_ms = if pool.has_silent_upstream() { GATEWAY_RETRY_MS } else { GATEWAY_TICK_MS };
+        let pause_ms = if pool.has_silent_upstream() {
+            GATEWAY_RETRY_MS
+        } else {
+            GATEWAY_TICK_MS
+        };
         sleep(Duration::from_millis(pause_ms)).await;
         pool.close_stale();
         pool.mark_overdue_calls();

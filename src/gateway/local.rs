@@ -29,7 +29,10 @@ pub(crate) fn run_locally(
     // An attempt that cannot succeed would count as a rejected command.
     let router = &context.worker.hub.cluster.router;
     let has_lease = context.worker.state.has_lasting_lease;
-    if part.slot().is_some_and(|slot| !has_lease || !router.serves(slot)) {
+    if part
+        .slot()
+        .is_some_and(|slot| !has_lease || !router.serves(slot))
+    {
         part.has_met_outage |= !has_lease || router.is_stopped();
         return None;
     }
@@ -41,18 +44,29 @@ pub(crate) fn run_locally(
         link.client = part.client;
         link.user_id = context.session.user_id();
         // The reply of a command for the whole node may depend on its user.
-        let user = context.session.login.user.as_ref().filter(|_| part.caller.is_some());
+        let user = context
+            .session
+            .login
+            .user
+            .as_ref()
+            .filter(|_| part.caller.is_some());
         link.script_user = user.map(|user| user.name.as_str().into());
     }
     let mut reply = Reply::new(proto);
-    reply.set_limit(notifier.account.local_room_bytes(notifier.copies_replies.get()));
+    reply.set_limit(
+        notifier
+            .account
+            .local_room_bytes(notifier.copies_replies.get()),
+    );
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut at = 0;
     let mut is_refused = false;
     let mut last = Vec::new();
     while at < part.bytes.len() {
-        let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else { return None };
+        let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else {
+            return None;
+        };
         let args = scanner.args(&part.bytes[at..]);
         let outcome = if handle_message(&context.worker.hub, &mut session, &mut reply, args) {
             CommandOutcome::Done
@@ -61,7 +75,11 @@ pub(crate) fn run_locally(
         };
         if let Some(writes) = session.replicated_writes.take() {
             part.awaited = writes.awaited().map(Box::new);
-            context.session.replicated_writes.get_or_insert_default().append(*writes);
+            context
+                .session
+                .replicated_writes
+                .get_or_insert_default()
+                .append(*writes);
         }
         if outcome != CommandOutcome::Done {
             transaction::discard(&context.worker.hub, &mut session);
@@ -72,7 +90,10 @@ pub(crate) fn run_locally(
         if reply.exceeds_limit() {
             if may_have_messages {
                 // The client must not miss the messages behind the reply without notice.
-                context.worker.hub.evict_client(&session.client, reply.pending_bytes());
+                context
+                    .worker
+                    .hub
+                    .evict_client(&session.client, reply.pending_bytes());
             }
             reply.discard();
             reply.error(&REPLY_TOO_LARGE);
@@ -90,7 +111,8 @@ pub(crate) fn run_locally(
     (!is_refused).then(|| PartReply::new(&notifier.account, last))
 }
 
-/// Queues the messages behind the reply for the client, because the reply may become a part of another one.
+/// Queues the messages behind the reply for the client, because the reply may become a part of
+/// another one.
 fn queue_messages(worker: &mut WorkerLocal, client: &Client, output: &mut Vec<u8>) {
     if let Ok(Some(length)) = ReplyFramer::default().find_end(output)
         && length < output.len()

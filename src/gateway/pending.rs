@@ -1,4 +1,5 @@
-//! Requests that wait for other nodes: their parts, the state of each, and the output that follows them.
+//! Requests that wait for other nodes: their parts, the state of each, and the output that follows
+//! them.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -62,7 +63,8 @@ pub(crate) struct RequestPart {
     pub awaited: Option<Box<AwaitedWrites>>,
     /// The client caches its keys, so the other node tracks them.
     pub is_cached: bool,
-    /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
+    /// Its client, if the other node needs that: for scripts, and for commands that the audit log
+    /// may cover.
     pub caller: Option<Rc<Caller>>,
     /// Its client, if the part may meet a fill lease.
     pub client: Option<LinkClient>,
@@ -70,7 +72,8 @@ pub(crate) struct RequestPart {
     pub user: Option<Rc<Caller>>,
     /// It has been sent as a hedged read, so further attempts wait for the time of a retry.
     pub is_hedged: bool,
-    /// An attempt has failed for lack of a node or a lease, and not only because the slot was migrating.
+    /// An attempt has failed for lack of a node or a lease, and not only because the slot was
+    /// migrating.
     pub has_met_outage: bool,
     /// It is a write, and an attempt has had an unknown result.
     pub may_have_written: bool,
@@ -84,13 +87,18 @@ pub(crate) struct RequestPart {
     pub stamp: Option<Stamp>,
     /// Monotonic time of the last attempt to send or run it.
     pub tried_ms: Option<u64>,
-    /// Monotonic time since which it waits for a node that executes it. Its deadline is `gateway-hold-timeout` later.
+    /// Monotonic time since which it waits for a node that executes it. Its deadline is
+    /// `gateway-hold-timeout` later.
     pub held_since_ms: Option<u64>,
 }
 
 impl From<PlannedPart> for RequestPart {
     fn from(part: PlannedPart) -> Self {
-        Self::new(part.target, part.bytes.into_boxed_slice().into(), part.requests)
+        Self::new(
+            part.target,
+            part.bytes.into_boxed_slice().into(),
+            part.requests,
+        )
     }
 }
 
@@ -138,7 +146,11 @@ impl RequestPart {
         if let Some(stamp) = self.stamp {
             upstream.set_stamp(stamp);
         }
-        let feed = if self.is_cached { hub.tracking.feeds.id_for_read(upstream.address()) } else { None };
+        let feed = if self.is_cached {
+            hub.tracking.feeds.id_for_read(upstream.address())
+        } else {
+            None
+        };
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
             Some(id) => {
@@ -153,11 +165,15 @@ impl RequestPart {
     }
 
     /// Passes its first command to `read`.
-    pub(crate) fn with_command<T>(&self, mut read: impl FnMut(&'static Command, Args<'_>) -> T) -> Option<T> {
+    pub(crate) fn with_command<T>(
+        &self,
+        mut read: impl FnMut(&'static Command, Args<'_>) -> T,
+    ) -> Option<T> {
         self.find_in_commands(|command, args| Some(read(command, args)))
     }
 
-    /// Passes its commands to `find`, until that has a result. The messages of the link are no commands.
+    /// Passes its commands to `find`, until that has a result. The messages of the link are no
+    /// commands.
     pub(crate) fn find_in_commands<T>(
         &self,
         mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
@@ -174,7 +190,8 @@ impl RequestPart {
     }
 }
 
-/// Passes the valid commands in some input to `find`, each with the number of bytes behind it, until that has a result.
+/// Passes the valid commands in some input to `find`, each with the number of bytes behind it,
+/// until that has a result.
 pub(crate) fn find_in_commands<T>(
     mut rest: &[u8],
     mut find: impl FnMut(&'static Command, Args<'_>, usize) -> Option<T>,
@@ -197,10 +214,11 @@ pub(crate) fn find_in_commands<T>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     Ordinary,
-    /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss of earlier keys.
+    /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss
+    /// of earlier keys.
     Watch,
-    /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the watched
-    /// keys.
+    /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the
+    /// watched keys.
     ExecAfterWatch,
     /// Script, transaction with one, WAIT or PURGE, on a script upstream.
     Script,
@@ -255,10 +273,13 @@ impl PendingRequest {
 
     /// The parts whose last attempt has an unknown result, until that outcome is taken.
     pub(crate) fn lost_parts(&self) -> impl Iterator<Item = &RequestPart> {
-        self.parts.iter().filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
+        self.parts
+            .iter()
+            .filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
     }
 
-    /// Whether a part waits for its next attempt after an outage or a stall, in which its client may have given up.
+    /// Whether a part waits for its next attempt after an outage or a stall, in which its client
+    /// may have given up.
     pub(crate) fn is_held(&self) -> bool {
         self.parts.iter().any(|part| {
             (part.has_met_outage || part.is_late)
@@ -272,9 +293,13 @@ impl PendingRequest {
         account: &Rc<Account>,
         later: impl Iterator<Item = &'a PlannedPart>,
     ) {
-        let lengths =
-            self.parts.iter().map(|part| part.bytes.len()).chain(later.map(|part| part.bytes.len()));
-        self.charge.add(account, lengths.map(|length| PART_BYTES + length).sum());
+        let lengths = self
+            .parts
+            .iter()
+            .map(|part| part.bytes.len())
+            .chain(later.map(|part| part.bytes.len()));
+        self.charge
+            .add(account, lengths.map(|length| PART_BYTES + length).sum());
     }
 
     /// Writes the merged reply and the output that follows it. All parts must be done.
@@ -292,7 +317,10 @@ impl PendingRequest {
             }
         }
         if !self.suppress_reply {
-            match (&self.merge, self.parts.first_mut().map(|part| &mut part.state)) {
+            match (
+                &self.merge,
+                self.parts.first_mut().map(|part| &mut part.state),
+            ) {
                 (MergeRule::AsIs, Some(PartState::Done(reply))) => {
                     out.relay_owned(std::mem::take(&mut reply.bytes))
                 }
@@ -312,15 +340,17 @@ impl PendingRequest {
         self.merge.write(&replies, rng, out);
     }
 
-    /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are missing, and the
-    /// request has new parts to send for them.
+    /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are
+    /// missing, and the request has new parts to send for them.
     pub(crate) fn begin_next_round(
         &mut self,
         worker: &WorkerLocal,
         client: &Client,
         account: &Rc<Account>,
     ) -> bool {
-        let Some(coverage) = &mut self.coverage else { return false };
+        let Some(coverage) = &mut self.coverage else {
+            return false;
+        };
         assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
             "a round ends when all its parts are done"
@@ -328,8 +358,9 @@ impl PendingRequest {
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
         let now_ms = worker.state.clock.mono_ms();
-        let is_missing_slots =
-            coverage.end_round(replies.clone(), &view, now_ms, |hold| check_hold(&worker.hub, hold, now_ms));
+        let is_missing_slots = coverage.end_round(replies.clone(), &view, now_ms, |hold| {
+            check_hold(&worker.hub, hold, now_ms)
+        });
         // The coverage has copied the results.
         self.charge.add(account, replies.map(<[u8]>::len).sum());
         self.parts.clear();
@@ -337,7 +368,11 @@ impl PendingRequest {
             coverage.record_removal(&worker.hub, client);
             return false;
         }
-        self.parts = coverage.begin_round(&view).into_iter().map(RequestPart::from).collect();
+        self.parts = coverage
+            .begin_round(&view)
+            .into_iter()
+            .map(RequestPart::from)
+            .collect();
         true
     }
 

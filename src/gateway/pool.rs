@@ -1,5 +1,5 @@
-//! Upstreams of one worker. They are opened on demand, and closed when they are idle or when their node is
-//! silent or has left the cluster.
+//! Upstreams of one worker. They are opened on demand, and closed when they are idle or when their
+//! node is silent or has left the cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,12 +14,14 @@ use tokio::sync::{Notify, Semaphore};
 use crate::abandoned::AbandonedWrites;
 use crate::stalls::StallWatch;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
-use larder_base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
+use larder_base::limits::{
+    GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES,
+};
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
 
-/// Part of `cluster-node-timeout` after which a read no longer waits for a silent upstream alone. A replica is asked after
-/// two such times.
+/// Part of `cluster-node-timeout` after which a read no longer waits for a silent upstream alone. A
+/// replica is asked after two such times.
 const PATIENCES_PER_NODE_TIMEOUT: u32 = 16;
 
 type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
@@ -28,13 +30,14 @@ type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
     shared: UpstreamMap,
-    /// The last result of [`Self::shared_upstream`]. A request asks twice: for room, and to be sent.
+    /// The last result of [`Self::shared_upstream`]. A request asks twice: for room, and to be
+    /// sent.
     last_shared: RefCell<Weak<Upstream>>,
     /// Upstreams for hedged reads, to primaries and to replicas. No write delays them.
     for_hedged_reads: UpstreamMap,
     for_replicas: UpstreamMap,
-    /// Upstreams for scripts. A slow script delays only those that were sent after it before it was known to be
-    /// slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
+    /// Upstreams for scripts. A slow script delays only those that were sent after it before it was
+    /// known to be slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
     /// Upstreams of a single client: at most one to watch keys and one for blocking commands.
     dedicated: RefCell<Vec<Weak<Upstream>>>,
@@ -74,11 +77,13 @@ impl UpstreamPool {
         Upstream::open(&self.hub, key, purpose)
     }
 
-    /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure it is closed.
+    /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure
+    /// it is closed.
     pub(crate) fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut last = self.last_shared.borrow_mut();
-        if let Some(upstream) =
-            last.upgrade().filter(|upstream| upstream.key() == key && !upstream.is_closed())
+        if let Some(upstream) = last
+            .upgrade()
+            .filter(|upstream| upstream.key() == key && !upstream.is_closed())
         {
             return upstream;
         }
@@ -104,24 +109,39 @@ impl UpstreamPool {
 
     /// The time for which a read waits for one node before it asks elsewhere, too.
     pub fn patience(&self) -> Duration {
-        Duration::from_millis(self.hub.config.load().cluster_node_timeout) / PATIENCES_PER_NODE_TIMEOUT
+        Duration::from_millis(self.hub.config.load().cluster_node_timeout)
+            / PATIENCES_PER_NODE_TIMEOUT
     }
 
-    /// Whether the shared upstream with this key has had input within the [patience](Self::patience).
+    /// Whether the shared upstream with this key has had input within the
+    /// [patience](Self::patience).
     pub(crate) fn has_answered_lately(&self, key: UpstreamKey) -> bool {
-        self.shared.borrow().get(&key).is_some_and(|upstream| upstream.has_answered_within(self.patience()))
+        self.shared
+            .borrow()
+            .get(&key)
+            .is_some_and(|upstream| upstream.has_answered_within(self.patience()))
     }
 
     /// Marks the calls on silent shared upstreams, so that reads are hedged.
     pub(crate) fn mark_overdue_calls(&self) {
         let patience = self.patience();
-        for upstream in self.shared.borrow().values().filter(|upstream| upstream.is_silent_for(patience)) {
+        for upstream in self
+            .shared
+            .borrow()
+            .values()
+            .filter(|upstream| upstream.is_silent_for(patience))
+        {
             upstream.mark_overdue();
         }
     }
 
     #[inline]
-    fn find_or_open(&self, upstreams: &UpstreamMap, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
+    fn find_or_open(
+        &self,
+        upstreams: &UpstreamMap,
+        key: UpstreamKey,
+        purpose: Purpose,
+    ) -> Rc<Upstream> {
         let mut upstreams = upstreams.borrow_mut();
         match upstreams.get(&key) {
             Some(upstream) if !upstream.needs_successor() => Rc::clone(upstream),
@@ -133,14 +153,17 @@ impl UpstreamPool {
         }
     }
 
-    /// Returns an upstream for scripts that responds quickly. If there can be no more, it is the one with the
-    /// fewest requests.
+    /// Returns an upstream for scripts that responds quickly. If there can be no more, it is the
+    /// one with the fewest requests.
     pub(crate) fn script_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut upstreams = self.for_scripts.borrow_mut();
         let upstreams = upstreams.entry(key).or_default();
         upstreams.retain(|upstream| !upstream.is_closed());
         let now_ns = self.hub.clock.mono_ns();
-        if let Some(upstream) = upstreams.iter().find(|upstream| upstream.is_responsive(now_ns)) {
+        if let Some(upstream) = upstreams
+            .iter()
+            .find(|upstream| upstream.is_responsive(now_ns))
+        {
             return Rc::clone(upstream);
         }
         if upstreams.len() >= GATEWAY_SCRIPT_UPSTREAMS
@@ -169,14 +192,22 @@ impl UpstreamPool {
             None => self.dedicated_upstream(key, Purpose::Watch),
         };
         upstream.set_purpose(Purpose::Watch);
-        Watcher { pool: Rc::clone(self), upstream }
+        Watcher {
+            pool: Rc::clone(self),
+            upstream,
+        }
     }
 
-    /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
+    /// Closes the upstreams that several clients share, and the spare ones. Their pending requests
+    /// fail.
     pub fn close_shared(&self) {
         let keyed = self.keyed().map(RefCell::take);
         let for_scripts = self.for_scripts.take();
-        for upstream in keyed.iter().flat_map(HashMap::values).chain(for_scripts.values().flatten()) {
+        for upstream in keyed
+            .iter()
+            .flat_map(HashMap::values)
+            .chain(for_scripts.values().flatten())
+        {
             upstream.close();
         }
         self.spare_max.set(0);
@@ -187,7 +218,10 @@ impl UpstreamPool {
 
     /// Waits until the pool has an upstream.
     pub(crate) async fn wait_until_used(&self) {
-        let is_empty = self.keyed().iter().all(|upstreams| upstreams.borrow().is_empty())
+        let is_empty = self
+            .keyed()
+            .iter()
+            .all(|upstreams| upstreams.borrow().is_empty())
             && self.for_scripts.borrow().is_empty()
             && self.dedicated.borrow().is_empty();
         if is_empty {
@@ -198,22 +232,32 @@ impl UpstreamPool {
     /// Whether a shared upstream is silent.
     pub(crate) fn has_silent_upstream(&self) -> bool {
         let now_ns = self.hub.clock.mono_ns();
-        self.shared.borrow().values().any(|upstream| upstream.is_silent(now_ns))
+        self.shared
+            .borrow()
+            .values()
+            .any(|upstream| upstream.is_silent(now_ns))
     }
 
-    /// Closes upstreams that are unused, or whose node is silent, has restarted or has left the cluster.
+    /// Closes upstreams that are unused, or whose node is silent, has restarted or has left the
+    /// cluster.
     pub(crate) fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
             // A member behind a broken link answers no more than one that has left.
-            let is_reachable = !self.hub.cluster.gateway_links.is_unreachable(upstream.address());
+            let is_reachable = !self
+                .hub
+                .cluster
+                .gateway_links
+                .is_unreachable(upstream.address());
             let is_peer = |member: &Member| is_reachable && upstream.leads_to(member);
             let is_member = view.table.present().any(is_peer);
             let is_unusable = match upstream.awaited_slot() {
-                Some(slot) => {
-                    upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_peer), is_member)
-                }
+                Some(slot) => upstream.is_wait_overdue(
+                    now_ns,
+                    view.owner(slot).is_some_and(is_peer),
+                    is_member,
+                ),
                 None => upstream.is_stale(now_ns, is_member),
             };
             if is_unusable {
@@ -222,19 +266,24 @@ impl UpstreamPool {
             !upstream.is_closed()
         };
         for upstreams in self.keyed() {
-            upstreams.borrow_mut().retain(|_, upstream| is_usable(upstream));
+            upstreams
+                .borrow_mut()
+                .retain(|_, upstream| is_usable(upstream));
         }
         self.for_scripts.borrow_mut().retain(|_, upstreams| {
             upstreams.retain(|upstream| is_usable(upstream));
             !upstreams.is_empty()
         });
-        self.dedicated
-            .borrow_mut()
-            .retain(|upstream| upstream.upgrade().is_some_and(|upstream| is_usable(&upstream)));
+        self.dedicated.borrow_mut().retain(|upstream| {
+            upstream
+                .upgrade()
+                .is_some_and(|upstream| is_usable(&upstream))
+        });
     }
 }
 
-/// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending requests.
+/// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending
+/// requests.
 pub(crate) struct Watcher {
     pool: Rc<UpstreamPool>,
     upstream: Rc<Upstream>,

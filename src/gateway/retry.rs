@@ -1,4 +1,5 @@
-//! Applies the table of [`failure`](super::failure) to the parts of requests, and checks a part before it is sent again.
+//! Applies the table of [`failure`](super::failure) to the parts of requests, and checks a part
+//! before it is sent again.
 
 use std::collections::HashSet;
 
@@ -47,8 +48,11 @@ impl RetryPolicy<'_> {
         outcome: &CallOutcome,
     ) -> Result<PartState, MustClose> {
         let failure = match *outcome {
-            // Nodes with different tables may name each other. After too many redirects the part is held like any other.
-            CallOutcome::Refused(Refusal::Moved(owner)) if part.redirects < GATEWAY_REDIRECTS_MAX => {
+            // Nodes with different tables may name each other. After too many redirects the part is
+            // held like any other.
+            CallOutcome::Refused(Refusal::Moved(owner))
+                if part.redirects < GATEWAY_REDIRECTS_MAX =>
+            {
                 Failure::Moved(owner)
             }
             CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
@@ -60,7 +64,11 @@ impl RetryPolicy<'_> {
         Ok(match action(failure, self.class) {
             Action::Close => return Err(MustClose),
             Action::AbortTransaction => {
-                let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
+                let null: &[u8] = if self.proto == Proto::Resp3 {
+                    b"_\r\n"
+                } else {
+                    b"*-1\r\n"
+                };
                 PartState::Done(PartReply::short(null))
             }
             Action::CheckClient => {
@@ -68,15 +76,22 @@ impl RetryPolicy<'_> {
                 PartState::Unsent
             }
             Action::AwaitScript => {
-                // This is no outage. The other node ends the wait with an error if it takes too long.
+                // This is no outage. The other node ends the wait with an error if it takes too
+                // long.
                 part.held_since_ms = None;
                 PartState::Unsent
             }
             Action::Redirect(owner) => {
                 part.redirects += 1;
-                // An owner that is no member here yet gets the part when this node has the next table.
-                part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
-                // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
+                // An owner that is no member here yet gets the part when this node has the next
+                // table.
+                part.moved_to = self
+                    .view
+                    .table
+                    .member(owner)
+                    .map(|member| member.peer_address);
+                // The part may wait long behind earlier ones of its slot, and the slot may move
+                // again in that time.
                 part.held_since_ms = None;
                 PartState::Unsent
             }
@@ -99,10 +114,22 @@ impl RetryPolicy<'_> {
         part.has_met_outage |=
             has_link_failed || matches!(outcome, CallOutcome::Refused(Refusal::ClusterDown));
         part.may_have_written |= outcome.is_unknown() && self.class != RequestClass::Read;
-        // An ordinary request is answered at once, so its time in a silent link belongs to the outage.
-        let waits_since_ms = part.tried_ms.filter(|_| self.kind == RequestKind::Ordinary && has_link_failed);
-        let since_ms = *part.held_since_ms.get_or_insert(waits_since_ms.unwrap_or(now_ms));
-        match check_hold(&worker.hub, Hold { target: part.target, since_ms }, now_ms) {
+        // An ordinary request is answered at once, so its time in a silent link belongs to the
+        // outage.
+        let waits_since_ms = part
+            .tried_ms
+            .filter(|_| self.kind == RequestKind::Ordinary && has_link_failed);
+        let since_ms = *part
+            .held_since_ms
+            .get_or_insert(waits_since_ms.unwrap_or(now_ms));
+        match check_hold(
+            &worker.hub,
+            Hold {
+                target: part.target,
+                since_ms,
+            },
+            now_ms,
+        ) {
             Ok(()) => Ok(PartState::Unsent),
             Err(error) => refuse(part, &error),
         }
@@ -111,11 +138,15 @@ impl RetryPolicy<'_> {
 
 /// Ends a part with an error, which tells the client that it has had no effect.
 pub(crate) fn refuse(part: &RequestPart, error: &Error) -> Result<PartState, MustClose> {
-    if part.may_have_written { Err(MustClose) } else { Ok(PartState::failed(error)) }
+    if part.may_have_written {
+        Err(MustClose)
+    } else {
+        Ok(PartState::failed(error))
+    }
 }
 
-/// The error for a part whose user has lost a permission during the wait. The other node cannot check that, because a link
-/// has no user.
+/// The error for a part whose user has lost a permission during the wait. The other node cannot
+/// check that, because a link has no user.
 pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
     if acl::check::is_unrestricted(&context.worker.state, context.session) {
         return None;
@@ -130,7 +161,13 @@ pub(crate) fn denial_of(
     args: Args<'_>,
 ) -> Option<Error> {
     let WorkerLocal { hub, state, .. } = &*context.worker;
-    acl::check::check(hub, state, context.session, AclRequest::top_level(command, args)).err()
+    acl::check::check(
+        hub,
+        state,
+        context.session,
+        AclRequest::top_level(command, args),
+    )
+    .err()
 }
 
 /// As [`Hold::check`], and counts the error.
@@ -169,7 +206,8 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
     }
 }
 
-/// Returns the class of each pending request, in their order. Call it before their outcomes are taken.
+/// Returns the class of each pending request, in their order. Call it before their outcomes are
+/// taken.
 pub(crate) fn classify<'a>(
     pending: impl DoubleEndedIterator<Item = &'a PendingRequest>,
     acks: WriteAcks,
@@ -179,7 +217,10 @@ pub(crate) fn classify<'a>(
     // The order is reversed, so that each request meets the writes that were sent after it.
     for request in pending.rev() {
         let mut class = class_of(request, acks);
-        if request.lost_parts().any(|part| later.conflict_with(part, request.writes)) {
+        if request
+            .lost_parts()
+            .any(|part| later.conflict_with(part, request.writes))
+        {
             class = RequestClass::Unrepeatable;
         }
         if request.writes {
@@ -195,16 +236,20 @@ pub(crate) fn classify<'a>(
 
 /// The class of a request by itself.
 fn class_of(request: &PendingRequest, acks: WriteAcks) -> RequestClass {
-    // A write is repeated only once, because it may itself be the reason why the other node closes the link.
+    // A write is repeated only once, because it may itself be the reason why the other node closes
+    // the link.
     let may_repeat = |part: &RequestPart| {
         !part.may_have_written
             && part.with_command(|command, args| (command.spec.is_idempotent)(args)) == Some(true)
     };
     match request.kind {
-        RequestKind::ExecAfterWatch => RequestClass::Watched { writes: request.writes },
+        RequestKind::ExecAfterWatch => RequestClass::Watched {
+            writes: request.writes,
+        },
         _ if request.coverage.is_some() => RequestClass::AllSlots,
         _ if !request.writes => RequestClass::Read,
-        // Another client may write between the two runs, and the key would no longer be linearizable.
+        // Another client may write between the two runs, and the key would no longer be
+        // linearizable.
         _ if acks == WriteAcks::All => RequestClass::Unrepeatable,
         RequestKind::Blocking => RequestClass::BlockedWrite,
         _ if request.lost_parts().all(may_repeat) => RequestClass::IdempotentWrite,
@@ -234,7 +279,8 @@ impl LaterWrites {
         }
     }
 
-    /// Whether a second run of this earlier part could return their data, or undo one of them for good.
+    /// Whether a second run of this earlier part could return their data, or undo one of them for
+    /// good.
     fn conflict_with(&self, part: &RequestPart, writes: bool) -> bool {
         if part.slot().is_some_and(|slot| self.slots.contains(slot)) {
             return true;
@@ -245,10 +291,14 @@ impl LaterWrites {
         let reads_their_keys = part.with_command(|command, args| {
             let mut is_read = false;
             let visited = for_each_key(command.spec, args, |at, flags| {
-                is_read |= (!writes || flags & ACCESS != 0) && self.repeated_keys.contains(&args[at]);
+                is_read |=
+                    (!writes || flags & ACCESS != 0) && self.repeated_keys.contains(&args[at]);
             });
             // DBSIZE, a transaction or SORT with a pattern may read any key.
-            is_read || visited.is_err() || !command.spec.has_keys() || command.spec.hidden_keys.is_some()
+            is_read
+                || visited.is_err()
+                || !command.spec.has_keys()
+                || command.spec.hidden_keys.is_some()
         });
         reads_their_keys.unwrap_or(true)
     }

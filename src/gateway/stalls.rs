@@ -1,6 +1,7 @@
 //! Notices when a worker has stood still, because its process was suspended or a command took long.
 //!
-//! The input that it reads next may have been in its socket all that time, and its client may have gone on at another node.
+//! The input that it reads next may have been in its socket all that time, and its client may have
+//! gone on at another node.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -51,11 +52,15 @@ impl StallWatch {
     /// The beginning of a stall that has just ended.
     #[inline]
     pub(crate) fn stalled_since(&self, now_ms: u64) -> Option<u64> {
-        self.ended_stall_ms.get().or_else(|| self.missed_tick(now_ms))
+        self.ended_stall_ms
+            .get()
+            .or_else(|| self.missed_tick(now_ms))
     }
 
     #[inline]
     fn missed_tick(&self, now_ms: u64) -> Option<u64> {
-        self.tick_ms.get().filter(|tick_ms| now_ms > tick_ms + 2 * GATEWAY_TICK_MS)
+        self.tick_ms
+            .get()
+            .filter(|tick_ms| now_ms > tick_ms + 2 * GATEWAY_TICK_MS)
     }
 }

@@ -1,11 +1,12 @@
 //! Runs RENAME, RENAMENX, COPY and MOVE between two slots.
 //!
-//! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects. Attempts end
-//! [`CHANGES_MAX_MS`] after the first change of the source, or with the hold of a slot. After a lost connection the result of a write is
-//! unknown, so the client's connection closes.
+//! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects.
+//! Attempts end [`CHANGES_MAX_MS`] after the first change of the source, or with the hold of a
+//! slot. After a lost connection the result of a write is unknown, so the client's connection
+//! closes.
 //!
-//! The value counts for the client as long as the task holds it. Large values wait for their turn, so that many clients do
-//! not exceed `maxmemory-clients` together.
+//! The value counts for the client as long as the task holds it. Large values wait for their turn,
+//! so that many clients do not exceed `maxmemory-clients` together.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -86,7 +87,9 @@ pub(crate) fn start(
         };
         let has_left = || client.is_leaving.get() || Rc::strong_count(&result) == 1;
         let reply = run.finish(has_left).await;
-        result.complete(reply.map_or(CallOutcome::Lost, |reply| CallOutcome::Reply(PartReply::short(reply))));
+        result.complete(reply.map_or(CallOutcome::Lost, |reply| {
+            CallOutcome::Reply(PartReply::short(reply))
+        }));
     });
     call
 }
@@ -109,8 +112,8 @@ struct TransferRun<'a> {
 }
 
 impl TransferRun<'_> {
-    /// Repeats the steps until they succeed or fail for good. Returns the reply, or `None` if the connection must close.
-    /// `has_left` asks about the client.
+    /// Repeats the steps until they succeed or fail for good. Returns the reply, or `None` if the
+    /// connection must close. `has_left` asks about the client.
     async fn finish(&mut self, has_left: impl Fn() -> bool) -> Option<Vec<u8>> {
         let hub = &self.pool.hub;
         let mut held_since_ms = None;
@@ -125,14 +128,22 @@ impl TransferRun<'_> {
                 Err(error @ (StepError::Retry | StepError::Outage)) => {
                     has_met_outage |= matches!(error, StepError::Outage);
                     let since_ms = *held_since_ms.get_or_insert(now_ms);
-                    match check_hold(hub, Hold { target: PartTarget::Slot(self.slot), since_ms }, now_ms) {
+                    match check_hold(
+                        hub,
+                        Hold {
+                            target: PartTarget::Slot(self.slot),
+                            since_ms,
+                        },
+                        now_ms,
+                    ) {
                         Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
                         // The usual error would tell the client that the command has had no effect.
                         Err(_) if self.has_written => return Some(NOT_COMPLETED.to_vec()),
                         Err(error) => return Some(format!("-{error}\r\n").into_bytes()),
                     }
                 }
-                // There is no pause, because the next attempt must fit between two writes of the source.
+                // There is no pause, because the next attempt must fit between two writes of the
+                // source.
                 Err(StepError::Changed) => {
                     if now_ms >= *first_change_ms.get_or_insert(now_ms) + CHANGES_MAX_MS {
                         increment(&hub.cluster.gateway.errors);
@@ -140,8 +151,9 @@ impl TransferRun<'_> {
                     }
                 }
             }
-            // Much later, the command could overwrite what its client has written over a new connection. But once the
-            // destination is written, the command goes on, so that the key does not stay in both places.
+            // Much later, the command could overwrite what its client has written over a new
+            // connection. But once the destination is written, the command goes on, so that the key
+            // does not stay in both places.
             if has_met_outage && has_left() && !self.has_written {
                 return None;
             }
@@ -152,18 +164,34 @@ impl TransferRun<'_> {
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
         self.slot = self.transfer.source_slot();
         let key = upstream_key(self.pool, &self.fence, self.slot)?;
-        let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
-        let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
+        let known = self
+            .source
+            .take()
+            .filter(|known| known.key() == key && !known.is_closed());
+        let source = &*self
+            .source
+            .insert(known.unwrap_or_else(|| self.pool.watcher(key)));
         // The steps depend on each other, so none of them may be skipped.
-        let stamp =
-            Stamp { arrived_ms: self.arrived_ms, sent_ms: self.pool.hub.clock.mono_ms(), ..Stamp::default() };
+        let stamp = Stamp {
+            arrived_ms: self.arrived_ms,
+            sent_ms: self.pool.hub.clock.mono_ms(),
+            ..Stamp::default()
+        };
         source.set_stamp(stamp);
         if self.turn.is_none() {
             let size =
-                read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1)).await?;
-            let bytes = read_integer(&size).unwrap_or(0).clamp(0, GATEWAY_TRANSFER_BYTES as i64);
+                read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1))
+                    .await?;
+            let bytes = read_integer(&size)
+                .unwrap_or(0)
+                .clamp(0, GATEWAY_TRANSFER_BYTES as i64);
             if bytes > GATEWAY_READ_BYTES as i64 {
-                self.turn = self.pool.transfer_bytes.acquire_many(bytes as u32).await.ok();
+                self.turn = self
+                    .pool
+                    .transfer_bytes
+                    .acquire_many(bytes as u32)
+                    .await
+                    .ok();
             }
         }
         let [watch, dump, expires_at] = self.transfer.read_requests();
@@ -178,30 +206,37 @@ impl TransferRun<'_> {
                 // A missing key may have a fill lease or a stale value, which would bring it back.
                 confirm(source, &self.notifier, &self.transfer).await?;
             }
-            // If an earlier attempt has written a copy, another client has taken the value since. Only one may
-            // succeed, because clients claim keys with RENAME.
+            // If an earlier attempt has written a copy, another client has taken the value since.
+            // Only one may succeed, because clients claim keys with RENAME.
             return Ok(self.transfer.missing_source());
         };
         if value.payload_bytes() as u64 > self.pool.hub.config.load().proto_max_bulk_len {
             return Err(StepError::Failed(TOO_LARGE.to_vec()));
         }
-        // COPY confirms before it writes, so a conflict leaves no trace. The other commands remove the source when they
-        // confirm, so they do that last, or a failure would lose the value.
+        // COPY confirms before it writes, so a conflict leaves no trace. The other commands remove
+        // the source when they confirm, so they do that last, or a failure would lose the value.
         if !self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
         self.slot = self.transfer.destination_slot();
         // A request with a large value, or one that waits for a script, delays no other client.
-        let destination = self.pool.script_upstream(upstream_key(self.pool, &self.fence, self.slot)?);
+        let destination =
+            self.pool
+                .script_upstream(upstream_key(self.pool, &self.fence, self.slot)?);
         let destination_ms = read_clock(&destination, &self.notifier).await?;
-        let clocks = ClockReadings { destination_ms, source_ms: read_clock(source, &self.notifier).await? };
-        let request = self.transfer.write_requests(&value, clocks, self.has_written);
+        let clocks = ClockReadings {
+            destination_ms,
+            source_ms: read_clock(source, &self.notifier).await?,
+        };
+        let request = self
+            .transfer
+            .write_requests(&value, clocks, self.has_written);
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
         destination.set_stamp(stamp);
         let write = destination.send(&self.notifier, &request.into(), 2);
-        // The clock readings hold for this RESTORE only. Other clients share the upstream, and may send RESTORE
-        // themselves.
+        // The clock readings hold for this RESTORE only. Other clients share the upstream, and may
+        // send RESTORE themselves.
         let mut end = Vec::new();
         LinkMessage::Clocks(None).encode_into(&mut end);
         drop(destination.send(&self.notifier, &end.into(), 1));
@@ -231,13 +266,25 @@ async fn confirm(
     transfer: &KeyTransfer,
 ) -> Result<(), StepError> {
     let reply = result(&source.send(notifier, &transfer.confirm_requests().into(), 3)).await?;
-    if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
+    if reply.starts_with(b"*-1") {
+        Err(StepError::Changed)
+    } else {
+        Ok(())
+    }
 }
 
-/// The key of an upstream to a slot's owner. At the first use of a database, it asks for the placement.
-pub(crate) fn upstream_key(pool: &UpstreamPool, fence: &Fence, slot: Slot) -> Result<UpstreamKey, StepError> {
+/// The key of an upstream to a slot's owner. At the first use of a database, it asks for the
+/// placement.
+pub(crate) fn upstream_key(
+    pool: &UpstreamPool,
+    fence: &Fence,
+    slot: Slot,
+) -> Result<UpstreamKey, StepError> {
     let cluster = &pool.hub.cluster;
-    if !pool.hub.may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_ns())) {
+    if !pool
+        .hub
+        .may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_ns()))
+    {
         return Err(StepError::Outage);
     }
     if fence.is_closed() {
@@ -248,8 +295,16 @@ pub(crate) fn upstream_key(pool: &UpstreamPool, fence: &Fence, slot: Slot) -> Re
         cluster.request_placement(slot);
         return Err(StepError::Retry);
     }
-    let address = view.owner(slot).filter(|owner| owner.is_present()).ok_or(StepError::Outage)?.peer_address;
-    Ok(UpstreamKey { address, proto: Proto::Resp2, database: slot.database() })
+    let address = view
+        .owner(slot)
+        .filter(|owner| owner.is_present())
+        .ok_or(StepError::Outage)?
+        .peer_address;
+    Ok(UpstreamKey {
+        address,
+        proto: Proto::Resp2,
+        database: slot.database(),
+    })
 }
 
 /// As [`result`], for a step that changes nothing, and so may be repeated.
@@ -266,7 +321,9 @@ async fn read_result(call: &UpstreamCall) -> Result<PartReply, StepError> {
 /// Waits for the reply to a step.
 async fn result(call: &UpstreamCall) -> Result<PartReply, StepError> {
     match call.outcome().await {
-        CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply.to_vec())),
+        CallOutcome::Reply(reply) if reply.starts_with(b"-") => {
+            Err(StepError::Failed(reply.to_vec()))
+        }
         CallOutcome::Reply(reply) => Ok(reply),
         CallOutcome::Lost | CallOutcome::TimedOut => Err(StepError::Lost),
         CallOutcome::Refused(Refusal::ClusterDown) | CallOutcome::Unsent => Err(StepError::Outage),

@@ -1,4 +1,5 @@
-//! The health status of a single server, or of the cluster of a node. INFO, the metrics and the command line show this one.
+//! The health status of a single server, or of the cluster of a node. INFO, the metrics and the
+//! command line show this one.
 
 use crate::Hub;
 use crate::cluster::NodeState;
@@ -7,31 +8,42 @@ use larder_cluster::health::{self, Health, HealthStatus, Observations};
 use larder_config::choices::EvictionPolicy;
 
 impl Hub {
-    /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.
+    /// The worst problem of this process and of its cluster, if it has one. The caller may hold
+    /// shard locks.
     pub fn health(&self) -> Health {
         let whole = match self.cluster.is_enabled() {
             true => self.cluster_health(),
             false => Health::new(HealthStatus::Ok, "the server serves all keys", ""),
         };
         // A client of a load balancer does not know which node has answered.
-        let subject = if self.cluster.is_enabled() { self.node_name() } else { "the server".to_owned() };
+        let subject = if self.cluster.is_enabled() {
+            self.node_name()
+        } else {
+            "the server".to_owned()
+        };
         match self.own_problem(&subject).or_else(|| self.zone_problem()) {
-            // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
+            // A node that is loading cannot judge its cluster. Otherwise the cluster's problem
+            // matters more.
             Some(own) if own.status == HealthStatus::Down || whole.status == HealthStatus::Ok => {
-                Health { survivable_failures: whole.survivable_failures, ..own }
+                Health {
+                    survivable_failures: whole.survivable_failures,
+                    ..own
+                }
             }
             _ => whole,
         }
     }
 
-    /// Slot table and lease are read now, so the health status never contradicts a report that shows them beside it.
+    /// Slot table and lease are read now, so the health status never contradicts a report that
+    /// shows them beside it.
     fn cluster_health(&self) -> Health {
         let status = self.cluster.status();
         if status.incarnation == 0 {
             return Health::new(HealthStatus::Down, "this node is starting", "wait");
         }
         let view = self.cluster.router.view();
-        let missing_lease = match status.state(self.cluster.router.is_leased(self.clock.boot_ns())) {
+        let missing_lease = match status.state(self.cluster.router.is_leased(self.clock.boot_ns()))
+        {
             (NodeState::Serving | NodeState::Draining, _) => None,
             (NodeState::LeaseExpired, "") => Some("its lease has expired"),
             (state, "") => Some(state.name()),
@@ -40,7 +52,8 @@ impl Hub {
         let mut unreachable = status.unreachable(&view.table);
         // The ends of a broken link are known to run, although this node may not hear them.
         let links = view.table.broken_links();
-        unreachable.retain(|id| missing_lease.is_some() || !links.iter().any(|link| link.has_end(*id)));
+        unreachable
+            .retain(|id| missing_lease.is_some() || !links.iter().any(|link| link.has_end(*id)));
         let whole = health::assess(&Observations {
             table: &view.table,
             voters: &status.voters,
@@ -52,8 +65,14 @@ impl Hub {
             // A broken link is the cause of lesser problems, such as missing replicas.
             Some(broken) if whole.status != HealthStatus::Down => {
                 let at_fault = view.table.members_at_fault();
-                let lost_votes = at_fault.iter().filter(|id| status.voters.contains(id)).count();
-                Health { survivable_failures: whole.survivable_failures.saturating_sub(lost_votes), ..broken }
+                let lost_votes = at_fault
+                    .iter()
+                    .filter(|id| status.voters.contains(id))
+                    .count();
+                Health {
+                    survivable_failures: whole.survivable_failures.saturating_sub(lost_votes),
+                    ..broken
+                }
             }
             _ => whole,
         }
@@ -65,21 +84,39 @@ impl Hub {
         if view.table.zones().len() < 2 {
             return None;
         }
-        let harm = self.cluster.status().situation(&view.table).harm_of_zone_loss()?;
+        let harm = self
+            .cluster
+            .status()
+            .situation(&view.table)
+            .harm_of_zone_loss()?;
         Some(Health::new(HealthStatus::Degraded, harm, SPREAD_OVER_ZONES))
     }
 
-    /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.
+    /// A problem that only this process knows of. The reason calls it `subject`. It may be public,
+    /// so it has no path.
     pub fn own_problem(&self, subject: &str) -> Option<Health> {
-        let degraded =
-            |reason: String, next_step: &str| Some(Health::new(HealthStatus::Degraded, reason, next_step));
+        let degraded = |reason: String, next_step: &str| {
+            Some(Health::new(HealthStatus::Degraded, reason, next_step))
+        };
         if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {
-            return Some(Health::new(HealthStatus::Down, format!("{subject} is {progress}"), "wait"));
+            return Some(Health::new(
+                HealthStatus::Down,
+                format!("{subject} is {progress}"),
+                "wait",
+            ));
         }
         if self.shutdown_signal.requested().is_some() {
             // Other nodes take over the slots of a node.
-            let status = if self.cluster.is_enabled() { HealthStatus::Degraded } else { HealthStatus::Down };
-            return Some(Health::new(status, format!("{subject} is shutting down"), "wait for its end"));
+            let status = if self.cluster.is_enabled() {
+                HealthStatus::Degraded
+            } else {
+                HealthStatus::Down
+            };
+            return Some(Health::new(
+                status,
+                format!("{subject} is shutting down"),
+                "wait for its end",
+            ));
         }
         if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction
             && self.keyspace.ledger.budget().excess() > 0
@@ -95,6 +132,9 @@ impl Hub {
                 "its log has the cause; check the space and the permissions of dir, then run BGSAVE",
             );
         }
-        degraded(self.persistence.replication_failure()?, "run REPLICAOF again")
+        degraded(
+            self.persistence.replication_failure()?,
+            "run REPLICAOF again",
+        )
     }
 }

@@ -39,7 +39,8 @@ use larder_base::clock::Clock;
 use larder_config::store::ConfigStore;
 use larder_store::keyspace::Keyspace;
 
-/// Handles to all shared services. A method that needs several of them is in the module of its subject.
+/// Handles to all shared services. A method that needs several of them is in the module of its
+/// subject.
 pub struct Hub {
     pub config: Arc<ConfigStore>,
     pub clock: Clock,

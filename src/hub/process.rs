@@ -45,6 +45,8 @@ impl ProcessState {
 impl Hub {
     /// The name of this server for operators: `node-name`, or else the host's name and the port.
     pub fn node_name(&self) -> String {
-        self.config.load().own_name(self.process.client_port.get().copied())
+        self.config
+            .load()
+            .own_name(self.process.client_port.get().copied())
     }
 }

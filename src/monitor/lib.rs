@@ -1,4 +1,5 @@
-//! The operator's view of a running server: the HTTP port, the live page, the overview with its advice, and the metrics.
+//! The operator's view of a running server: the HTTP port, the live page, the overview with its
+//! advice, and the metrics.
 //!
 //! It reads the state of the other crates, on threads of its own.
 //!

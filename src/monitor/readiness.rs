@@ -10,9 +10,10 @@ pub struct NotReady(pub String);
 
 /// Readiness for `/readyz`; the error is the reason.
 ///
-/// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready before it has received its share of the
-/// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, the voters and
-/// the replicas of all slots. A gateway is not ready either while a broken link keeps it from serving all slots.
+/// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready
+/// before it has received its share of the slots for the first time, without a lease, and while it
+/// drains. So a rolling update waits for the keys, the voters and the replicas of all slots. A
+/// gateway is not ready either while a broken link keeps it from serving all slots.
 pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {
         return Err(NotReady("stopping".to_owned()));
@@ -22,14 +23,19 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     }
     if !hub.cluster.is_enabled() {
         // A replica whose link has failed for good serves outdated keys.
-        return hub.persistence.replication_failure().map_or(Ok(()), |reason| Err(NotReady(reason)));
+        return hub
+            .persistence
+            .replication_failure()
+            .map_or(Ok(()), |reason| Err(NotReady(reason)));
     }
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
-        (NodeState::Serving, _) if hub.cluster.is_gateway_cut_off() => Err(NotReady(hub.health().reason)),
-        (NodeState::Serving, _) => {
-            vitals.awaited.map_or(Ok(()), |awaited| Err(NotReady(awaited.to_string())))
+        (NodeState::Serving, _) if hub.cluster.is_gateway_cut_off() => {
+            Err(NotReady(hub.health().reason))
         }
+        (NodeState::Serving, _) => vitals
+            .awaited
+            .map_or(Ok(()), |awaited| Err(NotReady(awaited.to_string()))),
         (state, "") => Err(NotReady(state.name().to_owned())),
         (state, reason) => Err(NotReady(format!("{}: {reason}", state.name()))),
     }

@@ -14,7 +14,8 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> ByteStream for T {}
 
-/// The TCP socket below TLS or the encryption of a link. It can move to another thread's reactor while the session stays.
+/// The TCP socket below TLS or the encryption of a link. It can move to another thread's reactor
+/// while the session stays.
 pub enum Transport {
     Detached(std::net::TcpStream),
     Registered(TcpStream),
@@ -37,7 +38,11 @@ impl Transport {
 
     /// The socket, while it is registered.
     pub fn registered(&self) -> Option<&TcpStream> {
-        if let Self::Registered(socket) = self { Some(socket) } else { None }
+        if let Self::Registered(socket) = self {
+            Some(socket)
+        } else {
+            None
+        }
     }
 
     fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut dyn ByteStream>> {
@@ -60,7 +65,11 @@ impl AsyncRead for Transport {
 }
 
 impl AsyncWrite for Transport {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.socket()?.poll_write(cx, bytes)
     }
 

@@ -1,7 +1,7 @@
 //! RPC server: passes the requests and notifications of other nodes to the parts that handle them.
 //!
-//! The cluster secret authenticates peers, but the content of their messages is not trusted. An undecodable
-//! request gets [`RpcResponse::Malformed`], and an undecodable notification is counted.
+//! The cluster secret authenticates peers, but the content of their messages is not trusted. An
+//! undecodable request gets [`RpcResponse::Malformed`], and an undecodable notification is counted.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -37,14 +37,25 @@ pub(crate) struct RpcServer {
 
 impl RpcServer {
     /// Creates the server of a node. The bootstrap task receives from `bootstrap_messages`.
-    pub(crate) fn new(node: Arc<Node>, bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>) -> Self {
-        Self { node, bootstrap_messages, pubsub_filter: DedupFilter::default() }
+    pub(crate) fn new(
+        node: Arc<Node>,
+        bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>,
+    ) -> Self {
+        Self {
+            node,
+            bootstrap_messages,
+            pubsub_filter: DedupFilter::default(),
+        }
     }
 }
 
 impl RequestHandler for RpcServer {
     fn admits(&self, from: &PeerHello) -> BoxFuture<'static, bool> {
-        Box::pin(duplicate_nodes::admit(Arc::clone(&self.node), from.process(), from.peer_addr))
+        Box::pin(duplicate_nodes::admit(
+            Arc::clone(&self.node),
+            from.process(),
+            from.peer_addr,
+        ))
     }
 
     fn reserve_link(&self, from: &PeerHello) -> Option<mpsc::OwnedPermit<Link>> {
@@ -59,7 +70,8 @@ impl RequestHandler for RpcServer {
         let Some((request, payload)) = message::decode::<RpcRequest>(&body) else {
             return Box::pin(ready(message::encode(&RpcResponse::Malformed, &[])));
         };
-        // Work on keys belongs on a replication thread, and all else on the control thread, whatever the connection.
+        // Work on keys belongs on a replication thread, and all else on the control thread,
+        // whatever the connection.
         let threads = self.node.threads();
         let other_thread = match (request.works_on_keys(), from.class.carries_client_data()) {
             (true, false) => Some(threads.receiving(from.node_id).clone()),
@@ -84,24 +96,47 @@ impl RequestHandler for RpcServer {
             return;
         }
         let Some((request, payload)) = message::decode::<RpcRequest>(&body) else {
-            return self.node.rpc().pool().peer_errors().record(PeerError::Undecodable, from.peer_addr);
+            return self
+                .node
+                .rpc()
+                .pool()
+                .peer_errors()
+                .record(PeerError::Undecodable, from.peer_addr);
         };
         match request {
-            RpcRequest::Publish { number, messages, scope } => {
+            RpcRequest::Publish {
+                number,
+                messages,
+                scope,
+            } => {
                 let start = body.len() - payload.len();
                 let records = Bytes::from(body).slice(start..);
                 let filter = &self.pubsub_filter;
-                forwarding::receive(self.node.hub(), filter, from, number, scope, messages, records);
+                forwarding::receive(
+                    self.node.hub(),
+                    filter,
+                    from,
+                    number,
+                    scope,
+                    messages,
+                    records,
+                );
             }
             RpcRequest::Changesets { .. } => {
                 let start = body.len() - payload.len();
                 let changes = Bytes::from(body).slice(start..);
                 if let Err(error) = self.node.receiver().receive(from, &request, changes) {
-                    self.node.rpc().pool().peer_errors().record(error, from.peer_addr);
+                    self.node
+                        .rpc()
+                        .pool()
+                        .peer_errors()
+                        .record(error, from.peer_addr);
                 }
             }
             RpcRequest::Applied { .. } => {
-                self.node.streams().receive_applied(from.process(), &request);
+                self.node
+                    .streams()
+                    .receive_applied(from.process(), &request);
             }
             RpcRequest::TableUpdate => {
                 if let Some(table) = self.node.tables().decode(payload) {
@@ -111,7 +146,9 @@ impl RequestHandler for RpcServer {
             RpcRequest::Progress(progress) => self.node.note_progress(from.process(), progress),
             RpcRequest::Bootstrap(message) => {
                 // Dropped when the queue is full: the bootstrap protocol repeats its messages.
-                let _ = self.bootstrap_messages.try_send((sender_identity(from), message));
+                let _ = self
+                    .bootstrap_messages
+                    .try_send((sender_identity(from), message));
             }
             _ => {}
         }
@@ -131,18 +168,26 @@ async fn handle_request(
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
-        RpcRequest::ShareTable => node.tables().decode(payload).map_or(RpcResponse::Malformed, |table| {
-            node.tables().install(table);
-            RpcResponse::Done
-        }),
+        RpcRequest::ShareTable => {
+            node.tables()
+                .decode(payload)
+                .map_or(RpcResponse::Malformed, |table| {
+                    node.tables().install(table);
+                    RpcResponse::Done
+                })
+        }
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
         RpcRequest::EventDemand(notice) => {
-            node.event_receivers().lock().record(&node.ownership().table(), process, notice);
+            node.event_receivers()
+                .lock()
+                .record(&node.ownership().table(), process, notice);
             forwarding::update_event_receivers(node);
             RpcResponse::Done
         }
-        RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
+        RpcRequest::GetVoters => {
+            RpcResponse::Voters(node.consensus().status().borrow().voters.clone())
+        }
         RpcRequest::GetStatement => RpcResponse::Statement(witnesses::own_statement(node)),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
@@ -171,11 +216,18 @@ async fn handle_request(
     (response, Vec::new())
 }
 
-/// Answers as a replica, unless the slot table lists another process of this node. The primary means that one, and would
-/// take this one's response for the state of that one's copies.
-async fn answer_primary(node: &Node, from: NodeProcess, request: &RpcRequest, payload: &[u8]) -> RpcResponse {
+/// Answers as a replica, unless the slot table lists another process of this node. The primary
+/// means that one, and would take this one's response for the state of that one's copies.
+async fn answer_primary(
+    node: &Node,
+    from: NodeProcess,
+    request: &RpcRequest,
+    payload: &[u8],
+) -> RpcResponse {
     if duplicate_nodes::other_process(&node.ownership().table(), node.process()).is_some() {
-        return RpcResponse::Refused("the slot table lists another process of the replica".to_owned());
+        return RpcResponse::Refused(
+            "the slot table lists another process of the replica".to_owned(),
+        );
     }
     node.receiver().handle(from, request, payload).await
 }
@@ -190,7 +242,11 @@ async fn relay_or_grant_lease(
     match leader {
         Some(leader) if leader != node.id() && from == request.id && leader != from => {
             let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
-            match node.rpc().call(leader, &RpcRequest::RenewLease(request), &[], timeout).await {
+            match node
+                .rpc()
+                .call(leader, &RpcRequest::RenewLease(request), &[], timeout)
+                .await
+            {
                 Ok(reply) => (reply.response, reply.payload),
                 Err(_) => (RpcResponse::NotLeader(Some(leader)), Vec::new()),
             }
@@ -206,17 +262,26 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
         return propose(node, change).await;
     };
     let timeout = Duration::from_nanos(node.local().lease_ns() / 2);
-    let reply = node.rpc().call(leader, &RpcRequest::Propose(change), &[], timeout).await;
+    let reply = node
+        .rpc()
+        .call(leader, &RpcRequest::Propose(change), &[], timeout)
+        .await;
     reply.map_or(RpcResponse::NotLeader(None), |reply| reply.response)
 }
 
 async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
-    // Only an operator may start a recovery, and only at the node itself. Bootstrap is allowed while there is
-    // no cluster: the voters of an unfinished bootstrap belong to the node that all others have promised.
+    // Only an operator may start a recovery, and only at the node itself. Bootstrap is allowed
+    // while there is no cluster: the voters of an unfinished bootstrap belong to the node that all
+    // others have promised.
     if matches!(change, TableChange::Recover { .. }) {
         return RpcResponse::Malformed;
     }
-    match node.tables().batches.propose(node.consensus(), change).await {
+    match node
+        .tables()
+        .batches
+        .propose(node.consensus(), change)
+        .await
+    {
         Ok(result) => RpcResponse::Proposed(result),
         Err(ProposeError::NotLeader { leader }) => RpcResponse::NotLeader(leader),
         Err(ProposeError::Lost | ProposeError::Timeout) => {

@@ -1,4 +1,5 @@
-//! Records the events of the cluster as this node sees them: changes of the slot table, losses, and times without a quorum.
+//! Records the events of the cluster as this node sees them: changes of the slot table, losses, and
+//! times without a quorum.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,7 +23,8 @@ use larder_hub::events::{Event, EventKind, links, members};
 const COUNT_PERIOD_MS: u64 = 1_000;
 /// Longest time between two checks of this node's state.
 const STATE_PERIOD_MS: u64 = tick::TICK_MS;
-/// Time after which a node that does not serve yet logs the reason, and the time between further such lines.
+/// Time after which a node that does not serve yet logs the reason, and the time between further
+/// such lines.
 const FIRST_REMINDER_MS: u64 = 5_000;
 const REMINDER_PERIOD_MS: u64 = 60_000;
 
@@ -43,13 +45,19 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
             for event in changes(&node, &mut slots, &keys, &before, &table) {
                 node.hub().events.record(event);
             }
-            for (version, lost) in losses.losses(&before, &table, known_version(&node, &before, &table)) {
+            for (version, lost) in
+                losses.losses(&before, &table, known_version(&node, &before, &table))
+            {
                 let text = format!(
                     "the cluster lost {}, because no node had a copy",
                     keys.describe(&lost, UNKNOWN_KEYS)
                 );
-                let event =
-                    Event::new(format!("lost-{version}"), node.clock().wall_ms(), EventKind::KeysLost, text);
+                let event = Event::new(
+                    format!("lost-{version}"),
+                    node.clock().wall_ms(),
+                    EventKind::KeysLost,
+                    text,
+                );
                 record_loss(&node, &mut keys, &lost, event);
             }
         }
@@ -66,10 +74,14 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
     }
 }
 
-/// The version after which losses are new to this process. Those before its join are old, or others have recorded them.
+/// The version after which losses are new to this process. Those before its join are old, or others
+/// have recorded them.
 fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> u64 {
     let joined_at = |table: &SlotTable| {
-        table.member(node.id()).filter(|own| own.process() == node.process()).map(|own| own.joined_at)
+        table
+            .member(node.id())
+            .filter(|own| own.process() == node.process())
+            .map(|own| own.joined_at)
     };
     match joined_at(before) {
         Some(_) => before.version,
@@ -81,21 +93,38 @@ fn record_unannounced_loss(node: &Node, keys: &mut KeyEstimates) {
     let lost = node.ownership().take_unannounced_losses();
     if !lost.is_empty() {
         let slots = keys.describe(&lost, UNKNOWN_KEYS);
-        let text = |name: &str| format!("the cluster lost {slots}, because the new owner {name} had no copy");
-        record_loss(node, keys, &lost, node.hub().own_event(EventKind::KeysLost, text));
+        let text = |name: &str| {
+            format!("the cluster lost {slots}, because the new owner {name} had no copy")
+        };
+        record_loss(
+            node,
+            keys,
+            &lost,
+            node.hub().own_event(EventKind::KeysLost, text),
+        );
     }
 }
 
-/// Records the event of a loss. Each node counts only its own slots, so that the counters of all nodes add up.
+/// Records the event of a loss. Each node counts only its own slots, so that the counters of all
+/// nodes add up.
 fn record_loss(node: &Node, keys: &mut KeyEstimates, lost: &SlotSet, event: Event) {
     let hub = node.hub();
     let own = lost.intersection(&node.ownership().table().owned_slots(node.id()));
     let counters = &hub.cluster.counters;
-    counters.slots_lost.fetch_add(own.hash_part().len() as u64, Ordering::Relaxed);
-    counters.databases_lost.fetch_add(own.database_part().len() as u64, Ordering::Relaxed);
-    counters.keys_lost.fetch_add(keys.sum(own.iter()), Ordering::Relaxed);
+    counters
+        .slots_lost
+        .fetch_add(own.hash_part().len() as u64, Ordering::Relaxed);
+    counters
+        .databases_lost
+        .fetch_add(own.database_part().len() as u64, Ordering::Relaxed);
+    counters
+        .keys_lost
+        .fetch_add(keys.sum(own.iter()), Ordering::Relaxed);
     keys.set(lost, 0.0);
-    hub.events.record(Event { is_warning: true, ..event });
+    hub.events.record(Event {
+        is_warning: true,
+        ..event
+    });
 }
 
 fn changes(
@@ -106,8 +135,11 @@ fn changes(
     table: &SlotTable,
 ) -> Vec<Event> {
     let now_ms = node.clock().wall_ms();
-    let lists_this_process =
-        |table: &SlotTable| table.member(node.id()).is_some_and(|own| own.process() == node.process());
+    let lists_this_process = |table: &SlotTable| {
+        table
+            .member(node.id())
+            .is_some_and(|own| own.process() == node.process())
+    };
     let mut events = members::changes(before, table, now_ms);
     if lists_this_process(before) {
         events.extend(links::changes(before, table, now_ms));
@@ -115,32 +147,52 @@ fn changes(
         return events;
     }
     slots.start_at(table);
-    // The first tables of a process may be old, and the other nodes have recorded their changes at the right time.
-    // A restarted process cannot tell its return from a join without an earlier table.
-    let is_known =
-        before.cluster.is_bootstrapped() || table.member(node.id()).is_some_and(|own| own.joined_at == 1);
+    // The first tables of a process may be old, and the other nodes have recorded their changes at
+    // the right time. A restarted process cannot tell its return from a join without an earlier
+    // table.
+    let is_known = before.cluster.is_bootstrapped()
+        || table
+            .member(node.id())
+            .is_some_and(|own| own.joined_at == 1);
     let name = node.local().properties().name;
-    let is_own_arrival =
-        |event: &Event| event.node == name && matches!(event.kind, EventKind::Joined | EventKind::Restarted);
+    let is_own_arrival = |event: &Event| {
+        event.node == name && matches!(event.kind, EventKind::Joined | EventKind::Restarted)
+    };
     events.retain(|event| is_known && lists_this_process(table) && is_own_arrival(event));
     events
 }
 
 /// Announces the numbers of this node's keys, and takes those of the others.
 fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) {
-    if table.current_member(node.id(), node.incarnation()).is_some()
+    if table
+        .current_member(node.id(), node.incarnation())
+        .is_some()
         && let Some(counts) = count_keys(node, table)
     {
         node.gossip().update_metadata(|metadata| {
             counts.announce(metadata);
-            keys.note(table, node.id(), metadata.key_count, &metadata.database_keys);
+            keys.note(
+                table,
+                node.id(),
+                metadata.key_count,
+                &metadata.database_keys,
+            );
         });
     }
     let view = node.gossip().view().borrow().clone();
-    // The count of a new process says nothing about the slots that the table gives to its predecessor.
-    for peer in view.alive().filter(|peer| table.current_member(peer.id, peer.incarnation).is_some()) {
+    // The count of a new process says nothing about the slots that the table gives to its
+    // predecessor.
+    for peer in view
+        .alive()
+        .filter(|peer| table.current_member(peer.id, peer.incarnation).is_some())
+    {
         if peer.id != node.id() {
-            keys.note(table, peer.id, peer.metadata.key_count, &peer.metadata.database_keys);
+            keys.note(
+                table,
+                peer.id,
+                peer.metadata.key_count,
+                &peer.metadata.database_keys,
+            );
         }
     }
     node.hub().events.set_key_estimates(keys.to_runs());
@@ -158,11 +210,19 @@ fn count_keys(node: &Node, table: &SlotTable) -> Option<OwnKeys> {
     let owned = table.owned_slots(node.id());
     let mut databases = BTreeMap::new();
     for slot in owned.database_part().iter() {
-        databases.insert(slot.database(), keyspace.entries_unless_busy(slot.database())?);
+        databases.insert(
+            slot.database(),
+            keyspace.entries_unless_busy(slot.database())?,
+        );
     }
-    let hash_slots =
-        KeyCount { keys: keyspace.entries_unless_busy(0)?, slots: owned.hash_part().len() as u64 };
-    Some(OwnKeys { hash_slots, databases })
+    let hash_slots = KeyCount {
+        keys: keyspace.entries_unless_busy(0)?,
+        slots: owned.hash_part().len() as u64,
+    };
+    Some(OwnKeys {
+        hash_slots,
+        databases,
+    })
 }
 
 impl OwnKeys {
@@ -171,10 +231,15 @@ impl OwnKeys {
         if self.hash_slots.has_changed_since(metadata.key_count) {
             metadata.key_count = self.hash_slots;
         }
-        metadata.database_keys.retain(|db, _| self.databases.contains_key(db));
+        metadata
+            .database_keys
+            .retain(|db, _| self.databases.contains_key(db));
         for (&db, &keys) in &self.databases {
             let announced = metadata.database_keys.entry(db).or_insert(keys);
-            if (KeyCount { keys, slots: 1 }).has_changed_since(KeyCount { keys: *announced, slots: 1 }) {
+            if (KeyCount { keys, slots: 1 }).has_changed_since(KeyCount {
+                keys: *announced,
+                slots: 1,
+            }) {
                 *announced = keys;
             }
         }
@@ -189,7 +254,11 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
     while !is_serving(hub.cluster.status().state) {
         if node.now_ms() >= reminder_at_ms {
             let status = hub.cluster.status();
-            let reason = if status.reason.is_empty() { status.state.name() } else { &status.reason };
+            let reason = if status.reason.is_empty() {
+                status.state.name()
+            } else {
+                &status.reason
+            };
             tracing::info!("this node does not serve yet: {reason}");
             reminder_at_ms = node.now_ms() + REMINDER_PERIOD_MS;
         }
@@ -206,15 +275,22 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
         {
             lost_ms = Some(node.now_ms());
             let text = |name: &str| {
-                format!("{name} serves no keys, because its lease has expired: {}", status.reason)
+                format!(
+                    "{name} serves no keys, because its lease has expired: {}",
+                    status.reason
+                )
             };
-            hub.events.record(Event { is_warning: true, ..hub.own_event(EventKind::QuorumLost, text) });
+            hub.events.record(Event {
+                is_warning: true,
+                ..hub.own_event(EventKind::QuorumLost, text)
+            });
         } else if is_serving(status.state)
             && let Some(lost_ms) = lost_ms.take()
         {
             let took = duration(node.now_ms() - lost_ms);
             let text = |name: &str| format!("{name} serves again after {took} without a lease");
-            hub.events.record(hub.own_event(EventKind::QuorumBack, text));
+            hub.events
+                .record(hub.own_event(EventKind::QuorumBack, text));
         }
         tick::within_ms(STATE_PERIOD_MS).await;
     }

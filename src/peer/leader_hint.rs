@@ -1,6 +1,7 @@
 //! Hint about the Raft leader for nodes without a vote, which Raft does not inform.
 //!
-//! A wrong hint costs a request: the receiver names the leader that it knows, or another node is tried.
+//! A wrong hint costs a request: the receiver names the leader that it knows, or another node is
+//! tried.
 
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
@@ -34,7 +35,10 @@ impl LeaderHint {
             relay_index: 0,
             rng,
         };
-        Self { own_id, state: Mutex::new(state) }
+        Self {
+            own_id,
+            state: Mutex::new(state),
+        }
     }
 
     /// The last known leader.
@@ -42,7 +46,8 @@ impl LeaderHint {
         self.state.lock().leader
     }
 
-    /// Returns the last known leader. Without one, picks a random node of `candidates` and keeps it.
+    /// Returns the last known leader. Without one, picks a random node of `candidates` and keeps
+    /// it.
     pub(crate) fn leader_or_any(&self, candidates: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
         let mut state = self.state.lock();
         if state.leader.is_none() {
@@ -54,8 +59,8 @@ impl LeaderHint {
         state.leader
     }
 
-    /// Replaces the leader after `not` refused a request or did not respond. `leader` is the node that it
-    /// named.
+    /// Replaces the leader after `not` refused a request or did not respond. `leader` is the node
+    /// that it named.
     pub(crate) fn set_leader(&self, not: NodeId, leader: Option<NodeId>) {
         self.state.lock().leader = leader.filter(|leader| *leader != not && *leader != self.own_id);
     }
@@ -70,19 +75,32 @@ impl LeaderHint {
         self.state.lock().voters = voters;
     }
 
-    /// Returns a node that may relay a request to `leader`: once the last successful relay, and then each
-    /// voter in turn. So a single reachable voter is found after one round. Without known voters, `members`
-    /// take their place.
-    pub(crate) fn next_relay(&self, leader: NodeId, members: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
+    /// Returns a node that may relay a request to `leader`: once the last successful relay, and
+    /// then each voter in turn. So a single reachable voter is found after one round. Without known
+    /// voters, `members` take their place.
+    pub(crate) fn next_relay(
+        &self,
+        leader: NodeId,
+        members: impl FnOnce() -> Vec<NodeId>,
+    ) -> Option<NodeId> {
         let mut state = self.state.lock();
-        let mut others = if state.voters.is_empty() { members() } else { state.voters.clone() };
+        let mut others = if state.voters.is_empty() {
+            members()
+        } else {
+            state.voters.clone()
+        };
         others.retain(|id| *id != leader && *id != self.own_id);
         let is_used = std::mem::replace(&mut state.is_relay_used, true);
-        if let Some(relay) = state.relay.filter(|relay| !is_used && others.contains(relay)) {
+        if let Some(relay) = state
+            .relay
+            .filter(|relay| !is_used && others.contains(relay))
+        {
             return Some(relay);
         }
         state.relay_index = state.relay_index.wrapping_add(1);
-        others.get(state.relay_index.checked_rem(others.len())?).copied()
+        others
+            .get(state.relay_index.checked_rem(others.len())?)
+            .copied()
     }
 
     /// Records that `relay` has relayed a request successfully.
@@ -120,7 +138,9 @@ mod tests {
     fn every_other_voter_relays_in_turn() {
         let hint = LeaderHint::new(id(0), Rng::seeded(1));
         hint.set_voters((0..5).map(id).collect());
-        let mut relays: Vec<_> = (0..3).filter_map(|_| hint.next_relay(id(1), Vec::new)).collect();
+        let mut relays: Vec<_> = (0..3)
+            .filter_map(|_| hint.next_relay(id(1), Vec::new))
+            .collect();
         hint.set_relay(relays[0]);
         assert_eq!(
             hint.next_relay(id(1), Vec::new),
@@ -130,7 +150,10 @@ mod tests {
         relays.sort();
         assert_eq!(relays, [id(2), id(3), id(4)]);
         hint.clear();
-        assert_eq!(hint.next_relay(id(1), || vec![id(0), id(1), id(7)]), Some(id(7)));
+        assert_eq!(
+            hint.next_relay(id(1), || vec![id(0), id(1), id(7)]),
+            Some(id(7))
+        );
         assert_eq!(hint.next_relay(id(1), Vec::new), None);
     }
 

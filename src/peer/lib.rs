@@ -1,18 +1,20 @@
 //! Communication between the nodes of a cluster, and the tasks that keep a node in it.
 //!
-//! The tasks run on threads of their own, apart from the workers that serve clients. The control thread has Raft,
-//! gossip, leases and all decisions on slots. The replication threads move the keys: they seal, encrypt, decrypt and
-//! apply changes, and they copy, compare and purge slots. They also forward published messages. So no amount of writes
-//! delays a lease. This crate knows sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time
-//! comes only from `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that a
-//! simulation can control both.
+//! The tasks run on threads of their own, apart from the workers that serve clients. The control
+//! thread has Raft, gossip, leases and all decisions on slots. The replication threads move the
+//! keys: they seal, encrypt, decrypt and apply changes, and they copy, compare and purge slots.
+//! They also forward published messages. So no amount of writes delays a lease. This crate knows
+//! sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time comes only
+//! from `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that
+//! a simulation can control both.
 //!
 //! Folders in the order of their dependencies; each uses only those before it:
 //! - `transport`: authenticated connections between nodes
 //! - `rpc`: requests and responses between nodes
 //! - `gossip`: discovery of nodes and their metadata
 //! - `slots`: the current slot table, and the slots that this node serves
-//! - `replication`: changes of slots, from their primary to their replicas, and the hand-over of slots
+//! - `replication`: changes of slots, from their primary to their replicas, and the hand-over of
+//!   slots
 //! - `pubsub`: published messages and keyspace events, to and from other nodes
 //! - `lease`: grants and renewals of leases
 //! - `control`: bootstrap, recovery, the decisions of the leader, and this node's membership

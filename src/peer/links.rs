@@ -1,9 +1,10 @@
-//! Finds the members that this node cannot reach, reports them in the slot table, and lets the node step aside if it is
-//! [at fault](SlotTable::members_at_fault).
+//! Finds the members that this node cannot reach, reports them in the slot table, and lets the node
+//! step aside if it is [at fault](SlotTable::members_at_fault).
 //!
-//! Only addresses at which a connection attempt has failed are probed, so a healthy cluster pays nothing. A crash looks
-//! like a broken link at first. So a link is reported only if its peer stays a present member for longer than any failover
-//! takes, while this node has a lease and would have learned of the failover.
+//! Only addresses at which a connection attempt has failed are probed, so a healthy cluster pays
+//! nothing. A crash looks like a broken link at first. So a link is reported only if its peer stays
+//! a present member for longer than any failover takes, while this node has a lease and would have
+//! learned of the failover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,24 +19,31 @@ use larder_hub::events::EventKind;
 
 /// Time between two rounds of probes.
 const PERIOD_MS: u64 = 500;
-/// Time for which a node is at fault before it steps aside, in node timeouts. The other end reports the link in that time.
+/// Time for which a node is at fault before it steps aside, in node timeouts. The other end reports
+/// the link in that time.
 const STEP_ASIDE_TIMEOUTS: u64 = 2;
-/// Time for which its links must work before it takes slots again, in node timeouts. It doubles with each return, so a link
-/// that comes and goes does not keep the slots moving.
+/// Time for which its links must work before it takes slots again, in node timeouts. It doubles
+/// with each return, so a link that comes and goes does not keep the slots moving.
 const RETURN_TIMEOUTS: u64 = 5;
 const RETURN_TIMEOUTS_MAX: u64 = 160;
 
 /// Watches the links of this node as long as it runs.
 pub(super) async fn watch(node: Arc<Node>) {
     let mut probes = Probes::default();
-    let mut stand = Stand { agreed_ms: 0, return_timeouts: RETURN_TIMEOUTS };
+    let mut stand = Stand {
+        agreed_ms: 0,
+        return_timeouts: RETURN_TIMEOUTS,
+    };
     loop {
         tick::within_ms(PERIOD_MS).await;
         probes.run(&node).await;
         let table = node.ownership().table();
         let unreachable = probes.unreachable(&node, &table);
         let addresses = unreachable.iter().map(|member| member.peer_address);
-        node.hub().cluster.gateway_links.set_unreachable(addresses.collect());
+        node.hub()
+            .cluster
+            .gateway_links
+            .set_unreachable(addresses.collect());
         stand.update(&node, &table);
         if !node.is_leased() {
             probes.unleased_ms = node.now_ms();
@@ -53,7 +61,8 @@ pub(super) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Whether a member would be absent by now if it had crashed at `since_ms`. For a leader that takes two node timeouts.
+/// Whether a member would be absent by now if it had crashed at `since_ms`. For a leader that takes
+/// two node timeouts.
 fn has_outlasted_failover(node: &Node, member: &Member, since_ms: u64) -> bool {
     let timeout_ms = member.lease_ns().max(node.local().lease_ns()) / 1_000_000;
     node.now_ms() >= since_ms + timeout_ms * 5 / 2
@@ -80,7 +89,12 @@ impl Probes {
                 && (failed.contains(&member.peer_address) || before.contains_key(&member.process()))
         };
         let suspects: Vec<&Member> = table.present().filter(is_suspect).collect();
-        let answers = join_all(suspects.iter().map(|member| pool.probe(member.peer_address))).await;
+        let answers = join_all(
+            suspects
+                .iter()
+                .map(|member| pool.probe(member.peer_address)),
+        )
+        .await;
         for (member, has_answered) in suspects.into_iter().zip(answers) {
             if !has_answered {
                 let since_ms = before.get(&member.process()).copied().unwrap_or(began_ms);
@@ -130,9 +144,13 @@ impl Stand {
         }
         local.set_aside(!is_aside);
         let text = |name: &str| match is_aside {
-            false => format!("{name} gives its slots to the other nodes until its links work again"),
+            false => {
+                format!("{name} gives its slots to the other nodes until its links work again")
+            }
             true => format!("{name} takes its share of the slots again"),
         };
-        node.hub().events.record(node.hub().own_event(EventKind::Changed, text));
+        node.hub()
+            .events
+            .record(node.hub().own_event(EventKind::Changed, text));
     }
 }

@@ -1,5 +1,5 @@
-//! This node as a member of the cluster: the properties that it registers in the slot table, and its
-//! departure.
+//! This node as a member of the cluster: the properties that it registers in the slot table, and
+//! its departure.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,8 +87,8 @@ impl LocalMember {
         self.request_registration();
     }
 
-    /// Sets the advertised address, and returns the one for other nodes. Clients get the new one if they
-    /// shared the old.
+    /// Sets the advertised address, and returns the one for other nodes. Clients get the new one if
+    /// they shared the old.
     pub fn set_ip(&self, ip: IpAddr) -> SocketAddr {
         let mut properties = self.properties.write();
         if properties.client_address.host == properties.peer_address.ip().to_string() {

@@ -1,7 +1,7 @@
 //! A node of the cluster: the handles that its tasks share.
 //!
-//! The tasks run on the [`NodeThreads`]. Worker threads see only [`larder_hub::cluster`].
-//! `Node` makes no decisions: [`Consensus`] commits slot tables, [`LeaseGrantor`] grants leases, and
+//! The tasks run on the [`NodeThreads`]. Worker threads see only [`larder_hub::cluster`]. `Node`
+//! makes no decisions: [`Consensus`] commits slot tables, [`LeaseGrantor`] grants leases, and
 //! [`SlotOwnership`] serves slots.
 
 use std::collections::BTreeMap;
@@ -68,8 +68,17 @@ pub struct Node {
 impl Node {
     /// Connects the parts. It starts no task.
     pub fn new(parts: NodeParts) -> Arc<Self> {
-        let NodeParts { hub, member, identity, rpc, gossip, consensus, lease_grantor, ownership, rng } =
-            parts;
+        let NodeParts {
+            hub,
+            member,
+            identity,
+            rpc,
+            gossip,
+            consensus,
+            lease_grantor,
+            ownership,
+            rng,
+        } = parts;
         let tables = TableClient {
             batches: Arc::default(),
             own_id: member.id,
@@ -81,7 +90,8 @@ impl Node {
             leader_hint: LeaderHint::new(member.id, rng),
         };
         let streams = ReplicaStreams::new(Arc::clone(&hub));
-        let receiver = ReplicaReceiver::new(Arc::clone(&hub), Arc::clone(&ownership), Arc::clone(&rpc));
+        let receiver =
+            ReplicaReceiver::new(Arc::clone(&hub), Arc::clone(&ownership), Arc::clone(&rpc));
         Arc::new(Self {
             hub,
             local: LocalMember::new(member),
@@ -99,9 +109,16 @@ impl Node {
         })
     }
 
-    /// Records the report of a process that saves or loads its snapshot, if the slot table lists it.
+    /// Records the report of a process that saves or loads its snapshot, if the slot table lists
+    /// it.
     pub(crate) fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
-        if self.ownership.table().member(process.id).map(Member::process) == Some(process) {
+        if self
+            .ownership
+            .table()
+            .member(process.id)
+            .map(Member::process)
+            == Some(process)
+        {
             self.progress.lock().insert(process, progress);
         }
     }
@@ -128,7 +145,10 @@ impl Node {
 
     /// This process of the node.
     pub fn process(&self) -> NodeProcess {
-        NodeProcess { id: self.id(), incarnation: self.incarnation() }
+        NodeProcess {
+            id: self.id(),
+            incarnation: self.incarnation(),
+        }
     }
 
     /// State that is shared with the workers.
@@ -198,7 +218,10 @@ impl Node {
 
     /// This process as a present member of the current slot table.
     pub(crate) fn listed(&self) -> Option<Member> {
-        self.ownership.table().current_member(self.id(), self.incarnation()).cloned()
+        self.ownership
+            .table()
+            .current_member(self.id(), self.incarnation())
+            .cloned()
     }
 
     /// Whether this node has a valid lease.
@@ -214,22 +237,28 @@ impl Node {
     /// Changes the share of the slots relative to other nodes.
     pub fn set_weight(&self, weight: u64) {
         self.local.set_weight(weight);
-        self.gossip.update_metadata(|metadata| metadata.weight = weight);
+        self.gossip
+            .update_metadata(|metadata| metadata.weight = weight);
         self.local.request_registration();
     }
 
     /// Changes the advertised address of this node.
     pub(crate) fn change_address(&self, ip: IpAddr) {
         let address = self.local.set_ip(ip);
-        self.identity.send_modify(|identity| identity.peer_addr = address);
-        self.gossip.update_metadata(|metadata| metadata.client_ip = Some(ip));
+        self.identity
+            .send_modify(|identity| identity.peer_addr = address);
+        self.gossip
+            .update_metadata(|metadata| metadata.client_ip = Some(ip));
         self.gossip.change_address(address);
         self.local.request_registration();
     }
 
-    /// Grants or refuses a lease. Returns the payload of the response as well. A leader that knows a later
-    /// generation than the requester, or the reverse, grants nothing.
-    pub(crate) async fn handle_lease_request(&self, request: LeaseRequest) -> (RpcResponse, Vec<u8>) {
+    /// Grants or refuses a lease. Returns the payload of the response as well. A leader that knows
+    /// a later generation than the requester, or the reverse, grants nothing.
+    pub(crate) async fn handle_lease_request(
+        &self,
+        request: LeaseRequest,
+    ) -> (RpcResponse, Vec<u8>) {
         let (mut response, mut table) = self.lease_grantor.grant(request).await;
         let newest = self.ownership.table();
         if newest.generation > request.table_version.generation {
@@ -241,6 +270,11 @@ impl Node {
             table = None;
         }
         let known = Some(request.table_version);
-        (response, table.map(|table| abridged::encode(&table, known)).unwrap_or_default())
+        (
+            response,
+            table
+                .map(|table| abridged::encode(&table, known))
+                .unwrap_or_default(),
+        )
     }
 }

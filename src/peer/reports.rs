@@ -1,4 +1,5 @@
-//! Fetches the reports of the other members for the [overview](larder_hub::overview), and answers their requests.
+//! Fetches the reports of the other members for the [overview](larder_hub::overview), and answers
+//! their requests.
 
 use std::sync::Arc;
 
@@ -26,7 +27,11 @@ pub(super) async fn fetch_when_wanted(node: Arc<Node>) {
 
 /// The report of a node; `None` if it does not answer, or if its report is malformed.
 async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
-    let reply = node.rpc().call(from, &RpcRequest::GetReport, &[], REPORT_TIMEOUT).await.ok()?;
+    let reply = node
+        .rpc()
+        .call(from, &RpcRequest::GetReport, &[], REPORT_TIMEOUT)
+        .await
+        .ok()?;
     let report = Report::decode(&reply.payload)?;
     Some(Arc::new(Report { id: from, ..report }))
 }
@@ -35,6 +40,9 @@ async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
 pub(super) async fn answer(hub: &Hub) -> (RpcResponse, Vec<u8>) {
     match timeout(REPORT_TIMEOUT, hub.own_report()).await {
         Ok(report) => (RpcResponse::Done, report.encode()),
-        Err(_) => (RpcResponse::Refused("the report is not ready".to_owned()), Vec::new()),
+        Err(_) => (
+            RpcResponse::Refused("the report is not ready".to_owned()),
+            Vec::new(),
+        ),
     }
 }

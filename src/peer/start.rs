@@ -1,4 +1,5 @@
-//! Creates a node and starts its tasks, on any runtime and network: those of the machine, or simulated ones.
+//! Creates a node and starts its tasks, on any runtime and network: those of the machine, or
+//! simulated ones.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +14,8 @@ use super::node::{Node, NodeParts};
 use crate::control::bootstrap::{self, BootstrapContext};
 use crate::control::bootstrap_files::{self, BootstrapFileError};
 use crate::control::{
-    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, reconnect,
-    recovery, registration, status,
+    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes,
+    reconnect, recovery, registration, status,
 };
 use crate::dispatch::RpcServer;
 use crate::events;
@@ -71,7 +72,8 @@ pub struct NodeConfig {
     pub listen: Vec<SocketAddr>,
     /// The advertised address for other nodes.
     pub peer_address: SocketAddr,
-    /// Whether `peer_address`, and the host of `client_address`, follow the address of this machine.
+    /// Whether `peer_address`, and the host of `client_address`, follow the address of this
+    /// machine.
     pub detects_address: bool,
     /// The advertised address for clients.
     pub client_address: ClientAddress,
@@ -90,7 +92,13 @@ impl NodeConfig {
     fn gossip(&self, node_id: NodeId, incarnation: u64, rng_seed: u64) -> GossipConfig {
         let cluster_name = self.cluster_name.clone();
         let peer_addr = self.peer_address;
-        GossipConfig { cluster_name, node_id, incarnation, peer_addr, rng_seed }
+        GossipConfig {
+            cluster_name,
+            node_id,
+            incarnation,
+            peer_addr,
+            rng_seed,
+        }
     }
 
     /// Sets the IP address that clients and other nodes get.
@@ -181,7 +189,8 @@ fn metadata_of(member: &Member) -> NodeMetadata {
 /// Starts a node. Call it on the control thread. The tasks run until the runtimes of `threads` end.
 ///
 /// # Errors
-/// The node cannot listen, or its data directory cannot be used. The text is one line for the operator.
+/// The node cannot listen, or its data directory cannot be used. The text is one line for the
+/// operator.
 pub fn start(
     hub: Arc<Hub>,
     config: NodeConfig,
@@ -189,7 +198,8 @@ pub fn start(
     threads: NodeThreads,
     rng: Rng,
 ) -> LocalBoxFuture<'static, Result<Arc<Node>, StartError>> {
-    // The body of an `async fn` is compiled in the crate that awaits it. The box keeps the node's tasks in this crate.
+    // The body of an `async fn` is compiled in the crate that awaits it. The box keeps the node's
+    // tasks in this crate.
     Box::pin(start_tasks(hub, config, net, threads, rng))
 }
 
@@ -208,32 +218,74 @@ async fn start_tasks(
     {
         node_identity::restore_only_member(dir, levels, saved).map_err(StartError::StateFile)?;
     }
-    let storage = node_identity::open(dir, config.write_mode, levels, hub.clock.wall_ms(), &mut rng)
-        .map_err(StartError::StateFile)?;
+    let storage = node_identity::open(
+        dir,
+        config.write_mode,
+        levels,
+        hub.clock.wall_ms(),
+        &mut rng,
+    )
+    .map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
     let listeners = listen(&*net, &config.listen).await?;
     let member = config.member(id, incarnation, levels);
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
-    let secrets = Secrets { own: &config.cluster_secret, accepted: config.accepted_secret.as_deref() };
-    let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secrets, hub.clock.clone(), threads);
+    let secrets = Secrets {
+        own: &config.cluster_secret,
+        accepted: config.accepted_secret.as_deref(),
+    };
+    let pool = ConnectionPool::new(
+        Arc::clone(&net),
+        identity_changes,
+        secrets,
+        hub.clock.clone(),
+        threads,
+    );
     let rpc = Arc::new(RpcClient::new(pool.clone()));
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
     let gossip_config = config.gossip(id, incarnation, rng.next_u64());
-    let gossip = Gossip::start(gossip_config, pool.clone(), metadata_of(&member), seeds.addresses());
-    let timing = Timing { node_timeout_ms: config.node_timeout_ms, align_pause: crate::tick::time_within_ms };
-    let transport = Arc::new(RpcRaftTransport { rpc: Arc::clone(&rpc) });
-    let consensus =
-        Consensus::open(storage, transport, timing, hub.clock.clone(), Rng::seeded(rng.next_u64())).await;
+    let gossip = Gossip::start(
+        gossip_config,
+        pool.clone(),
+        metadata_of(&member),
+        seeds.addresses(),
+    );
+    let timing = Timing {
+        node_timeout_ms: config.node_timeout_ms,
+        align_pause: crate::tick::time_within_ms,
+    };
+    let transport = Arc::new(RpcRaftTransport {
+        rpc: Arc::clone(&rpc),
+    });
+    let consensus = Consensus::open(
+        storage,
+        transport,
+        timing,
+        hub.clock.clone(),
+        Rng::seeded(rng.next_u64()),
+    )
+    .await;
     let consensus = consensus.map_err(StartError::Consensus)?;
     let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
-    let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), NodeProcess { id, incarnation }, cluster));
+    let ownership = Arc::new(SlotOwnership::new(
+        Arc::clone(&hub),
+        NodeProcess { id, incarnation },
+        cluster,
+    ));
     if let Some(saved) = &config.saved {
         ownership.restore(saved);
     }
-    let requests = hub.cluster.take_requests().ok_or(StartError::AlreadyStarted)?;
-    let dial_requests = hub.cluster.gateway_links.take_dial_requests().ok_or(StartError::AlreadyStarted)?;
+    let requests = hub
+        .cluster
+        .take_requests()
+        .ok_or(StartError::AlreadyStarted)?;
+    let dial_requests = hub
+        .cluster
+        .gateway_links
+        .take_dial_requests()
+        .ok_or(StartError::AlreadyStarted)?;
     tokio::spawn(pool.clone().dial_links(dial_requests));
     let node = Node::new(NodeParts {
         hub: Arc::clone(&hub),
@@ -278,12 +330,25 @@ fn start_seeds(
     has_joined: watch::Receiver<bool>,
     hub: &Hub,
 ) -> Result<Seeds, StartError> {
-    let seeds = config.seeds.iter().map(|seed| Seed::parse(seed, config.peer_address.port()));
-    let seeds = seeds.collect::<Result<Vec<_>, _>>().map_err(StartError::InvalidSeed)?;
-    Ok(Seeds::start(seeds, Arc::new(SystemResolver), has_joined, hub.clock.clone()))
+    let seeds = config
+        .seeds
+        .iter()
+        .map(|seed| Seed::parse(seed, config.peer_address.port()));
+    let seeds = seeds
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(StartError::InvalidSeed)?;
+    Ok(Seeds::start(
+        seeds,
+        Arc::new(SystemResolver),
+        has_joined,
+        hub.clock.clone(),
+    ))
 }
 
-async fn listen(net: &dyn Net, addresses: &[SocketAddr]) -> Result<Vec<Box<dyn PeerListener>>, StartError> {
+async fn listen(
+    net: &dyn Net,
+    addresses: &[SocketAddr],
+) -> Result<Vec<Box<dyn PeerListener>>, StartError> {
     let mut listeners = Vec::new();
     for address in addresses {
         let listener = net.listen(*address).await;
@@ -296,22 +361,35 @@ async fn listen(net: &dyn Net, addresses: &[SocketAddr]) -> Result<Vec<Box<dyn P
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
     let hub = Arc::clone(node.hub());
     let ownership = Arc::clone(node.ownership());
-    hub.keyspace.set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
+    hub.keyspace
+        .set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
     let threads = node.threads();
-    threads.sealing().spawn(sender::seal_changesets(Arc::clone(node)));
-    threads.replication(1).spawn(anti_entropy::run(Arc::clone(node)));
-    threads.replication(1).spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
+    threads
+        .sealing()
+        .spawn(sender::seal_changesets(Arc::clone(node)));
     threads
         .replication(1)
-        .spawn(client_notices::run(Arc::clone(&hub), Arc::clone(ownership.loss_notifier())));
+        .spawn(anti_entropy::run(Arc::clone(node)));
+    threads
+        .replication(1)
+        .spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
+    threads.replication(1).spawn(client_notices::run(
+        Arc::clone(&hub),
+        Arc::clone(ownership.loss_notifier()),
+    ));
     let queues = Arc::new(PeerQueues::default());
-    threads.replication(1).spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
+    threads
+        .replication(1)
+        .spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
     tokio::spawn(Arc::clone(&node.tables().batches).run(node.consensus().clone()));
     tokio::spawn(reconnect::run(Arc::clone(node)));
     tokio::spawn(links::watch(Arc::clone(node)));
-    tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
+    tokio::spawn(recovery::fence_old_generation(
+        node.consensus().clone(),
+        Arc::clone(&ownership),
+    ));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
     tokio::spawn(expiry::watch(hub, Arc::clone(&ownership), node.process()));
     tokio::spawn(in_sync::run(Arc::clone(node)));
@@ -329,27 +407,38 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));
-    tokio::spawn(publish_vote_failure(node.consensus().clone(), node.gossip().clone()));
+    tokio::spawn(publish_vote_failure(
+        node.consensus().clone(),
+        node.gossip().clone(),
+    ));
     tokio::spawn(admin::run_requests(Arc::clone(node), requests));
 }
 
-/// Creates or finds the cluster. A node that cannot save a promise stops, as it might break the promise.
+/// Creates or finds the cluster. A node that cannot save a promise stops, as it might break the
+/// promise.
 async fn run_bootstrap(hub: Arc<Hub>, context: BootstrapContext) {
     if let Err(error) = bootstrap::run(context).await {
         tracing::error!("{error}");
-        hub.shutdown_signal.request(ShutdownMode::Immediate, "failed cluster start");
+        hub.shutdown_signal
+            .request(ShutdownMode::Immediate, "failed cluster start");
     }
 }
 
-/// Adds the cluster's id and format level to the identity for peers, and the level to the state file.
+/// Adds the cluster's id and format level to the identity for peers, and the level to the state
+/// file.
 async fn follow_cluster(node: Arc<Node>, joined: watch::Sender<bool>) {
     let mut tables = node.ownership().subscribe();
-    while let Ok(table) =
-        tables.wait_for(|table| table.cluster.is_bootstrapped()).await.map(|table| table.clone())
+    while let Ok(table) = tables
+        .wait_for(|table| table.cluster.is_bootstrapped())
+        .await
+        .map(|table| table.clone())
     {
         joined.send_replace(true);
         node.identity().send_if_modified(|identity| {
-            let levels = FormatLevels { oldest: identity.levels.oldest.max(table.level), ..identity.levels };
+            let levels = FormatLevels {
+                oldest: identity.levels.oldest.max(table.level),
+                ..identity.levels
+            };
             let differs = identity.cluster != table.cluster || identity.levels != levels;
             identity.cluster = table.cluster;
             identity.levels = levels;
@@ -362,8 +451,8 @@ async fn follow_cluster(node: Arc<Node>, joined: watch::Sender<bool>) {
     }
 }
 
-/// Announces that this node cannot vote at present. It still looks alive, so the leader would keep it as a
-/// voter.
+/// Announces that this node cannot vote at present. It still looks alive, so the leader would keep
+/// it as a voter.
 async fn publish_vote_failure(consensus: Consensus, gossip: Gossip) {
     let mut status = consensus.status();
     loop {

@@ -1,7 +1,9 @@
-//! Client for the cluster's slot table: submits changes to the leader, and fetches and installs newer tables.
+//! Client for the cluster's slot table: submits changes to the leader, and fetches and installs
+//! newer tables.
 //!
-//! Each node can submit changes. The Raft leader commits them, and sends the new table to all members. A node
-//! that missed a table learns of it by gossip or with its next lease, and fetches it.
+//! Each node can submit changes. The Raft leader commits them, and sends the new table to all
+//! members. A node that missed a table learns of it by gossip or with its next lease, and fetches
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +68,11 @@ impl TableClient {
             self.leader_hint.leader_or_any(|| {
                 let members = self.member_ids();
                 let view = self.gossip.view().borrow().clone();
-                if members.is_empty() { view.alive().map(|peer| peer.id).collect() } else { members }
+                if members.is_empty() {
+                    view.alive().map(|peer| peer.id).collect()
+                } else {
+                    members
+                }
             })
         })
     }
@@ -77,26 +83,33 @@ impl TableClient {
     }
 
     fn member_ids(&self) -> Vec<NodeId> {
-        self.ownership.table().present().map(|member| member.id).collect()
+        self.ownership
+            .table()
+            .present()
+            .map(|member| member.id)
+            .collect()
     }
 
     fn remote_leader(&self) -> Option<NodeId> {
-        self.probable_leader().filter(|leader| *leader != self.own_id)
+        self.probable_leader()
+            .filter(|leader| *leader != self.own_id)
     }
 
-    /// Submits a change to the leader, wherever it is. Returns the version of the slot table that includes
-    /// the change.
+    /// Submits a change to the leader, wherever it is. Returns the version of the slot table that
+    /// includes the change.
     ///
     /// # Errors The change was rejected, or its outcome is unknown.
     pub async fn submit(&self, change: TableChange) -> Result<u64, SubmitError> {
         let deadline_ns = self.clock.boot_ns() + SUBMIT_TIMEOUT_MS * 1_000_000;
         while self.clock.boot_ns() < deadline_ns {
-            // A former voter may campaign for ever without knowing it. So this node proposes only as the
-            // leader.
+            // A former voter may campaign for ever without knowing it. So this node proposes only
+            // as the leader.
             if self.consensus.status().borrow().is_leader {
                 match self.batches.propose(&self.consensus, change.clone()).await {
                     Ok(result) => return result.map_err(SubmitError::Rejected),
-                    Err(ProposeError::Lost | ProposeError::Timeout) => return Err(SubmitError::NoLeader),
+                    Err(ProposeError::Lost | ProposeError::Timeout) => {
+                        return Err(SubmitError::NoLeader);
+                    }
                     Err(ProposeError::NotLeader { leader }) => {
                         self.leader_hint.set_leader(self.own_id, leader)
                     }
@@ -104,7 +117,9 @@ impl TableClient {
             }
             if let Some(leader) = self.remote_leader() {
                 match self.send_proposal(leader, &change).await {
-                    Some(RpcResponse::Proposed(result)) => return result.map_err(SubmitError::Rejected),
+                    Some(RpcResponse::Proposed(result)) => {
+                        return result.map_err(SubmitError::Rejected);
+                    }
                     Some(RpcResponse::NotLeader(hint)) => self.leader_hint.set_leader(leader, hint),
                     Some(_) => return Err(SubmitError::NoLeader),
                     None => self.leader_hint.set_leader(leader, None),
@@ -115,37 +130,57 @@ impl TableClient {
         Err(SubmitError::NoLeader)
     }
 
-    /// Sends a change to the leader, or through another voter if the leader is unreachable (R11). A primary keeps its
-    /// lease in that case, and its replies would wait for the leader's replicas until the link is back.
+    /// Sends a change to the leader, or through another voter if the leader is unreachable (R11). A
+    /// primary keeps its lease in that case, and its replies would wait for the leader's replicas
+    /// until the link is back.
     async fn send_proposal(&self, leader: NodeId, change: &TableChange) -> Option<RpcResponse> {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        match self.rpc.call(leader, &RpcRequest::Propose(change.clone()), &[], timeout).await {
+        match self
+            .rpc
+            .call(leader, &RpcRequest::Propose(change.clone()), &[], timeout)
+            .await
+        {
             Ok(reply) => return Some(reply.response),
             Err(error) => tracing::debug!("cannot submit a slot table change: {error}"),
         }
         let relay = self.leader_hint.relay().filter(|relay| *relay != leader)?;
-        let reply = self.rpc.call(relay, &RpcRequest::RelayProposal(change.clone()), &[], timeout).await;
+        let reply = self
+            .rpc
+            .call(
+                relay,
+                &RpcRequest::RelayProposal(change.clone()),
+                &[],
+                timeout,
+            )
+            .await;
         reply.ok().map(|reply| reply.response)
     }
 
-    /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table may never
-    /// arrive.
+    /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table
+    /// may never arrive.
     pub(crate) async fn wait_for_version(&self, version: u64) {
         let mut tables = self.ownership.subscribe();
         let wait = tables.wait_for(|table| table.version >= version);
-        if timeout(Duration::from_millis(ARRIVAL_MS), wait).await.is_err() {
+        if timeout(Duration::from_millis(ARRIVAL_MS), wait)
+            .await
+            .is_err()
+        {
             self.refresh().await;
         }
     }
 
-    /// Sends this node's table to the present members, and waits until each has it or has failed to respond. Those get
-    /// it with their next lease.
+    /// Sends this node's table to the present members, and waits until each has it or has failed to
+    /// respond. Those get it with their next lease.
     pub(crate) async fn share(&self) {
         let table = self.ownership.table();
         let encoded: Arc<[u8]> = abridged::encode(&table, Some(table.full_version())).into();
         let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let mut requests = JoinSet::new();
-        for id in table.present().map(|member| member.id).filter(|id| *id != self.own_id) {
+        for id in table
+            .present()
+            .map(|member| member.id)
+            .filter(|id| *id != self.own_id)
+        {
             let rpc = Arc::clone(&self.rpc);
             let encoded = Arc::clone(&encoded);
             let table = Arc::clone(&table);
@@ -164,7 +199,8 @@ impl TableClient {
     /// Asks the probable leader for a newer table.
     pub(crate) async fn refresh(&self) {
         if let Some(leader) = self.remote_leader() {
-            self.fetch(leader, self.ownership.table().full_version()).await;
+            self.fetch(leader, self.ownership.table().full_version())
+                .await;
         }
         sleep(Duration::from_millis(RETRY_MS)).await;
     }
@@ -172,7 +208,18 @@ impl TableClient {
     /// Asks a node for a table later than `version`, and installs it.
     pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, &[], timeout).await {
+        match self
+            .rpc
+            .call(
+                from,
+                &RpcRequest::FetchTable {
+                    newer_than: version,
+                },
+                &[],
+                timeout,
+            )
+            .await
+        {
             Ok(reply) if reply.response == RpcResponse::Table => {
                 if let Some(table) = self.decode(&reply.payload) {
                     self.install(table);
@@ -183,7 +230,8 @@ impl TableClient {
         }
     }
 
-    /// Decodes a table from another node. An [abridged] one is completed from the table of this node.
+    /// Decodes a table from another node. An [abridged] one is completed from the table of this
+    /// node.
     pub fn decode(&self, payload: &[u8]) -> Option<Arc<SlotTable>> {
         abridged::decode(payload, &self.ownership.table()).map(Arc::new)
     }
@@ -199,13 +247,14 @@ impl TableClient {
         }
     }
 
-    /// Takes over the addresses that have changed in the table, and those of members that gossip does not
-    /// see. For all others gossip is more up to date.
+    /// Takes over the addresses that have changed in the table, and those of members that gossip
+    /// does not see. For all others gossip is more up to date.
     fn update_addresses(&self, before: &SlotTable, table: &SlotTable) {
         let view = self.gossip.view().borrow().clone();
         for member in &table.members {
-            let has_changed =
-                before.member(member.id).is_some_and(|known| known.peer_address != member.peer_address);
+            let has_changed = before
+                .member(member.id)
+                .is_some_and(|known| known.peer_address != member.peer_address);
             let is_alive = view.peers.get(&member.id).is_some_and(|peer| peer.alive);
             if has_changed || !is_alive {
                 self.rpc.set_address(member.id, member.peer_address);

@@ -1,5 +1,5 @@
-//! Cooperative scheduling on the threads of a node. Leases and replies to clients depend on them, so no task may block
-//! one for long.
+//! Cooperative scheduling on the threads of a node. Leases and replies to clients depend on them,
+//! so no task may block one for long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(crate) async fn wait_for_shards(keyspace: &Keyspace, shards: ShardSet) {
     }
 }
 
-/// Waits while the next records would evict keys that a new dictionary may save. That happens at most once each time the
-/// node becomes full, and takes about 0.2 s.
+/// Waits while the next records would evict keys that a new dictionary may save. That happens at
+/// most once each time the node becomes full, and takes about 0.2 s.
 pub(crate) async fn wait_for_training(keyspace: &Arc<Keyspace>) {
     while keyspace.awaits_training(PART_BYTES) {
         sleep(TRAINING_WAIT).await;
@@ -41,6 +41,8 @@ pub(crate) async fn wait_for_training(keyspace: &Arc<Keyspace>) {
 }
 
 /// Runs `work` on another thread, and waits for its result. A panic continues in the caller.
-pub(crate) async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
+pub(crate) async fn run_blocking<R: Send + 'static>(
+    work: impl FnOnce() -> R + Send + 'static,
+) -> R {
     task_result(tokio::task::spawn_blocking(work).await).await
 }

@@ -1,5 +1,6 @@
-//! Asks the [witnesses](larder_cluster::slot_table::witnesses) for the gateway's reads from replicas, and answers the
-//! questions of other nodes. No message is sent while all primaries answer.
+//! Asks the [witnesses](larder_cluster::slot_table::witnesses) for the gateway's reads from
+//! replicas, and answers the questions of other nodes. No message is sent while all primaries
+//! answer.
 //!
 //! Each member has at most one open request, so one that does not respond delays no other.
 
@@ -16,7 +17,8 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::Statement;
 use larder_hub::cluster::witnesses::Audience;
 
-/// Pause before a member is asked again, so that a flood of reads leaves the control threads time for leases.
+/// Pause before a member is asked again, so that a flood of reads leaves the control threads time
+/// for leases.
 const PAUSE_MS: u64 = 1;
 /// The same after a request without a statement.
 const FAILURE_PAUSE_MS: u64 = 50;
@@ -40,7 +42,11 @@ pub(crate) async fn ask_when_wanted(node: Arc<Node>) {
         last_asked.retain(|id, _| table.member(*id).is_some());
         witnesses.retain(|id| table.member(id).is_some());
         for id in table.present().map(|member| member.id) {
-            let audience = if voters.contains(&id) { Audience::Voters } else { Audience::Members };
+            let audience = if voters.contains(&id) {
+                Audience::Voters
+            } else {
+                Audience::Members
+            };
             let question = witnesses.last_question(audience);
             let last = last_asked.entry(id).or_default();
             if *last < question && busy.insert(id) {
@@ -54,8 +60,16 @@ pub(crate) async fn ask_when_wanted(node: Arc<Node>) {
 
 /// Records the statement of a member. Returns its id when it may be asked again.
 async fn ask(node: Arc<Node>, id: NodeId, question: u64) -> NodeId {
-    let statement = if id == node.id() { Some(own_statement(&node)) } else { fetch(&node, id).await };
-    let pause_ms = if statement.is_some() { PAUSE_MS } else { FAILURE_PAUSE_MS };
+    let statement = if id == node.id() {
+        Some(own_statement(&node))
+    } else {
+        fetch(&node, id).await
+    };
+    let pause_ms = if statement.is_some() {
+        PAUSE_MS
+    } else {
+        FAILURE_PAUSE_MS
+    };
     if let Some(statement) = statement {
         node.hub().cluster.witnesses.record(id, question, statement);
     }
@@ -66,12 +80,21 @@ async fn ask(node: Arc<Node>, id: NodeId, question: u64) -> NodeId {
 /// The statement of another node.
 async fn fetch(node: &Node, id: NodeId) -> Option<Statement> {
     let timeout = Duration::from_nanos(node.local().lease_ns());
-    let reply = node.rpc().call(id, &RpcRequest::GetStatement, &[], timeout).await.ok()?;
-    let RpcResponse::Statement(statement) = reply.response else { return None };
+    let reply = node
+        .rpc()
+        .call(id, &RpcRequest::GetStatement, &[], timeout)
+        .await
+        .ok()?;
+    let RpcResponse::Statement(statement) = reply.response else {
+        return None;
+    };
     Some(statement)
 }
 
 /// The statement of this node.
 pub(crate) fn own_statement(node: &Node) -> Statement {
-    Statement { log_end: node.consensus().log_end(), copies: node.ownership().replica_slots().to_ranges() }
+    Statement {
+        log_end: node.consensus().log_end(),
+        copies: node.ownership().replica_slots().to_ranges(),
+    }
 }

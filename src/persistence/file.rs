@@ -1,5 +1,5 @@
-//! Replaces a snapshot file. The new one is written beside it, synced and renamed, so a crash or a full disk never
-//! harms the last one.
+//! Replaces a snapshot file. The new one is written beside it, synced and renamed, so a crash or a
+//! full disk never harms the last one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,8 +15,8 @@ use larder_base::text::human_memory;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::SavePace;
 
-/// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty pages count
-/// towards a container's memory.
+/// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty
+/// pages count towards a container's memory.
 const SYNC_BYTES: usize = 16 << 20;
 /// Attempts of a snapshot that FLUSHDB, SWAPDB or the first TTL of a hash field interrupts.
 const ATTEMPTS: usize = 3;
@@ -33,14 +33,21 @@ pub struct ReplacingFile {
 }
 
 impl ReplacingFile {
-    /// Creates `path` with the suffix `.tmp`, for its owner only. It replaces the remains of a crash.
+    /// Creates `path` with the suffix `.tmp`, for its owner only. It replaces the remains of a
+    /// crash.
     ///
     /// # Errors
     /// The file cannot be created, or another process writes it.
     pub fn create(path: &Path, pace: SavePace) -> io::Result<Self> {
         let temporary = with_suffix(path, ".tmp");
         let file = create(&temporary)?;
-        Ok(Self { file, path: path.to_owned(), temporary: Some(temporary), pace, unsynced_bytes: 0 })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            temporary: Some(temporary),
+            pace,
+            unsynced_bytes: 0,
+        })
     }
 
     /// Syncs the file, and gives it its name.
@@ -83,7 +90,8 @@ impl Drop for ReplacingFile {
     }
 }
 
-/// Saves the RDB file or the restart file in `dir`, if there is one, and reports it in the status and the log.
+/// Saves the RDB file or the restart file in `dir`, if there is one, and reports it in the status
+/// and the log.
 ///
 /// # Errors
 /// One line for the operator. The last snapshot is unchanged.
@@ -92,11 +100,16 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     let Some((rdb_path, restart_path)) = config.snapshot_path().zip(config.restart_path()) else {
         return Ok(());
     };
-    let path = if recipient == Recipient::Successor { &restart_path } else { &rdb_path };
+    let path = if recipient == Recipient::Successor {
+        &restart_path
+    } else {
+        &rdb_path
+    };
     let started_ms = hub.clock.wall_ms();
     let changes = hub.stats.changes();
-    let total_keys =
-        (0..hub.config.load().databases as usize).map(|db| hub.keyspace.entries(db) as u64).sum();
+    let total_keys = (0..hub.config.load().databases as usize)
+        .map(|db| hub.keyspace.entries(db) as u64)
+        .sum();
     {
         let save = &mut hub.persistence.status().save;
         save.total_keys = total_keys;
@@ -106,7 +119,8 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
         file.commit()?;
-        // The restart file is outdated now. That of a cluster node is removed when the cluster has decided on its keys.
+        // The restart file is outdated now. That of a cluster node is removed when the cluster has
+        // decided on its keys.
         if recipient == Recipient::Anyone
             && hub.cluster.is_enabled() == options.node.is_some()
             && restart_path.exists()
@@ -122,10 +136,13 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
             result = attempt();
         }
     }
-    // A node never loads an earlier snapshot, so that must not take the room of the one of its shutdown.
+    // A node never loads an earlier snapshot, so that must not take the room of the one of its
+    // shutdown.
     let result = match result {
         Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {
-            fs::remove_file(&rdb_path).map_err(|_| error).and_then(|()| attempt())
+            fs::remove_file(&rdb_path)
+                .map_err(|_| error)
+                .and_then(|()| attempt())
         }
         result => result,
     };

@@ -1,5 +1,6 @@
-//! Starts the work that `hub::persistence` requests, each on a thread of its own: snapshots in `dir`, snapshots for
-//! clients, and the replication of a Redis. It also checks the conditions of `save`.
+//! Starts the work that `hub::persistence` requests, each on a thread of its own: snapshots in
+//! `dir`, snapshots for clients, and the replication of a Redis. It also checks the conditions of
+//! `save`.
 
 use std::io;
 use std::sync::Arc;
@@ -53,9 +54,13 @@ impl JobRunner {
             replication: None,
             senders: Vec::new(),
         };
-        let thread =
-            spawn("larder-persist", move || jobs.run()).context("cannot start the thread for snapshots")?;
-        Ok(Self { hub: Arc::clone(hub), is_stopping, thread })
+        let thread = spawn("larder-persist", move || jobs.run())
+            .context("cannot start the thread for snapshots")?;
+        Ok(Self {
+            hub: Arc::clone(hub),
+            is_stopping,
+            thread,
+        })
     }
 
     /// Cancels all work, and waits for its end.
@@ -87,7 +92,13 @@ impl Jobs {
             self.start_save();
             self.start_senders();
             self.start_replication();
-            self.hub.persistence.wait_for_request(if self.awaits_thread() { THREAD_CHECK } else { CHECK });
+            self.hub
+                .persistence
+                .wait_for_request(if self.awaits_thread() {
+                    THREAD_CHECK
+                } else {
+                    CHECK
+                });
         }
         if let Some((_, link)) = &self.replication {
             link.progress.is_cancelled.store(true, Ordering::Release);
@@ -102,23 +113,34 @@ impl Jobs {
     /// Whether a snapshot is running, or the replication of the next primary has yet to start.
     fn awaits_thread(&self) -> bool {
         let primary = self.hub.persistence.status().primary.clone();
-        let is_started = |link| self.replication.as_ref().is_some_and(|(_, known)| Arc::ptr_eq(known, &link));
+        let is_started = |link| {
+            self.replication
+                .as_ref()
+                .is_some_and(|(_, known)| Arc::ptr_eq(known, &link))
+        };
         self.save.is_some() || !primary.is_none_or(is_started)
     }
 
-    /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that a crash does not bring
-    /// the keys back.
+    /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that
+    /// a crash does not bring the keys back.
     fn needs_snapshot(&self, now_ms: u64) -> bool {
         let config = self.hub.config.load();
         let save = self.hub.persistence.status().save.clone();
         let is_resting = save.error.is_some()
-            && save.last_attempt.is_some_and(|(_, ended_ms)| now_ms < ended_ms + RETRY_MS);
-        if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading) {
+            && save
+                .last_attempt
+                .is_some_and(|(_, ended_ms)| now_ms < ended_ms + RETRY_MS);
+        if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading)
+        {
             return false;
         }
-        let seconds = now_ms.saturating_sub(save.succeeded_ms.max(self.hub.process.started_ms)) / 1000;
+        let seconds =
+            now_ms.saturating_sub(save.succeeded_ms.max(self.hub.process.started_ms)) / 1000;
         save.is_flushed
-            || config.save.is_reached(seconds, self.hub.stats.changes().saturating_sub(save.saved_changes))
+            || config.save.is_reached(
+                seconds,
+                self.hub.stats.changes().saturating_sub(save.saved_changes),
+            )
     }
 
     fn start_save(&mut self) {
@@ -126,26 +148,45 @@ impl Jobs {
             return;
         }
         let now_ms = self.hub.clock.wall_ms();
-        if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        if self
+            .save
+            .as_ref()
+            .is_some_and(|thread| !thread.is_finished())
+        {
             return;
         }
         self.save = None;
         if self.needs_snapshot(now_ms) {
-            self.hub.persistence.request_save(SavePace::Background, now_ms);
+            self.hub
+                .persistence
+                .request_save(SavePace::Background, now_ms);
         }
-        let Some((_, pace)) = self.hub.persistence.status().save.running else { return };
+        let Some((_, pace)) = self.hub.persistence.status().save.running else {
+            return;
+        };
         let hub = Arc::clone(&self.hub);
         let is_stopping = Arc::clone(&self.is_stopping);
         self.save = spawn("larder-save", move || {
             let progress = |keys| {
                 hub.persistence.status().save.saved_keys = keys;
                 // A snapshot of a primary that is half loaded must not replace a complete one.
-                let must_end =
-                    is_stopping.load(Ordering::Acquire) || hub.persistence.has(Restriction::Loading);
-                if must_end { Err(io::Error::other("the server is stopping or loading")) } else { Ok(()) }
+                let must_end = is_stopping.load(Ordering::Acquire)
+                    || hub.persistence.has(Restriction::Loading);
+                if must_end {
+                    Err(io::Error::other("the server is stopping or loading"))
+                } else {
+                    Ok(())
+                }
             };
-            let saved =
-                file::save(&hub, Recipient::Anyone, SaveOptions { pace, node: None, progress: &progress });
+            let saved = file::save(
+                &hub,
+                Recipient::Anyone,
+                SaveOptions {
+                    pace,
+                    node: None,
+                    progress: &progress,
+                },
+            );
             saved.unwrap_or_else(|reason| error!("{reason:#}"));
         });
     }
@@ -153,19 +194,28 @@ impl Jobs {
     fn start_senders(&mut self) {
         self.senders.retain(|thread| !thread.is_finished());
         let receivers = self.hub.persistence.status().receivers.clone();
-        for receiver in receivers.into_iter().filter(|receiver| !receiver.is_served.load(Ordering::Relaxed)) {
+        for receiver in receivers
+            .into_iter()
+            .filter(|receiver| !receiver.is_served.load(Ordering::Relaxed))
+        {
             let hub = Arc::clone(&self.hub);
             let is_stopping = Arc::clone(&self.is_stopping);
             let served = Arc::clone(&receiver);
-            let thread = spawn("larder-sync", move || serve::send_snapshot(&hub, &served, &is_stopping));
-            receiver.is_served.store(thread.is_some(), Ordering::Relaxed);
+            let thread = spawn("larder-sync", move || {
+                serve::send_snapshot(&hub, &served, &is_stopping)
+            });
+            receiver
+                .is_served
+                .store(thread.is_some(), Ordering::Relaxed);
             self.senders.extend(thread);
         }
     }
 
     /// Starts the replication of a new primary, after that of the last one has ended.
     fn start_replication(&mut self) {
-        let Some(link) = self.hub.persistence.status().primary.clone() else { return };
+        let Some(link) = self.hub.persistence.status().primary.clone() else {
+            return;
+        };
         if self
             .replication
             .as_ref()
@@ -175,7 +225,7 @@ impl Jobs {
         }
         let hub = Arc::clone(&self.hub);
         let followed = Arc::clone(&link);
-        self.replication =
-            spawn("larder-replica", move || local::replicate(&hub, &followed)).map(|thread| (thread, link));
+        self.replication = spawn("larder-replica", move || local::replicate(&hub, &followed))
+            .map(|thread| (thread, link));
     }
 }

@@ -1,7 +1,8 @@
 //! Loads a snapshot on as many threads as there are workers. Clients are served during that time.
 //!
-//! Larder's own files are verified section by section. Those of other programs have one checksum, so they are read
-//! twice: no key of a damaged one can be trusted. A load never fails. Its summary names all keys that it left out.
+//! Larder's own files are verified section by section. Those of other programs have one checksum,
+//! so they are read twice: no key of a damaged one can be trusted. A load never fails. Its summary
+//! names all keys that it left out.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -51,7 +52,8 @@ pub(crate) struct Loaded {
     pub skipped: SkippedKeys,
     /// The reason why the file was not read to its end.
     pub error: Option<String>,
-    /// The file is older than the last writes of its cluster, as far as this node can tell. No key was loaded.
+    /// The file is older than the last writes of its cluster, as far as this node can tell. No key
+    /// was loaded.
     pub is_outdated: bool,
     /// A node has written the file in a format that this release does not read. No key was loaded.
     pub unknown_level: Option<UnknownLevel>,
@@ -105,8 +107,8 @@ struct LoadOrder {
     logged_ms: u64,
 }
 
-/// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have written. A cluster node loads only a file that a
-/// node wrote at its shutdown.
+/// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have
+/// written. A cluster node loads only a file that a node wrote at its shutdown.
 pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     let config = hub.config.load();
     let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
@@ -115,18 +117,33 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     };
     let parts = match open(file, bytes, item_max_bytes) {
         Ok(parts) => parts,
-        Err(error) => return Loaded { error: Some(error.to_string()), ..Loaded::default() },
+        Err(error) => {
+            return Loaded {
+                error: Some(error.to_string()),
+                ..Loaded::default()
+            };
+        }
     };
     let is_own = matches!(parts, Parts::Own(_));
     let mut loaded = Loaded::default();
     let mut dictionaries = Dictionaries::default();
-    let head = if is_own { read_head(file, bytes) } else { Vec::new() };
+    let head = if is_own {
+        read_head(file, bytes)
+    } else {
+        Vec::new()
+    };
     if hub.cluster.is_enabled() {
-        match field(&head, NODE_FIELD)
-            .map_or(Ok(None), |value| SavedNode::decode(value, config.format_levels()))
-        {
+        match field(&head, NODE_FIELD).map_or(Ok(None), |value| {
+            SavedNode::decode(value, config.format_levels())
+        }) {
             Ok(Some(node)) => loaded.node = Some(node),
-            other => return Loaded { is_outdated: true, unknown_level: other.err(), ..loaded },
+            other => {
+                return Loaded {
+                    is_outdated: true,
+                    unknown_level: other.err(),
+                    ..loaded
+                };
+            }
         }
     }
     // The dictionaries must come before any key.
@@ -140,7 +157,10 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         thresholds: thresholds(&config),
         databases: config.databases,
         parts: Mutex::new(Some((parts, 0))),
-        order: Mutex::new(LoadOrder { logged_ms: hub.clock.wall_ms(), ..LoadOrder::default() }),
+        order: Mutex::new(LoadOrder {
+            logged_ms: hub.clock.wall_ms(),
+            ..LoadOrder::default()
+        }),
         loaded: Mutex::new(loaded),
         dictionaries,
     };
@@ -162,14 +182,22 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     load_functions(hub, loader.loaded.into_inner())
 }
 
-/// The state of the cluster node that wrote a file at its shutdown. It reads only the first section.
+/// The state of the cluster node that wrote a file at its shutdown. It reads only the first
+/// section.
 pub(crate) fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
-    SavedNode::decode(field(&read_head(file, bytes), NODE_FIELD)?, hub.config.load().format_levels()).ok()?
+    SavedNode::decode(
+        field(&read_head(file, bytes), NODE_FIELD)?,
+        hub.config.load().format_levels(),
+    )
+    .ok()?
 }
 
-/// The names and values of the auxiliary fields at the start of one of Larder's files. There are none if that is damaged.
+/// The names and values of the auxiliary fields at the start of one of Larder's files. There are
+/// none if that is damaged.
 fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let Ok(Parts::Own(mut sections)) = open(file, bytes, ITEM_MAX_BYTES_MIN) else { return Vec::new() };
+    let Ok(Parts::Own(mut sections)) = open(file, bytes, ITEM_MAX_BYTES_MIN) else {
+        return Vec::new();
+    };
     let intact = (0..RESTART_HEAD_SECTIONS).find_map(|_| sections.next_section().ok()??.verify());
     let mut fields = Vec::new();
     for item in intact.iter().flat_map(|(_, batch)| batch.items()) {
@@ -181,11 +209,13 @@ fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn field<'a>(head: &'a [(Vec<u8>, Vec<u8>)], wanted: &str) -> Option<&'a [u8]> {
-    head.iter().find(|(name, _)| name == wanted.as_bytes()).map(|(_, value)| &value[..])
+    head.iter()
+        .find(|(name, _)| name == wanted.as_bytes())
+        .map(|(_, value)| &value[..])
 }
 
-/// The file in `dir` that a start loads: the restart file, unless Redis or an operator has put another RDB file beside it. A cluster
-/// node would not load that one. `None` without `dir`.
+/// The file in `dir` that a start loads: the restart file, unless Redis or an operator has put
+/// another RDB file beside it. A cluster node would not load that one. `None` without `dir`.
 pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
     let rdb_path = config.snapshot_path()?;
     let restart_path = config.restart_path()?;
@@ -198,51 +228,81 @@ pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
         if field(&head, REPLACED_FIELD).map_or(is_older, |replaced| replaced != present) {
             return Some(true);
         }
-        // The same RDB file may have been put back. The times tell that, unless the restart file itself is a later copy.
+        // The same RDB file may have been put back. The times tell that, unless the restart file
+        // itself is a later copy.
         let saved_seconds: u64 = str::from_utf8(field(&head, "ctime")?).ok()?.parse().ok()?;
-        let is_original =
-            metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs() <= saved_seconds;
+        let is_original = metadata
+            .created()
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()?
+            .as_secs()
+            <= saved_seconds;
         Some(is_original && is_older)
     };
-    Some(if !restart_path.exists() || is_outdated() == Some(true) { rdb_path } else { restart_path })
+    Some(if !restart_path.exists() || is_outdated() == Some(true) {
+        rdb_path
+    } else {
+        restart_path
+    })
 }
 
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
     let read = |from: u64, length: usize| {
         let mut part = Vec::new();
-        FileReader(file, from).take((length as u64).min(bytes - from)).read_to_end(&mut part).map(|_| part)
+        FileReader(file, from)
+            .take((length as u64).min(bytes - from))
+            .read_to_end(&mut part)
+            .map(|_| part)
     };
     let start = read(0, section::START_BYTES)?;
-    let end = read(bytes.saturating_sub(section::END_BYTES as u64), section::END_BYTES)?;
+    let end = read(
+        bytes.saturating_sub(section::END_BYTES as u64),
+        section::END_BYTES,
+    )?;
     let ids = [section::id_at_start(&start), section::id_at_end(&end)];
     if ids[0].is_none() {
-        // The last value of another program's file may look like a trailer, so this check comes first.
+        // The last value of another program's file may look like a trailer, so this check comes
+        // first.
         match verify_whole(file, bytes, &start, &end) {
-            Ok(()) => return BatchReader::open(FileReader(file, 0), item_max_bytes).map(Parts::Other),
+            Ok(()) => {
+                return BatchReader::open(FileReader(file, 0), item_max_bytes).map(Parts::Other);
+            }
             Err(error) if ids[1].is_none() => return Err(error),
             Err(_) => {}
         }
     }
-    Ok(Parts::Own(SectionReader::new(FileReader(file, 0), ids, item_max_bytes)))
+    Ok(Parts::Own(SectionReader::new(
+        FileReader(file, 0),
+        ids,
+        item_max_bytes,
+    )))
 }
 
 /// Verifies the checksum of a file with this start and end.
 fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(), ReadError> {
     let format = Format::parse(start.get(..HEADER_BYTES).unwrap_or_default())?;
     let stored = end.last_chunk().map(|stored| u64::from_le_bytes(*stored));
-    let Some(stored) = stored.filter(|stored| format.has_checksum && *stored != 0) else { return Ok(()) };
+    let Some(stored) = stored.filter(|stored| format.has_checksum && *stored != 0) else {
+        return Ok(());
+    };
     let mut reader = FileReader(file, 0).take(bytes - size_of::<u64>() as u64);
     let mut buffer = vec![0; STEP_BYTES];
     let mut sum = 0;
     while let read @ 1.. = reader.read(&mut buffer)? {
         sum = continue_crc64(sum, &buffer[..read]);
     }
-    if sum == stored { Ok(()) } else { Err(FormatError::Checksum.into()) }
+    if sum == stored {
+        Ok(())
+    } else {
+        Err(FormatError::Checksum.into())
+    }
 }
 
 fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
     let mut client = ImportClient::new(Arc::clone(hub));
-    // The libraries of a cluster come with the slot table. Those of the file may have been deleted since.
+    // The libraries of a cluster come with the slot table. Those of the file may have been deleted
+    // since.
     if hub.cluster.is_enabled() {
         loaded.functions.clear();
     }
@@ -259,12 +319,16 @@ fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
 impl Loader<'_> {
     /// Loads the next part. Returns false at the end.
     fn load_next(&self) -> bool {
-        let Some((number, part)) = self.next_part() else { return false };
+        let Some((number, part)) = self.next_part() else {
+            return false;
+        };
         let (trailer, batch) = match part {
             Part::Section(section) => section.verify().unzip(),
             Part::Batch(batch) => (None, Some(batch)),
         };
-        let counts = batch.map(|batch| self.load_batch(&batch)).unwrap_or_default();
+        let counts = batch
+            .map(|batch| self.load_batch(&batch))
+            .unwrap_or_default();
         let delay_us = self.hub.config.load().debug_load_delay;
         thread::sleep(Duration::from_micros(delay_us * counts.keys));
         self.record(number, trailer, counts);
@@ -276,10 +340,15 @@ impl Loader<'_> {
         let (parts, taken) = guard.as_mut()?;
         let (next, position) = match parts {
             Parts::Own(own) => (
-                own.next_section().map(|next| next.map(Part::Section)).map_err(ReadError::Io),
+                own.next_section()
+                    .map(|next| next.map(Part::Section))
+                    .map_err(ReadError::Io),
                 own.position(),
             ),
-            Parts::Other(other) => (other.next_batch().map(|next| next.map(Part::Batch)), other.position()),
+            Parts::Other(other) => (
+                other.next_batch().map(|next| next.map(Part::Batch)),
+                other.position(),
+            ),
         };
         self.hub.persistence.status().load.loaded_bytes = position;
         *taken += 1;
@@ -308,7 +377,9 @@ impl Loader<'_> {
         };
         for item in batch.items() {
             match item {
-                Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
+                Ok((db, Item::Key(_))) if db >= self.databases => {
+                    skip(&format!("database {db}"), 1)
+                }
                 Ok((_, Item::Key(key))) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }
@@ -331,9 +402,13 @@ impl Loader<'_> {
                     }
                 }
                 Ok((_, Item::Unsupported(name))) => skip(&format!("type {name}"), 1),
-                Ok((_, Item::Function(source))) => self.loaded.lock().functions.push(source.into_owned()),
+                Ok((_, Item::Function(source))) => {
+                    self.loaded.lock().functions.push(source.into_owned())
+                }
                 Ok((_, Item::Aux(name, value))) if *name == *KEYS_FIELD.as_bytes() => {
-                    let keys = str::from_utf8(&value).ok().and_then(|digits| digits.parse().ok());
+                    let keys = str::from_utf8(&value)
+                        .ok()
+                        .and_then(|digits| digits.parse().ok());
                     let saved_keys = &mut self.loaded.lock().saved_keys;
                     *saved_keys = saved_keys.iter().copied().chain(keys).min();
                 }
@@ -341,7 +416,10 @@ impl Loader<'_> {
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),
             }
         }
-        let remaining = shards.iter_mut().enumerate().filter(|(_, (keys, _))| !keys.is_empty());
+        let remaining = shards
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, (keys, _))| !keys.is_empty());
         for (shard, (keys, _)) in remaining {
             store(shard, keys);
         }
@@ -353,12 +431,20 @@ impl Loader<'_> {
         let invalid = |_| "invalid value";
         let value = match key.kind {
             kind::COMPRESSED => NewValue::Compressed(
-                compressed_value(&key, &self.dictionaries).ok_or("compressed without their dictionary")?,
+                compressed_value(&key, &self.dictionaries)
+                    .ok_or("compressed without their dictionary")?,
             ),
             kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
-            kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?),
+            kind => NewValue::Decoded(
+                rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?,
+            ),
         };
-        Ok(LoadedKey { db, name: key.name, meta: key.meta, value })
+        Ok(LoadedKey {
+            db,
+            name: key.name,
+            meta: key.meta,
+            value,
+        })
     }
 
     /// Records the end of a part, with its trailer if it is an intact section.
@@ -369,7 +455,14 @@ impl Loader<'_> {
         order.ended.insert(number, trailer);
         while let Some(trailer) = order.ended.remove(&order.next_part) {
             order.next_part += 1;
-            let Some(Trailer { number, finished_slots, .. }) = trailer else { continue };
+            let Some(Trailer {
+                number,
+                finished_slots,
+                ..
+            }) = trailer
+            else {
+                continue;
+            };
             damaged += u64::from(number.saturating_sub(order.next_section));
             order.next_section = number.saturating_add(1);
             order.is_complete = usize::from(finished_slots) == SLOT_COUNT;

@@ -1,7 +1,7 @@
 //! The snapshot at the start and at the end of a process.
 //!
-//! A stop writes the *restart file*, which has the stored bytes and is only for Larder. All other snapshots are RDB files. The start
-//! loads the later of the two.
+//! A stop writes the *restart file*, which has the stored bytes and is only for Larder. All other
+//! snapshots are RDB files. The start loads the later of the two.
 
 use std::fs::{self, File};
 use std::io;
@@ -51,11 +51,15 @@ pub struct LoadedFile {
 }
 
 impl LoadedFile {
-    /// Warns that keys of the file were not loaded. It gets a second name, so that the next snapshot does not destroy them.
+    /// Warns that keys of the file were not loaded. It gets a second name, so that the next
+    /// snapshot does not destroy them.
     pub fn keep(&self, problem: &str) {
         let name = self.path.display();
         match keep_original(&self.path) {
-            Ok(original) => warn!("{name}: {problem}; the file stays as {}", original.display()),
+            Ok(original) => warn!(
+                "{name}: {problem}; the file stays as {}",
+                original.display()
+            ),
             Err(error) => {
                 warn!(
                     "{name}: {problem}; the next snapshot replaces it, because no copy can be kept: {error}"
@@ -72,8 +76,8 @@ impl LoadedFile {
     }
 }
 
-/// Gives a file a second name, and returns that. The first kept file stays until an operator removes it. Later ones
-/// replace each other, so that repeated crashes cannot fill the disk.
+/// Gives a file a second name, and returns that. The first kept file stays until an operator
+/// removes it. Later ones replace each other, so that repeated crashes cannot fill the disk.
 fn keep_original(path: &Path) -> io::Result<PathBuf> {
     let inode = fs::metadata(path)?.ino();
     let first = with_suffix(path, ".original");
@@ -103,7 +107,10 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
         );
     }
     // A cluster node creates and checks the directory with its state.
-    if let Some(path) = config.snapshot_path().filter(|_| !config.is_clustered() && config.saves_unasked()) {
+    if let Some(path) = config
+        .snapshot_path()
+        .filter(|_| !config.is_clustered() && config.saves_unasked())
+    {
         check_writable(&path).map_err(|why| {
             let dir = std::path::absolute(&config.dir).unwrap_or_default();
             anyhow!(
@@ -112,34 +119,50 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             )
         })?;
     }
-    let Some(path) = choose_file(config) else { return Ok(None) };
+    let Some(path) = choose_file(config) else {
+        return Ok(None);
+    };
     let file = match open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            LoadedFile { path }
-                .keep(&format!("cannot open the snapshot: {error}; starting without its keys"));
+            LoadedFile { path }.keep(&format!(
+                "cannot open the snapshot: {error}; starting without its keys"
+            ));
             return Ok(None);
         }
     };
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-    hub.persistence.begin_load(bytes.max(1), hub.clock.wall_ms());
+    hub.persistence
+        .begin_load(bytes.max(1), hub.clock.wall_ms());
     Ok(Some(Snapshot { file, bytes, path }))
 }
 
-/// The file in `dir` that this start loads. The log says why, if that is the RDB file although there is a restart file.
+/// The file in `dir` that this start loads. The log says why, if that is the RDB file although
+/// there is a restart file.
 fn choose_file(config: &Config) -> Option<PathBuf> {
     let latest = load::latest_path(config)?;
-    if let Some(restart) = config.restart_path().filter(|path| path.exists() && *path != latest) {
-        warn!("{} is not loaded, because {} has been replaced since", restart.display(), config.dbfilename.0);
+    if let Some(restart) = config
+        .restart_path()
+        .filter(|path| path.exists() && *path != latest)
+    {
+        warn!(
+            "{} is not loaded, because {} has been replaced since",
+            restart.display(),
+            config.dbfilename.0
+        );
     }
     Some(latest)
 }
 
-/// Checks that a file can be created beside `path`. A full disk passes, because it may have room again later.
+/// Checks that a file can be created beside `path`. A full disk passes, because it may have room
+/// again later.
 fn check_writable(path: &Path) -> io::Result<()> {
     create_directory(path.parent().unwrap_or(path))?;
-    match ReplacingFile::create(&with_suffix(path, &format!(".{}", std::process::id())), SavePace::Full) {
+    match ReplacingFile::create(
+        &with_suffix(path, &format!(".{}", std::process::id())),
+        SavePace::Full,
+    ) {
         Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
         _ => Ok(()),
     }
@@ -150,11 +173,24 @@ fn check_writable(path: &Path) -> io::Result<()> {
 /// # Errors
 /// A node has saved it at a format level that this release does not read.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
-    let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
+    let Some(Snapshot { file, bytes, path }) = snapshot else {
+        return Ok(None);
+    };
     let loaded = LoadedFile { path };
-    info!("loading {} ({})", loaded.path.display(), human_memory(bytes));
-    let Loaded { node, skipped, error, is_outdated, unknown_level, saved_keys, .. } =
-        load::load(hub, &file, bytes);
+    info!(
+        "loading {} ({})",
+        loaded.path.display(),
+        human_memory(bytes)
+    );
+    let Loaded {
+        node,
+        skipped,
+        error,
+        is_outdated,
+        unknown_level,
+        saved_keys,
+        ..
+    } = load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.path.display());
     }
@@ -170,13 +206,22 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     }
     let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
     let read_keys = status.keys + status.expired_keys + skipped.total();
-    let lost =
-        saved_keys.map(|keys| format!(", which had {}", counted(keys.saturating_sub(read_keys), "key")));
+    let lost = saved_keys.map(|keys| {
+        format!(
+            ", which had {}",
+            counted(keys.saturating_sub(read_keys), "key")
+        )
+    });
     let problems = [
         is_outdated.then(|| outdated.to_owned()),
         error.map(|reason| format!("cannot read all of it: {reason}")),
-        (status.damaged_sections > 0)
-            .then(|| format!("damaged sections: {}{}", status.damaged_sections, lost.unwrap_or_default())),
+        (status.damaged_sections > 0).then(|| {
+            format!(
+                "damaged sections: {}{}",
+                status.damaged_sections,
+                lost.unwrap_or_default()
+            )
+        }),
         (skipped.total() > 0).then(|| format!("skipped keys: {skipped}")),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
@@ -193,8 +238,8 @@ pub fn end_load(hub: &Hub) {
 
 /// Saves the snapshot of a server that shuts down, if one is wanted.
 ///
-/// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns when the last
-/// connection has ended.
+/// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns when
+/// the last connection has ended.
 ///
 /// # Errors
 /// One line for the operator.
@@ -208,14 +253,22 @@ pub fn end(
         hub.persistence.status().final_saved_keys = Some(keys);
         Ok(())
     };
-    let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &progress };
+    let options = SaveOptions {
+        pace: SavePace::Full,
+        node: node.as_ref(),
+        progress: &progress,
+    };
     let save_file = || {
-        let has_keys =
-            !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
+        let has_keys = !hub.persistence.has(Restriction::Loading)
+            && hub.cluster.is_enabled() == node.is_some();
         if !has_keys || !hub.keeps_keys_at_shutdown() {
             return Ok(());
         }
-        let recipient = if hub.ends_with_rdb_file() { Recipient::Anyone } else { Recipient::Successor };
+        let recipient = if hub.ends_with_rdb_file() {
+            Recipient::Anyone
+        } else {
+            Recipient::Successor
+        };
         file::save(hub, recipient, options)
     };
 

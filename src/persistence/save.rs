@@ -1,5 +1,5 @@
-//! Walks the keys into an RDB file or stream. The calling thread holds a shard's lock for one step at a time, and never
-//! while it writes or sleeps.
+//! Walks the keys into an RDB file or stream. The calling thread holds a shard's lock for one step
+//! at a time, and never while it writes or sleeps.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -27,11 +27,14 @@ use larder_store::compression::snapshot::DICTIONARY_FIELD;
 pub(crate) const NODE_FIELD: &str = "larder-node";
 /// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
 pub const SLOTS_FIELD: &str = "larder-slots";
-/// The auxiliary field of a restart file with its number of keys. That at its start is an upper bound.
+/// The auxiliary field of a restart file with its number of keys. That at its start is an upper
+/// bound.
 pub(crate) const KEYS_FIELD: &str = "larder-keys";
-/// The auxiliary field of a restart file with the [fingerprint] of the RDB file beside it, which is older.
+/// The auxiliary field of a restart file with the [fingerprint] of the RDB file beside it, which is
+/// older.
 pub(crate) const REPLACED_FIELD: &str = "larder-replaces";
-/// The first sections of a restart file are equal, so that one damaged byte cannot cost the dictionaries, and with them all keys.
+/// The first sections of a restart file are equal, so that one damaged byte cannot cost the
+/// dictionaries, and with them all keys.
 pub(crate) const RESTART_HEAD_SECTIONS: usize = 2;
 /// Pause while a script has reserved a shard, or another snapshot runs.
 const WAIT: Duration = Duration::from_millis(5);
@@ -42,8 +45,8 @@ const CATCH_UP_MAX_NS: u64 = 1_000_000;
 #[derive(Clone, Copy)]
 pub struct SaveOptions<'a> {
     pub pace: SavePace,
-    /// The state of a cluster node that has stopped, and its slots with keys. Without it, the snapshot has the slots
-    /// that the server serves.
+    /// The state of a cluster node that has stopped, and its slots with keys. Without it, the
+    /// snapshot has the slots that the server serves.
     pub node: Option<&'a (SavedNode, SlotSet)>,
     /// Gets the number of keys so far, also during waits. An error ends the snapshot.
     pub progress: &'a dyn Fn(u64) -> io::Result<()>,
@@ -60,9 +63,11 @@ pub(crate) struct Saved {
 /// The reader of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Recipient {
-    /// The next process of this server. It gets a *restart file*: the stored bytes with their dictionaries.
+    /// The next process of this server. It gets a *restart file*: the stored bytes with their
+    /// dictionaries.
     Successor,
-    /// Any reader of the RDB file in `dir`. It gets the lowest RDB version of Redis that holds the keys.
+    /// Any reader of the RDB file in `dir`. It gets the lowest RDB version of Redis that holds the
+    /// keys.
     Anyone,
     /// A replica or a client, which reads this version.
     Other(RdbVersion),
@@ -71,7 +76,8 @@ pub enum Recipient {
 /// Writes a snapshot to `sink`, after any other one has ended.
 ///
 /// # Errors
-/// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another attempt may succeed.
+/// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another
+/// attempt may succeed.
 pub(crate) fn write_snapshot(
     hub: &Hub,
     sink: impl Write,
@@ -80,9 +86,10 @@ pub(crate) fn write_snapshot(
 ) -> io::Result<Saved> {
     let rdb_version = match recipient {
         Recipient::Successor => None,
-        Recipient::Anyone => {
-            Some(hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms()))
-        }
+        Recipient::Anyone => Some(
+            hub.persistence
+                .lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms()),
+        ),
         Recipient::Other(rdb_version) => Some(rdb_version),
     };
     let _turn = loop {
@@ -99,11 +106,18 @@ pub(crate) fn write_snapshot(
         let dialect = version.dialect();
         SnapshotWalk::new(
             &hub.keyspace,
-            if hub.config.load().rdbcompression { dialect.with_lzf() } else { dialect },
+            if hub.config.load().rdbcompression {
+                dialect.with_lzf()
+            } else {
+                dialect
+            },
         )
     } else {
         let (dictionaries, fields) = hub.keyspace.saved_dictionaries();
-        let mut fields: Vec<_> = fields.into_iter().map(|value| (DICTIONARY_FIELD, value)).collect();
+        let mut fields: Vec<_> = fields
+            .into_iter()
+            .map(|value| (DICTIONARY_FIELD, value))
+            .collect();
         fields.extend(restart_fields(hub, options));
         for _ in 0..RESTART_HEAD_SECTIONS {
             write_head(hub, &mut writer, options, &fields)?;
@@ -121,7 +135,11 @@ pub(crate) fn write_snapshot(
         writer.field(KEYS_FIELD, records.keys.to_string().as_bytes())?;
     }
     let bytes = writer.finish(&mut records)?.1;
-    Ok(Saved { keys: records.keys, bytes, slots })
+    Ok(Saved {
+        keys: records.keys,
+        bytes,
+        slots,
+    })
 }
 
 /// Writes the section that the loader reads before it decides on the others.
@@ -134,7 +152,10 @@ fn write_head(
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
     writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
-    writer.field("used-mem", hub.keyspace.plain_bytes().to_string().as_bytes())?;
+    writer.field(
+        "used-mem",
+        hub.keyspace.plain_bytes().to_string().as_bytes(),
+    )?;
     if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }
@@ -152,14 +173,23 @@ fn restart_fields(hub: &Hub, options: SaveOptions<'_>) -> Vec<(&'static str, Vec
     let config = hub.config.load();
     let keys: usize = match options.node {
         Some((_, slots)) => slots.iter().map(|slot| hub.keyspace.slot_len(slot)).sum(),
-        None => (0..config.databases as usize).map(|db| hub.keyspace.entries(db)).sum(),
+        None => (0..config.databases as usize)
+            .map(|db| hub.keyspace.entries(db))
+            .sum(),
     };
-    let replaced = config.snapshot_path().and_then(|path| fingerprint(&path)).unwrap_or_default();
-    vec![(KEYS_FIELD, keys.to_string().into_bytes()), (REPLACED_FIELD, replaced)]
+    let replaced = config
+        .snapshot_path()
+        .and_then(|path| fingerprint(&path))
+        .unwrap_or_default();
+    vec![
+        (KEYS_FIELD, keys.to_string().into_bytes()),
+        (REPLACED_FIELD, replaced),
+    ]
 }
 
-/// Tells RDB files apart by their first bytes, which have the time, and their last ones, which are the checksum. Unlike the times
-/// of a file, that survives a copy of its folder. `None` if the file cannot be read.
+/// Tells RDB files apart by their first bytes, which have the time, and their last ones, which are
+/// the checksum. Unlike the times of a file, that survives a copy of its folder. `None` if the file
+/// cannot be read.
 pub(crate) fn fingerprint(path: &Path) -> Option<Vec<u8>> {
     const START_BYTES: u64 = 128;
     let mut file = larder_base::file::open(path).ok()?;
@@ -181,13 +211,18 @@ fn write_keys(
 ) -> io::Result<SlotSet> {
     let mut slots = SlotSet::default();
     let router = &hub.cluster.router;
-    let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
+    let mut pacer = Pacer {
+        due_ns: hub.clock.mono_ns(),
+        bytes: writer.written_bytes(),
+    };
     let mut longest_step_ns = 0;
     loop {
         let now_ms = hub.clock.wall_ms();
         let is_wanted = |slot| {
             let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_ns());
-            let is_wanted = options.node.map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
+            let is_wanted = options
+                .node
+                .map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
             if is_wanted {
                 slots.insert(slot);
             }
@@ -200,9 +235,15 @@ fn write_keys(
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;
         if let Some(version) = version {
-            hub.persistence.check_version(version, &records.field_ttl_keys, &hub.config.load(), now_ms)?;
+            hub.persistence.check_version(
+                version,
+                &records.field_ttl_keys,
+                &hub.config.load(),
+                now_ms,
+            )?;
         }
-        longest_step_ns = longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
+        longest_step_ns =
+            longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
             WalkStep::Done => {
                 hub.persistence.status().save.longest_step_ns = longest_step_ns;
@@ -230,7 +271,8 @@ struct Pacer {
 }
 
 impl Pacer {
-    /// Longest pause after one step, so that a cancelled snapshot ends soon and an open slot closes soon.
+    /// Longest pause after one step, so that a cancelled snapshot ends soon and an open slot closes
+    /// soon.
     const PAUSE_MAX_NS: u64 = 100_000_000;
     /// Shortest pause, because the thread may preempt a worker whenever it wakes.
     const PAUSE_MIN_NS: u64 = 1_000_000;
@@ -238,9 +280,12 @@ impl Pacer {
     fn pause(&mut self, hub: &Hub, bytes: u64) {
         let new_bytes = bytes - std::mem::replace(&mut self.bytes, bytes);
         let now_ns = hub.clock.mono_ns();
-        let cost_ns = new_bytes.saturating_mul(1_000_000_000).checked_div(hub.config.load().save_max_rate);
-        self.due_ns = cost_ns
-            .map_or(now_ns, |cost_ns| self.due_ns.max(now_ns.saturating_sub(CATCH_UP_MAX_NS)) + cost_ns);
+        let cost_ns = new_bytes
+            .saturating_mul(1_000_000_000)
+            .checked_div(hub.config.load().save_max_rate);
+        self.due_ns = cost_ns.map_or(now_ns, |cost_ns| {
+            self.due_ns.max(now_ns.saturating_sub(CATCH_UP_MAX_NS)) + cost_ns
+        });
         match self.due_ns.saturating_sub(now_ns) {
             _ if new_bytes == 0 => {}
             0..Self::PAUSE_MIN_NS => yield_cpu(),

@@ -1,9 +1,10 @@
-//! Bounds the log in bytes. openraft counts only entries, and a client decides how large a change of settings is.
+//! Bounds the log in bytes. openraft counts only entries, and a client decides how large a change
+//! of settings is.
 //!
-//! Each voter drops the applied entries as soon as its log has [`RAFT_SNAPSHOT_BYTES`]. Entries that cannot be committed
-//! stay, so the leader also holds back proposals while its log is too long. Settings are held back first, which leaves
-//! room for the changes of a failover. A follower has no more entries than the leader, except for those that it is about
-//! to drop.
+//! Each voter drops the applied entries as soon as its log has [`RAFT_SNAPSHOT_BYTES`]. Entries
+//! that cannot be committed stay, so the leader also holds back proposals while its log is too
+//! long. Settings are held back first, which leaves room for the changes of a failover. A follower
+//! has no more entries than the leader, except for those that it is about to drop.
 
 use openraft::ServerState;
 
@@ -27,8 +28,12 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Takes the next step towards a short log. Call it after each change of the metrics.
     pub(crate) async fn advance(&mut self, raft: &Raft, metrics: &Metrics, storage: &RaftStorage) {
-        let present = Self { applied: metrics.last_applied, snapshot: metrics.snapshot };
-        // Each request makes openraft report its metrics, so a repeated one would cause a busy loop.
+        let present = Self {
+            applied: metrics.last_applied,
+            snapshot: metrics.snapshot,
+        };
+        // Each request makes openraft report its metrics, so a repeated one would cause a busy
+        // loop.
         if present == *self || storage.log_bytes() < RAFT_SNAPSHOT_BYTES {
             return;
         }
@@ -44,8 +49,8 @@ impl Compaction {
 }
 
 impl Consensus {
-    /// Waits for at most a node timeout until the log has room for `change`, or this node no longer leads. Returns
-    /// whether one of them has happened.
+    /// Waits for at most a node timeout until the log has room for `change`, or this node no longer
+    /// leads. Returns whether one of them has happened.
     pub(crate) async fn wait_for_room(&self, change: &TableChange) -> bool {
         let full_bytes = match change {
             TableChange::SetSettings(_) => RAFT_SNAPSHOT_BYTES,

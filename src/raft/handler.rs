@@ -9,12 +9,15 @@ use larder_cluster::generation::Generation;
 use openraft::raft::StreamAppendError;
 
 impl Consensus {
-    /// Handles a message from the [`super::RaftTransport`] of another node, and returns the response. Any
-    /// bytes get a response.
+    /// Handles a message from the [`super::RaftTransport`] of another node, and returns the
+    /// response. Any bytes get a response.
     pub fn handle<'a>(&'a self, body: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
         Box::pin(async move {
             let reply = match decode_message(body) {
-                Ok(message) => self.dispatch(message).await.unwrap_or_else(RaftReply::Refused),
+                Ok(message) => self
+                    .dispatch(message)
+                    .await
+                    .unwrap_or_else(RaftReply::Refused),
                 Err(error) => RaftReply::Refused(error.to_string()),
             };
             encode_reply(&reply)
@@ -26,10 +29,15 @@ impl Consensus {
             return Err("the message is for another node".to_owned());
         }
         if message.generation > self.generation() && message.request.is_from_leader() {
-            self.join_generation(message.generation).await.map_err(|error| error.to_string())?;
+            self.join_generation(message.generation)
+                .await
+                .map_err(|error| error.to_string())?;
         }
         if message.generation != self.generation() {
-            return Err(format!("the message is of generation {}", message.generation));
+            return Err(format!(
+                "the message is of generation {}",
+                message.generation
+            ));
         }
         let raft = self.raft();
         let is_leaders = message.request.is_from_leader();
@@ -38,26 +46,39 @@ impl Consensus {
         if is_leaders {
             contacts.record(leadership);
         }
-        let vote_reply =
-            |response| RaftReply::Vote { response, contact_age_ns: contacts.age_except(leadership) };
+        let vote_reply = |response| RaftReply::Vote {
+            response,
+            contact_age_ns: contacts.age_except(leadership),
+        };
         let reply = match message.request {
             RaftRequest::Append(append) => {
                 let appended = self.with_rng_seed(raft.append_entries(append)).await;
                 appended.map(|result| RaftReply::Append(result.map_err(StreamAppendError::from)))
             }
-            RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(vote_reply),
+            RaftRequest::PreVote(vote) => self
+                .with_rng_seed(raft.pre_vote(vote))
+                .await
+                .map(vote_reply),
             RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(vote_reply),
             RaftRequest::Snapshot { vote, meta, table } => {
                 let snapshot = to_raft_snapshot(StoredSnapshot { meta, table });
-                let installed = self.with_rng_seed(raft.install_full_snapshot(vote, snapshot)).await;
+                let installed = self
+                    .with_rng_seed(raft.install_full_snapshot(vote, snapshot))
+                    .await;
                 return self.note_leader_message(
                     is_leaders,
-                    installed.map(RaftReply::Snapshot).map_err(|error| error.to_string()),
+                    installed
+                        .map(RaftReply::Snapshot)
+                        .map_err(|error| error.to_string()),
                 );
             }
             RaftRequest::Transfer(transfer) => {
-                let taken = self.with_rng_seed(raft.handle_transfer_leader(transfer)).await;
-                return taken.map(RaftReply::Transfer).map_err(|error| error.to_string());
+                let taken = self
+                    .with_rng_seed(raft.handle_transfer_leader(transfer))
+                    .await;
+                return taken
+                    .map(RaftReply::Transfer)
+                    .map_err(|error| error.to_string());
             }
         };
         self.note_leader_message(is_leaders, reply.map_err(|error| error.to_string()))
@@ -69,19 +90,25 @@ impl Consensus {
         is_leaders: bool,
         reply: Result<RaftReply, String>,
     ) -> Result<RaftReply, String> {
-        let is_late = matches!(&reply, Err(_) | Ok(RaftReply::Append(Err(StreamAppendError::HigherVote(_)))));
+        let is_late = matches!(
+            &reply,
+            Err(_) | Ok(RaftReply::Append(Err(StreamAppendError::HigherVote(_))))
+        );
         if is_leaders && !is_late {
             self.shared.contact.notify_one();
         }
         reply
     }
 
-    /// Joins a later generation, which a leader or a slot table has announced. Votes in earlier generations
-    /// become void. An earlier or the current generation changes nothing.
+    /// Joins a later generation, which a leader or a slot table has announced. Votes in earlier
+    /// generations become void. An earlier or the current generation changes nothing.
     ///
     /// # Errors
     /// The state of this node cannot be written.
-    pub fn join_generation(&self, generation: Generation) -> BoxFuture<'_, Result<(), ConsensusError>> {
+    pub fn join_generation(
+        &self,
+        generation: Generation,
+    ) -> BoxFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             let _replacing = self.shared.replace_lock.lock().await;
             if generation <= self.generation() {

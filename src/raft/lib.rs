@@ -1,17 +1,17 @@
 //! Consensus on the slot table among 1, 3 or 5 voters: openraft behind an interface of our own.
 //!
-//! Every node opens one [`Consensus`], which is idle until the node becomes a voter. Messages of other voters
-//! enter through [`Consensus::handle`] and leave through a [`RaftTransport`]. Changes are proposed to the
-//! leader with [`Consensus::propose`]; [`Consensus::table`] publishes the result. No other crate uses
-//! openraft.
+//! Every node opens one [`Consensus`], which is idle until the node becomes a voter. Messages of
+//! other voters enter through [`Consensus::handle`] and leave through a [`RaftTransport`]. Changes
+//! are proposed to the leader with [`Consensus::propose`]; [`Consensus::table`] publishes the
+//! result. No other crate uses openraft.
 //!
-//! Public functions return boxed futures. The body of an `async fn` is compiled in the crate that awaits it, and all of
-//! openraft would be compiled there again.
+//! Public functions return boxed futures. The body of an `async fn` is compiled in the crate that
+//! awaits it, and all of openraft would be compiled there again.
 //!
 //! Invariants:
 //! - The state file contains each vote, log entry and snapshot before any other node learns of it.
-//! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]), never by a
-//!   clock.
+//! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]),
+//!   never by a clock.
 //! - The log is bounded in bytes, and is never encoded as a whole on the thread of the runtime.
 //! - Messages of one generation never reach the log of another (see [`Consensus::recover`]).
 #![warn(unreachable_pub)]
@@ -55,7 +55,8 @@ use types::{Proposal, Raft, RaftRuntime};
 
 pub use crate::reconfigure::ReconfigureOutcome;
 pub use crate::state_file::{
-    STATE_FILE, StateFileError, StoredState, check as check_state_file, check_body as check_state_body,
+    STATE_FILE, StateFileError, StoredState, check as check_state_file,
+    check_body as check_state_body,
 };
 pub use error::ConsensusError;
 pub use network::{RaftMessage, RaftReply, RaftTransport, TransportFuture, check as check_message};
@@ -88,14 +89,16 @@ impl Timing {
         (self.align_pause)(self.heartbeat_ms())
     }
 
-    /// Time after its last message during which followers trust a leader and refuse other candidates.
+    /// Time after its last message during which followers trust a leader and refuse other
+    /// candidates.
     fn leader_stickiness(self) -> Duration {
         self.node_timeout() * 2 / 5
     }
 
-    /// openraft lets a follower campaign after `leader_stickiness` (the longest election timeout) and one
-    /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. So there is a new leader
-    /// before the lease of the old one has expired. A node timeout has ten heartbeats.
+    /// openraft lets a follower campaign after `leader_stickiness` (the longest election timeout)
+    /// and one election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. So
+    /// there is a new leader before the lease of the old one has expired. A node timeout has ten
+    /// heartbeats.
     fn config(self) -> Config {
         let total = self.node_timeout().as_millis() as u64;
         Config {
@@ -111,9 +114,11 @@ impl Timing {
             // The task that watches the metrics sends the heartbeats.
             enable_tick: false,
             enable_pre_vote: Some(true),
-            // A restarted leader does not know the leases that it granted. It must win an election and wait.
+            // A restarted leader does not know the leases that it granted. It must win an election
+            // and wait.
             enable_leader_restore: Some(false),
-            // A node whose directory was restored from a backup has a shorter log than it has acknowledged.
+            // A node whose directory was restored from a backup has a shorter log than it has
+            // acknowledged.
             allow_log_reversion: Some(true),
             backoff: Some("50ms 100ms 200ms ...500ms".to_owned()),
             ..Config::default()
@@ -169,7 +174,8 @@ struct Shared {
     unreachable: Arc<Mutex<BTreeSet<NodeId>>>,
     table: watch::Sender<Arc<SlotTable>>,
     status: watch::Sender<RaftStatus>,
-    /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as the leader.
+    /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as
+    /// the leader.
     contact: Arc<Notify>,
     leader_contacts: Arc<LeaderContacts>,
 }
@@ -216,8 +222,13 @@ impl Consensus {
             };
             let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
             let generation = storage.generation();
-            let watcher = status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
-            let core = RwLock::new(RaftCore { raft, generation, watcher });
+            let watcher =
+                status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
+            let core = RwLock::new(RaftCore {
+                raft,
+                generation,
+                watcher,
+            });
             let shared = Shared {
                 id,
                 storage,
@@ -234,7 +245,9 @@ impl Consensus {
                 contact,
                 leader_contacts,
             };
-            Ok(Self { shared: Arc::new(shared) })
+            Ok(Self {
+                shared: Arc::new(shared),
+            })
         })
     }
 
@@ -243,8 +256,8 @@ impl Consensus {
         self.shared.id
     }
 
-    /// The committed table, as far as this node has applied it. Versions never go back. A node that is
-    /// neither voter nor learner keeps its last table, or an empty one.
+    /// The committed table, as far as this node has applied it. Versions never go back. A node that
+    /// is neither voter nor learner keeps its last table, or an empty one.
     pub fn table(&self) -> watch::Receiver<Arc<SlotTable>> {
         self.shared.table.subscribe()
     }
@@ -254,28 +267,37 @@ impl Consensus {
         self.shared.status.subscribe()
     }
 
-    /// The table and the voters after the last entry in this node's log; `None` while it has not applied that entry, or
-    /// the voters are being replaced. No entry that this node has acknowledged before the call is missing.
+    /// The table and the voters after the last entry in this node's log; `None` while it has not
+    /// applied that entry, or the voters are being replaced. No entry that this node has
+    /// acknowledged before the call is missing.
     pub fn log_end(&self) -> Option<LogEnd> {
         let voters = status::settled_voters(&self.raft(), &self.shared.storage)?;
-        Some(LogEnd { table: self.shared.table.borrow().full_version(), voters })
+        Some(LogEnd {
+            table: self.shared.table.borrow().full_version(),
+            voters,
+        })
     }
 
     /// Whether this node was ever a voter or learner in the current generation.
     pub fn is_initialised(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let raft = self.raft();
-            self.with_rng_seed(raft.is_initialized()).await.unwrap_or(false)
+            self.with_rng_seed(raft.is_initialized())
+                .await
+                .unwrap_or(false)
         })
     }
 
-    /// Starts the consensus with `voters`, including this node, unless it has started already. One of them
-    /// becomes the leader, which first commits [`TableChange::Bootstrap`]. The other voters only need an open
-    /// [`Consensus`].
+    /// Starts the consensus with `voters`, including this node, unless it has started already. One
+    /// of them becomes the leader, which first commits [`TableChange::Bootstrap`]. The other voters
+    /// only need an open [`Consensus`].
     ///
     /// # Errors
     /// The state of this node cannot be written.
-    pub fn initialize<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), ConsensusError>> {
+    pub fn initialize<'a>(
+        &'a self,
+        voters: &'a [NodeId],
+    ) -> BoxFuture<'a, Result<(), ConsensusError>> {
         Box::pin(async move {
             let raft = self.raft();
             let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
@@ -292,19 +314,26 @@ impl Consensus {
         let is_decided = |status: &RaftStatus| status.is_leader || status.generation > generation;
         let decided = status.wait_for(is_decided);
         match tokio::time::timeout(2 * self.shared.timing.node_timeout(), decided).await {
-            Ok(Ok(status)) if status.generation > generation => Err(ConsensusError::AlreadyRecovered),
+            Ok(Ok(status)) if status.generation > generation => {
+                Err(ConsensusError::AlreadyRecovered)
+            }
             Ok(Ok(_)) => Ok(()),
             _ => Err(ConsensusError::NotElected),
         }
     }
 
-    /// Commits a change. Only the leader can. Returns the result after the change is applied on this node.
+    /// Commits a change. Only the leader can. Returns the result after the change is applied on
+    /// this node.
     ///
     /// # Errors
     /// See [`ProposeError`]. A change with an unknown outcome may be proposed again.
-    pub fn propose(&self, change: TableChange) -> BoxFuture<'_, Result<ChangeResult, ProposeError>> {
+    pub fn propose(
+        &self,
+        change: TableChange,
+    ) -> BoxFuture<'_, Result<ChangeResult, ProposeError>> {
         Box::pin(async move {
-            let commit = tokio::time::timeout(self.shared.timing.node_timeout(), self.commit(change));
+            let commit =
+                tokio::time::timeout(self.shared.timing.node_timeout(), self.commit(change));
             commit.await.unwrap_or(Err(ProposeError::Timeout))
         })
     }
@@ -321,24 +350,30 @@ impl Consensus {
             return Err(ProposeError::Timeout);
         }
         let raft = self.raft();
-        match self.with_rng_seed(raft.client_write(Proposal(change))).await {
+        match self
+            .with_rng_seed(raft.client_write(Proposal(change)))
+            .await
+        {
             Ok(response) => response.data.0.ok_or(ProposeError::Lost),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(ProposeError::NotLeader { leader: self.unless_self(forward.leader_id) })
+                Err(ProposeError::NotLeader {
+                    leader: self.unless_self(forward.leader_id),
+                })
             }
             Err(_) => Err(ProposeError::Lost),
         }
     }
 
-    /// Confirms with a quorum, after this call, that this node leads (rule R2). All entries committed before
-    /// the call are then applied here. Costs one heartbeat to each voter.
+    /// Confirms with a quorum, after this call, that this node leads (rule R2). All entries
+    /// committed before the call are then applied here. Costs one heartbeat to each voter.
     ///
     /// # Errors
     /// See [`ConfirmError`]. The caller must not grant a lease then.
     pub fn confirm(&self) -> BoxFuture<'_, Result<(), ConfirmError>> {
         Box::pin(async move {
             let raft = self.raft();
-            // If the status lags, the contact counts as one of an earlier leadership, which is safe.
+            // If the status lags, the contact counts as one of an earlier leadership, which is
+            // safe.
             let term = self.shared.status.borrow().term;
             self.shared.leader_contacts.record((term, self.id()));
             let ensure = self.with_rng_seed(raft.ensure_linearizable(ReadPolicy::ReadIndex));
@@ -348,25 +383,29 @@ impl Consensus {
                     Ok(())
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
-                    Err(ConfirmError::NotLeader { leader: self.unless_self(forward.leader_id) })
+                    Err(ConfirmError::NotLeader {
+                        leader: self.unless_self(forward.leader_id),
+                    })
                 }
                 Ok(Err(_)) | Err(_) => Err(ConfirmError::NoQuorum),
             }
         })
     }
 
-    /// For the leader of `term`: no lease of an earlier leader began after this time of [`Clock::boot_ns`] (rule R4).
+    /// For the leader of `term`: no lease of an earlier leader began after this time of
+    /// [`Clock::boot_ns`] (rule R4).
     pub fn earlier_leases_ns(&self, term: Term) -> u64 {
         self.shared.leader_contacts.latest_except((term, self.id()))
     }
 
-    /// Moves [that time](Self::earlier_leases_ns) to the present, because no vote tells of the leases of another generation.
+    /// Moves [that time](Self::earlier_leases_ns) to the present, because no vote tells of the
+    /// leases of another generation.
     pub fn assume_earlier_leases(&self) {
         self.shared.leader_contacts.record_age(0);
     }
 
-    /// Transfers leadership to the most up-to-date of these voters, and waits until another node leads. Does
-    /// nothing on a follower.
+    /// Transfers leadership to the most up-to-date of these voters, and waits until another node
+    /// leads. Does nothing on a follower.
     ///
     /// # Errors
     /// No other voter is up to date, or the transfer timed out.
@@ -394,25 +433,28 @@ impl Consensus {
             self.shared.core.read().watcher.abort();
             let _ = self.with_rng_seed(raft.shutdown()).await;
             self.shared.status.send_modify(|status| {
-                *status = RaftStatus { failure: status.failure.take(), ..RaftStatus::default() }
+                *status = RaftStatus {
+                    failure: status.failure.take(),
+                    ..RaftStatus::default()
+                }
             });
         })
     }
 
-    /// `CLUSTER RECOVER FORCE`: continues from `table` in a new generation, with this node as the only voter.
-    /// Returns the generation.
+    /// `CLUSTER RECOVER FORCE`: continues from `table` in a new generation, with this node as the
+    /// only voter. Returns the generation.
     ///
-    /// It is the operator's last resort when the majority of the voters is lost for good. Run it on one
-    /// surviving node, with the newest table of all survivors. Changes that only the lost voters know are
-    /// lost. If old voters come back, their messages are refused. They join the new generation when they
-    /// learn of it ([`Self::join_generation`]).
+    /// It is the operator's last resort when the majority of the voters is lost for good. Run it on
+    /// one surviving node, with the newest table of all survivors. Changes that only the lost
+    /// voters know are lost. If old voters come back, their messages are refused. They join the new
+    /// generation when they learn of it ([`Self::join_generation`]).
     ///
-    /// The caller first has to rule out another leader, by its leases. A leader without a quorum may still be
-    /// heard by the nodes that it tried to add as voters.
+    /// The caller first has to rule out another leader, by its leases. A leader without a quorum
+    /// may still be heard by the nodes that it tried to add as voters.
     ///
     /// # Errors
-    /// This node leads, the table belongs to no cluster, a later generation exists, or the state cannot be
-    /// written.
+    /// This node leads, the table belongs to no cluster, a later generation exists, or the state
+    /// cannot be written.
     pub fn recover(&self, table: SlotTable) -> BoxFuture<'_, Result<Generation, ConsensusError>> {
         Box::pin(async move {
             if self.status().borrow().is_leader {
@@ -421,16 +463,23 @@ impl Consensus {
             if !table.cluster.is_bootstrapped() {
                 return Err(ConsensusError::NoCluster);
             }
-            table.validate().map_err(|error| ConsensusError::InvalidTable(error.to_string()))?;
+            table
+                .validate()
+                .map_err(|error| ConsensusError::InvalidTable(error.to_string()))?;
             let before = self.generation();
             let replacing = self.shared.replace_lock.lock().await;
             if self.generation() != before {
                 return Err(ConsensusError::AlreadyRecovered);
             }
             let latest = before.max(table.generation);
-            let generation = latest.next(self.id()).ok_or(ConsensusError::TooManyRecoveries)?;
+            let generation = latest
+                .next(self.id())
+                .ok_or(ConsensusError::TooManyRecoveries)?;
             let mut recovered = SlotTable::default();
-            let change = TableChange::Recover { generation, table: Box::new(table) };
+            let change = TableChange::Recover {
+                generation,
+                table: Box::new(table),
+            };
             recovered.apply(&change).map_err(ConsensusError::Rejected)?;
             self.replace_core(generation, Some(recovered)).await?;
             drop(replacing);
@@ -439,8 +488,8 @@ impl Consensus {
         })
     }
 
-    /// Discards an unfinished bootstrap whose voters are lost for good. This node then counts as one that
-    /// never took part. Allowed only before the first commit.
+    /// Discards an unfinished bootstrap whose voters are lost for good. This node then counts as
+    /// one that never took part. Allowed only before the first commit.
     ///
     /// # Errors
     /// The cluster is bootstrapped, or the state of this node cannot be written.
@@ -454,8 +503,8 @@ impl Consensus {
         })
     }
 
-    /// Stops Raft and restarts it in `generation`: with a table as the only voter, otherwise without any
-    /// state. The caller holds `replace_lock`.
+    /// Stops Raft and restarts it in `generation`: with a table as the only voter, otherwise
+    /// without any state. The caller holds `replace_lock`.
     async fn replace_core(
         &self,
         generation: Generation,
@@ -471,11 +520,14 @@ impl Consensus {
         });
         let _ = self.with_rng_seed(old.shutdown()).await;
         let failed = |error: ConsensusError| {
-            shared.status.send_modify(|status| status.failure = Some(error.to_string()));
+            shared
+                .status
+                .send_modify(|status| status.failure = Some(error.to_string()));
             error
         };
         shared.storage.begin_generation(generation, table).await;
-        // The voters of the old generation take no part in the next election, so their contacts stay unknown.
+        // The voters of the old generation take no part in the next election, so their contacts
+        // stay unknown.
         self.assume_earlier_leases();
         let parts = CoreParts {
             id: shared.id,
@@ -496,9 +548,16 @@ impl Consensus {
             &shared.contact,
         );
         let before = self.generation();
-        *shared.core.write() = RaftCore { raft, generation, watcher };
+        *shared.core.write() = RaftCore {
+            raft,
+            generation,
+            watcher,
+        };
         if generation > before {
-            tracing::debug!("raft restarted after recovery number {}", generation.recoveries());
+            tracing::debug!(
+                "raft restarted after recovery number {}",
+                generation.recoveries()
+            );
         }
         Ok(())
     }
@@ -542,8 +601,14 @@ impl CoreParts<'_> {
             leader_contacts: Arc::clone(self.leader_contacts),
         };
         let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
-        Raft::new(self.id, Arc::new(config), network, self.storage.log(), machine)
-            .await
-            .map_err(|error| ConsensusError::Raft(error.to_string()))
+        Raft::new(
+            self.id,
+            Arc::new(config),
+            network,
+            self.storage.log(),
+            machine,
+        )
+        .await
+        .map_err(|error| ConsensusError::Raft(error.to_string()))
     }
 }

@@ -13,8 +13,8 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
@@ -40,8 +40,8 @@ pub(crate) type TransportError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Carries Raft messages to other nodes.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Delivers `body` to [`super::Consensus::handle`] on node `to`, and returns the response within
-    /// `timeout`. After an error the message may have been handled or not.
+    /// Delivers `body` to [`super::Consensus::handle`] on node `to`, and returns the response
+    /// within `timeout`. After an error the message may have been handled or not.
     fn call(&self, to: NodeId, body: Vec<u8>, timeout: Duration) -> TransportFuture;
 }
 
@@ -61,7 +61,11 @@ pub enum RaftRequest {
     Append(AppendEntriesRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, table: Arc<SlotTable> },
+    Snapshot {
+        vote: Vote,
+        meta: SnapshotMeta,
+        table: Arc<SlotTable>,
+    },
     Transfer(TransferLeaderRequest<TypeConfig>),
 }
 
@@ -106,8 +110,9 @@ impl RaftRequest {
                 for entry in &append.entries {
                     let next = last.map_or(0, |last| last.index.saturating_add(1));
                     let follows = entry.log_id.index == next && Some(entry.log_id) > last;
-                    let is_valid =
-                        follows && is_valid_entry(entry) && entry.log_id.leader_id <= append.vote.leader_id;
+                    let is_valid = follows
+                        && is_valid_entry(entry)
+                        && entry.log_id.leader_id <= append.vote.leader_id;
                     if !is_valid {
                         return false;
                     }
@@ -129,7 +134,9 @@ impl RaftRequest {
             }
             Self::Snapshot { vote, meta, table } => {
                 is_leader_vote(vote, from)
-                    && meta.last_log_id.is_some_and(|id| is_in_range(&id) && id.leader_id <= vote.leader_id)
+                    && meta
+                        .last_log_id
+                        .is_some_and(|id| is_in_range(&id) && id.leader_id <= vote.leader_id)
                     && *meta.last_membership.log_id() <= meta.last_log_id
                     && table.validate().is_ok()
             }
@@ -223,14 +230,28 @@ impl PeerClient {
         request: RaftRequest,
         option: &RPCOption,
     ) -> Result<RaftReply, NetworkError> {
-        let message = RaftMessage { generation: self.generation, from: self.from, to: self.to, request };
-        let body = postcard::to_allocvec(&message).map_err(|error| unreachable_error(&error.to_string()))?;
+        let message = RaftMessage {
+            generation: self.generation,
+            from: self.from,
+            to: self.to,
+            request,
+        };
+        let body = postcard::to_allocvec(&message)
+            .map_err(|error| unreachable_error(&error.to_string()))?;
         // An entry that never arrives in time would keep all later ones from being committed.
-        let timeout =
-            option.soft_ttl().max(Duration::from_millis((body.len() / SLOW_LINK_BYTES_PER_MS) as u64));
-        let reply = tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
+        let timeout = option.soft_ttl().max(Duration::from_millis(
+            (body.len() / SLOW_LINK_BYTES_PER_MS) as u64,
+        ));
+        let reply =
+            tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
         let Ok(reply) = reply else {
-            return Err(Timeout { action: kind, id: self.from, target: self.to, timeout }.into());
+            return Err(Timeout {
+                action: kind,
+                id: self.from,
+                target: self.to,
+                timeout,
+            }
+            .into());
         };
         let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
         match postcard::from_bytes(&answer) {
@@ -242,14 +263,20 @@ impl PeerClient {
 
     /// The vote that makes this leader step down, when the voter has answered with a higher one.
     ///
-    /// If that vote names this node, it is for another process with a copy of this node's directory (rule R17). openraft would
-    /// adopt it, and lead that term without an election. So it is replaced by an uncommitted vote for the voter, in the same term.
+    /// If that vote names this node, it is for another process with a copy of this node's directory
+    /// (rule R17). openraft would adopt it, and lead that term without an election. So it is
+    /// replaced by an uncommitted vote for the voter, in the same term.
     fn deposing_vote(&self, higher: Vote) -> Vote {
-        if higher.leader_id.node_id == self.from { Vote::new(higher.leader_id.term, self.to) } else { higher }
+        if higher.leader_id.node_id == self.from {
+            Vote::new(higher.leader_id.term, self.to)
+        } else {
+            higher
+        }
     }
 }
 
-/// Reports every failure except a timeout as unreachable: openraft then waits before the next attempt.
+/// Reports every failure except a timeout as unreachable: openraft then waits before the next
+/// attempt.
 fn unreachable_error(reason: &str) -> NetworkError {
     Unreachable::new(&io::Error::other(reason.to_owned())).into()
 }
@@ -266,10 +293,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, NetworkError> {
-        match self.call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option).await? {
-            RaftReply::Append(Err(StreamAppendError::HigherVote(higher))) => {
-                Ok(Err(StreamAppendError::HigherVote(self.deposing_vote(higher)).into()))
-            }
+        match self
+            .call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option)
+            .await?
+        {
+            RaftReply::Append(Err(StreamAppendError::HigherVote(higher))) => Ok(Err(
+                StreamAppendError::HigherVote(self.deposing_vote(higher)).into(),
+            )),
             RaftReply::Append(reply) => Ok(reply.map_err(AppendError::from)),
             _ => Err(unexpected_reply()),
         }
@@ -280,9 +310,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
-        match self.call(RPCTypes::Vote, RaftRequest::Vote(rpc), &option).await? {
-            RaftReply::Vote { response, contact_age_ns } => {
-                // Only the voters of the quorum matter. One that refuses may still hear a leader that has no quorum.
+        match self
+            .call(RPCTypes::Vote, RaftRequest::Vote(rpc), &option)
+            .await?
+        {
+            RaftReply::Vote {
+                response,
+                contact_age_ns,
+            } => {
+                // Only the voters of the quorum matter. One that refuses may still hear a leader
+                // that has no quorum.
                 if response.vote_granted {
                     self.leader_contacts.record_age(contact_age_ns);
                 }
@@ -297,7 +334,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
-        match self.call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option).await? {
+        match self
+            .call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option)
+            .await?
+        {
             RaftReply::Vote { response, .. } => Ok(response),
             _ => Err(unexpected_reply()),
         }
@@ -310,8 +350,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let request = RaftRequest::Snapshot { vote, meta: snapshot.meta, table: snapshot.snapshot };
-        match self.call(RPCTypes::InstallSnapshot, request, &option).await? {
+        let request = RaftRequest::Snapshot {
+            vote,
+            meta: snapshot.meta,
+            table: snapshot.snapshot,
+        };
+        match self
+            .call(RPCTypes::InstallSnapshot, request, &option)
+            .await?
+        {
             RaftReply::Snapshot(reply) if reply.vote > vote => {
                 Ok(SnapshotResponse::new(self.deposing_vote(reply.vote)))
             }
@@ -325,7 +372,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, NetworkError> {
-        match self.call(RPCTypes::TransferLeader, RaftRequest::Transfer(rpc), &option).await? {
+        match self
+            .call(
+                RPCTypes::TransferLeader,
+                RaftRequest::Transfer(rpc),
+                &option,
+            )
+            .await?
+        {
             RaftReply::Transfer(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }

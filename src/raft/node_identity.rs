@@ -1,11 +1,13 @@
 //! Node identity: the node id and the incarnation of the process.
 //!
-//! With a data directory, both survive restarts. The id is drawn once. The incarnation grows at each
-//! start, and is in the file before any other node learns of it. Without the file the node gets a new id: it
-//! must never vote under an id whose votes it has forgotten. The only member of a cluster is the exception.
+//! With a data directory, both survive restarts. The id is drawn once. The incarnation grows at
+//! each start, and is in the file before any other node learns of it. Without the file the node
+//! gets a new id: it must never vote under an id whose votes it has forgotten. The only member of a
+//! cluster is the exception.
 //!
-//! The incarnation is at least the Unix time of the start. With a mere count, a directory from a backup would repeat an
-//! incarnation, and the cluster would take its old snapshot for the memory of that process (R15).
+//! The incarnation is at least the Unix time of the start. With a mere count, a directory from a
+//! backup would repeat an incarnation, and the cluster would take its old snapshot for the memory
+//! of that process (R15).
 
 use std::path::Path;
 
@@ -17,8 +19,8 @@ use larder_cluster::saved_node::SavedNode;
 use super::state_file::{StateFile, StateFileError, StoredState, encode};
 use super::storage::{RaftStorage, WriteMode};
 
-/// Opens the Raft storage of the node; [`RaftStorage::identity`] returns the identity. Blocks, so call it
-/// only at startup.
+/// Opens the Raft storage of the node; [`RaftStorage::identity`] returns the identity. Blocks, so
+/// call it only at startup.
 ///
 /// # Errors
 /// The directory is in use, not writable, or has an invalid state file. The text says what to do.
@@ -36,16 +38,23 @@ pub fn open(
     }
 }
 
-/// Writes a missing state file from the snapshot of a node that was the only member of its cluster. No other node has seen
-/// its votes, and none could admit it as a new member. Blocks, so call it only at startup, before [`open`].
+/// Writes a missing state file from the snapshot of a node that was the only member of its cluster.
+/// No other node has seen its votes, and none could admit it as a new member. Blocks, so call it
+/// only at startup, before [`open`].
 ///
 /// # Errors
 /// As for [`open`].
-pub fn restore_only_member(dir: &Path, known: FormatLevels, saved: &SavedNode) -> Result<(), StateFileError> {
+pub fn restore_only_member(
+    dir: &Path,
+    known: FormatLevels,
+    saved: &SavedNode,
+) -> Result<(), StateFileError> {
     if !matches!(saved.table.members.as_slice(), [only] if only.id == saved.id) {
         return Ok(());
     }
-    let (file, None) = StateFile::open(dir, known)? else { return Ok(()) };
+    let (file, None) = StateFile::open(dir, known)? else {
+        return Ok(());
+    };
     let mut state = StoredState {
         level: saved.table.level,
         node: saved.id,
@@ -54,6 +63,9 @@ pub fn restore_only_member(dir: &Path, known: FormatLevels, saved: &SavedNode) -
         ..StoredState::default()
     };
     state.become_only_voter(saved.table.clone());
-    tracing::warn!("{}: the state file is missing; this node continues from its snapshot", dir.display());
+    tracing::warn!(
+        "{}: the state file is missing; this node continues from its snapshot",
+        dir.display()
+    );
     file.write(&encode(&state)?)
 }

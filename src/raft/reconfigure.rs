@@ -1,5 +1,6 @@
-//! Changes of the voters: new voters catch up with the log, a joint configuration replaces the set, and old
-//! voters are removed. Each call continues from the current state, so calls can be repeated.
+//! Changes of the voters: new voters catch up with the log, a joint configuration replaces the set,
+//! and old voters are removed. Each call continues from the current state, so calls can be
+//! repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use larder_cluster::voters::VoterCandidate;
 use super::types::{Metrics, TypeConfig};
 use super::{Consensus, ConsensusError};
 
-/// Node timeouts for which a node that failed to catch up is tried only if there is no other candidate.
+/// Node timeouts for which a node that failed to catch up is tried only if there is no other
+/// candidate.
 const UNREACHABLE_TIMEOUTS: u32 = 15;
 
 /// Result of [`Consensus::reconfigure_voters`].
@@ -26,20 +28,20 @@ pub enum ReconfigureOutcome {
     /// The voters were already the wanted ones.
     Unchanged,
     Changed,
-    /// This node must not vote any more and has transferred its leadership. The new leader changes the
-    /// voters.
+    /// This node must not vote any more and has transferred its leadership. The new leader changes
+    /// the voters.
     TransferredLeadership,
 }
 
 type MembershipChange = ChangeMembers<NodeId, EmptyNode>;
 
 impl Consensus {
-    /// Makes `wanted` the voters. Only the leader can, one call at a time. A call takes a few node timeouts
-    /// at most; the next one continues unfinished work.
+    /// Makes `wanted` the voters. Only the leader can, one call at a time. A call takes a few node
+    /// timeouts at most; the next one continues unfinished work.
     ///
     /// # Errors
-    /// This node does not lead, another call is running, a new voter does not catch up, or no quorum
-    /// responds.
+    /// This node does not lead, another call is running, a new voter does not catch up, or no
+    /// quorum responds.
     pub fn reconfigure_voters<'a>(
         &'a self,
         wanted: &'a [NodeId],
@@ -69,15 +71,19 @@ impl Consensus {
             if voters != wanted || is_joint {
                 self.catch_up(&wanted).await?;
                 if !is_joint {
-                    // A leader without a quorum must not write a new configuration to its log. Nodes that learn
-                    // of it later are bound by it, and may wait for a dead leader for ever.
+                    // A leader without a quorum must not write a new configuration to its log.
+                    // Nodes that learn of it later are bound by it, and may wait for a dead leader
+                    // for ever.
                     self.confirm().await.map_err(|_| ConsensusError::NoQuorum)?;
                 }
-                self.change_membership(MembershipChange::ReplaceAllVoters(wanted.clone()), true).await?;
+                self.change_membership(MembershipChange::ReplaceAllVoters(wanted.clone()), true)
+                    .await?;
             }
             if !wanted.contains(&self.id()) {
                 let candidates: Vec<NodeId> = wanted.iter().copied().collect();
-                let successor = self.successor(&candidates).ok_or(ConsensusError::NoSuccessor)?;
+                let successor = self
+                    .successor(&candidates)
+                    .ok_or(ConsensusError::NoSuccessor)?;
                 self.transfer_leadership(successor).await?;
                 return Ok(ReconfigureOutcome::TransferredLeadership);
             }
@@ -96,12 +102,20 @@ impl Consensus {
             .map(|id| (*id, EmptyNode::new()))
             .collect();
         if !new.is_empty() {
-            self.change_membership(MembershipChange::AddNodes(new), true).await?;
+            self.change_membership(MembershipChange::AddNodes(new), true)
+                .await?;
         }
-        let learning: Vec<NodeId> = wanted.difference(&known.voter_ids().collect()).copied().collect();
+        let learning: Vec<NodeId> = wanted
+            .difference(&known.voter_ids().collect())
+            .copied()
+            .collect();
         let goal = self.metrics().last_log_index;
         if self
-            .wait_for_metrics(|metrics| learning.iter().all(|id| replicated_index(metrics, *id) >= goal))
+            .wait_for_metrics(|metrics| {
+                learning
+                    .iter()
+                    .all(|id| replicated_index(metrics, *id) >= goal)
+            })
             .await
         {
             return Ok(());
@@ -110,8 +124,10 @@ impl Consensus {
         if now.replication.is_none() {
             return Err(ConsensusError::NotLeader);
         }
-        let late: Vec<NodeId> =
-            learning.into_iter().filter(|id| replicated_index(&now, *id) < goal).collect();
+        let late: Vec<NodeId> = learning
+            .into_iter()
+            .filter(|id| replicated_index(&now, *id) < goal)
+            .collect();
         self.skip_for_now(late.clone());
         Err(ConsensusError::NotCaughtUp(late))
     }
@@ -127,19 +143,21 @@ impl Consensus {
         });
     }
 
-    /// Marks candidates that recently failed to catch up as ineligible, unless they vote by now. Gossip may hear
-    /// a node that the leader cannot reach, and it would be chosen again and again in place of others.
+    /// Marks candidates that recently failed to catch up as ineligible, unless they vote by now.
+    /// Gossip may hear a node that the leader cannot reach, and it would be chosen again and again
+    /// in place of others.
     pub fn exclude_unreachable(&self, mut candidates: Vec<VoterCandidate>) -> Vec<VoterCandidate> {
         let voters = self.status().borrow().voters.clone();
         let unreachable = self.shared.unreachable.lock();
         for candidate in &mut candidates {
-            candidate.is_eligible &= !unreachable.contains(&candidate.id) || voters.contains(&candidate.id);
+            candidate.is_eligible &=
+                !unreachable.contains(&candidate.id) || voters.contains(&candidate.id);
         }
         candidates
     }
 
-    /// Removes unwanted learners. Live ones first get the time to learn that they do not vote, so that they
-    /// start no election later.
+    /// Removes unwanted learners. Live ones first get the time to learn that they do not vote, so
+    /// that they start no election later.
     async fn remove_learners(&self, wanted: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let now = self.metrics();
         let unwanted: BTreeSet<NodeId> = learners(&now).difference(wanted).copied().collect();
@@ -147,15 +165,23 @@ impl Consensus {
             return Ok(());
         }
         let goal = now.membership_config.log_id().map(|id| id.index);
-        let are_informed =
-            |metrics: &Metrics| unwanted.iter().all(|id| replicated_index(metrics, *id) >= goal);
+        let are_informed = |metrics: &Metrics| {
+            unwanted
+                .iter()
+                .all(|id| replicated_index(metrics, *id) >= goal)
+        };
         // A former voter may have stopped already. It is removed all the same.
         let limit = Duration::from_millis(DEMOTION_NOTICE_MAX_MS);
         let _ = tokio::time::timeout(limit, self.wait_for_metrics(are_informed)).await;
-        self.change_membership(MembershipChange::RemoveNodes(unwanted), false).await
+        self.change_membership(MembershipChange::RemoveNodes(unwanted), false)
+            .await
     }
 
-    async fn change_membership(&self, change: MembershipChange, retain: bool) -> Result<(), ConsensusError> {
+    async fn change_membership(
+        &self,
+        change: MembershipChange,
+        retain: bool,
+    ) -> Result<(), ConsensusError> {
         let raft = self.raft();
         let changing = self.with_rng_seed(raft.change_membership(change, retain));
         match tokio::time::timeout(2 * self.shared.timing.node_timeout(), changing).await {
@@ -168,7 +194,8 @@ impl Consensus {
         }
     }
 
-    /// Returns the most up-to-date of `voters` that recently answered a heartbeat, except this node.
+    /// Returns the most up-to-date of `voters` that recently answered a heartbeat, except this
+    /// node.
     pub(super) fn successor(&self, voters: &[NodeId]) -> Option<NodeId> {
         let now = self.metrics();
         let is_recent = |id: &NodeId| {
@@ -188,7 +215,11 @@ impl Consensus {
         let transfer = self.with_rng_seed(raft.trigger().transfer_leader(to)).await;
         transfer.map_err(|error| ConsensusError::Raft(error.to_string()))?;
         if self
-            .wait_for_metrics(|metrics| metrics.current_leader.is_some_and(|leader| leader != self.id()))
+            .wait_for_metrics(|metrics| {
+                metrics
+                    .current_leader
+                    .is_some_and(|leader| leader != self.id())
+            })
             .await
         {
             Ok(())
@@ -226,5 +257,9 @@ fn replicated_index(metrics: &Metrics, id: NodeId) -> Option<u64> {
 }
 
 fn learners(metrics: &openraft::RaftMetrics<TypeConfig>) -> BTreeSet<NodeId> {
-    metrics.membership_config.membership().non_write_voter_ids().collect()
+    metrics
+        .membership_config
+        .membership()
+        .non_write_voter_ids()
+        .collect()
 }

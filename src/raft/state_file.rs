@@ -1,12 +1,13 @@
 //! State file `cluster.state`: the node id and the Raft state of a voter, in one small file.
 //!
-//! The file is replaced as a whole: new file, fsync, rename, fsync of the directory. So a crash leaves either
-//! the old or the new version. With a damaged file, an unknown format level or a foreign file, the node refuses to
-//! start and reports the reason. The directory is locked while the file is open, so two processes never share
-//! a node id. A second file reserves some space, which the node uses when the disk is full.
+//! The file is replaced as a whole: new file, fsync, rename, fsync of the directory. So a crash
+//! leaves either the old or the new version. With a damaged file, an unknown format level or a
+//! foreign file, the node refuses to start and reports the reason. The directory is locked while
+//! the file is open, so two processes never share a node id. A second file reserves some space,
+//! which the node uses when the disk is full.
 //!
-//! Format: magic, [format level](larder_base::format) (u16, little endian), the state in postcard, FNV-1a of all that (u64, little
-//! endian).
+//! Format: magic, [format level](larder_base::format) (u16, little endian), the state in postcard,
+//! FNV-1a of all that (u64, little endian).
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -98,7 +99,10 @@ pub struct StoredEntry {
 
 impl From<Arc<Entry>> for StoredEntry {
     fn from(entry: Arc<Entry>) -> Self {
-        Self { bytes: encoded_bytes(&entry), entry }
+        Self {
+            bytes: encoded_bytes(&entry),
+            entry,
+        }
     }
 }
 
@@ -111,11 +115,12 @@ impl From<StoredEntry> for Arc<Entry> {
 /// Size of a value in the file and in a message.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     // Counting cannot fail.
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or_default()
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
+        .unwrap_or_default()
 }
 
-/// Persistent state of a node. The entries of `log` are contiguous and start after `purged`. Clones share the
-/// entries and the slot table.
+/// Persistent state of a node. The entries of `log` are contiguous and start after `purged`. Clones
+/// share the entries and the slot table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StoredState {
     /// The format level of the file, which is in its head.
@@ -138,18 +143,24 @@ pub struct StoredState {
 impl StoredState {
     /// Index of the first entry in `log`.
     pub(crate) fn first_index(&self) -> u64 {
-        self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1))
+        self.purged
+            .as_ref()
+            .map_or(0, |purged| purged.index.saturating_add(1))
     }
 
     /// The entries of `log` from this index on.
     pub(crate) fn entries_from(&self, index: u64) -> &[StoredEntry] {
-        let skipped = usize::try_from(index.saturating_sub(self.first_index())).unwrap_or(usize::MAX);
+        let skipped =
+            usize::try_from(index.saturating_sub(self.first_index())).unwrap_or(usize::MAX);
         self.log.get(skipped..).unwrap_or_default()
     }
 
     /// Id of the last entry, in `log` or before it.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.log.last().map(|stored| stored.entry.log_id).or(self.purged)
+        self.log
+            .last()
+            .map(|stored| stored.entry.log_id)
+            .or(self.purged)
     }
 
     /// Makes this node the only voter, with `table` committed.
@@ -157,16 +168,25 @@ impl StoredState {
         let vote = Vote::new(1, self.node);
         let last = LogId::new(vote.leader_id, 0);
         let alone = openraft::Membership::new_with_defaults(vec![BTreeSet::from([self.node])], []);
-        let meta =
-            SnapshotMeta { last_log_id: Some(last), last_membership: Membership::new(Some(last), alone) };
+        let meta = SnapshotMeta {
+            last_log_id: Some(last),
+            last_membership: Membership::new(Some(last), alone),
+        };
         self.vote = Some(vote);
         self.purged = Some(last);
         self.committed = Some(last);
-        self.snapshot = Some(StoredSnapshot { meta, table: Arc::new(table) });
+        self.snapshot = Some(StoredSnapshot {
+            meta,
+            table: Arc::new(table),
+        });
     }
 
     fn validate(&self) -> Result<(), &'static str> {
-        if [self.purged, self.committed].into_iter().flatten().any(|id| !is_in_range(&id)) {
+        if [self.purged, self.committed]
+            .into_iter()
+            .flatten()
+            .any(|id| !is_in_range(&id))
+        {
             return Err("its log indexes are out of range");
         }
         let mut last = self.purged;
@@ -206,7 +226,8 @@ pub(super) fn is_valid_entry(entry: &Entry) -> bool {
             _ => true,
         },
         EntryPayload::Membership(voters) => {
-            // There may be more than two: openraft adds a set if a change begins before the last one has ended.
+            // There may be more than two: openraft adds a set if a change begins before the last
+            // one has ended.
             let sets = voters.get_joint_config();
             !sets.is_empty() && sets.iter().all(|set| !set.is_empty())
         }
@@ -235,7 +256,8 @@ fn decode(bytes: &[u8], known: FormatLevels) -> Result<StoredState, InvalidState
     if checksum(body).to_le_bytes() != sum_bytes {
         return Err(InvalidState::Checksum);
     }
-    let state: StoredState = postcard::from_bytes(&body[HEAD_BYTES..]).map_err(InvalidState::Undecodable)?;
+    let state: StoredState =
+        postcard::from_bytes(&body[HEAD_BYTES..]).map_err(InvalidState::Undecodable)?;
     state.validate().map_err(InvalidState::Inconsistent)?;
     Ok(StoredState { level, ..state })
 }
@@ -281,8 +303,8 @@ impl StateFile {
     /// Locks a directory, which is created if it is missing, and reads its state file.
     ///
     /// # Errors
-    /// Another process holds the lock, the directory cannot be used, or the file is invalid. The text names
-    /// the path.
+    /// Another process holds the lock, the directory cannot be used, or the file is invalid. The
+    /// text names the path.
     pub(crate) fn open(
         dir: &Path,
         known: FormatLevels,
@@ -296,12 +318,14 @@ impl StateFile {
             );
         }
         let handle = File::open(dir).map_err(failed)?;
-        rustix::fs::flock(&handle, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(
-            |error| match error {
-                rustix::io::Errno::WOULDBLOCK => StateFileError::Locked(dir.to_owned()),
-                other => failed(other.into()),
-            },
-        )?;
+        rustix::fs::flock(
+            &handle,
+            rustix::fs::FlockOperation::NonBlockingLockExclusive,
+        )
+        .map_err(|error| match error {
+            rustix::io::Errno::WOULDBLOCK => StateFileError::Locked(dir.to_owned()),
+            other => failed(other.into()),
+        })?;
         let path = dir.join(STATE_FILE);
         let state = read_state(&path, known)?;
         Ok((
@@ -328,7 +352,10 @@ impl StateFile {
             self.dir.sync_all()
         };
         let is_full = |error: &io::Error| {
-            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            )
         };
         let result = match write() {
             Err(error) if is_full(&error) && fs::remove_file(&self.reserve_path).is_ok() => write(),
@@ -340,8 +367,8 @@ impl StateFile {
         Ok(())
     }
 
-    /// Fills the reserve file to at least `bytes`, so that the state can still be written when the disk is full. Does
-    /// nothing if the reserve would take more than half of the free space.
+    /// Fills the reserve file to at least `bytes`, so that the state can still be written when the
+    /// disk is full. Does nothing if the reserve would take more than half of the free space.
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         if fs::metadata(&self.reserve_path).is_ok_and(|reserve| reserve.len() >= bytes) {
             return Ok(());
@@ -349,7 +376,12 @@ impl StateFile {
         let bytes = bytes.next_multiple_of(RESERVE_BYTES);
         let disk = fstatvfs(&self.dir)?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) >= 2 * bytes {
-            fallocate(file::create(&self.reserve_path)?, FallocateFlags::empty(), 0, bytes)?;
+            fallocate(
+                file::create(&self.reserve_path)?,
+                FallocateFlags::empty(),
+                0,
+                bytes,
+            )?;
         }
         Ok(())
     }
@@ -368,6 +400,8 @@ fn read_state(path: &Path, known: FormatLevels) -> Result<Option<StoredState>, S
         Ok(metadata) if metadata.len() > RAFT_STATE_MAX_BYTES as u64 => {
             Err(invalid(InvalidState::NotStateFile))
         }
-        Ok(_) => decode(&fs::read(path).map_err(failed)?, known).map(Some).map_err(invalid),
+        Ok(_) => decode(&fs::read(path).map_err(failed)?, known)
+            .map(Some)
+            .map_err(invalid),
     }
 }

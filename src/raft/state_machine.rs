@@ -1,7 +1,9 @@
-//! The slot table as openraft's state machine: applies committed changes in order and publishes each version.
+//! The slot table as openraft's state machine: applies committed changes in order and publishes
+//! each version.
 //!
-//! Applying a change is a pure function, so all voters have the same table at the same log entry. The
-//! published version never goes back within a process, even when Raft restarts in a later generation.
+//! Applying a change is a pure function, so all voters have the same table at the same log entry.
+//! The published version never goes back within a process, even when Raft restarts in a later
+//! generation.
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +35,8 @@ pub(crate) struct TableStateMachine {
 }
 
 impl TableStateMachine {
-    /// Creates an empty table, which openraft fills from `storage`. `published` receives each version.
+    /// Creates an empty table, which openraft fills from `storage`. `published` receives each
+    /// version.
     pub(super) fn new(storage: RaftStorage, published: watch::Sender<Arc<SlotTable>>) -> Self {
         let generation = storage.generation();
         Self {
@@ -59,7 +62,10 @@ impl TableStateMachine {
 
 /// Converts a stored snapshot to openraft's type.
 pub(super) fn to_raft_snapshot(stored: StoredSnapshot) -> RaftSnapshot {
-    RaftSnapshot { meta: stored.meta, snapshot: stored.table }
+    RaftSnapshot {
+        meta: stored.meta,
+        snapshot: stored.table,
+    }
 }
 
 impl RaftStateMachine<TypeConfig> for TableStateMachine {
@@ -78,13 +84,16 @@ impl RaftStateMachine<TypeConfig> for TableStateMachine {
             self.applied = Some(entry.log_id);
             let outcome = match entry.payload {
                 EntryPayload::Blank => None,
-                EntryPayload::Normal(proposal) => Some(Arc::make_mut(&mut self.table).apply(&proposal.0)),
+                EntryPayload::Normal(proposal) => {
+                    Some(Arc::make_mut(&mut self.table).apply(&proposal.0))
+                }
                 EntryPayload::Membership(voters) => {
                     self.voters = Membership::new(self.applied, voters);
                     None
                 }
             };
-            // Published first: the proposer finds its change in the table when the response arrives.
+            // Published first: the proposer finds its change in the table when the response
+            // arrives.
             self.publish();
             if let Some(responder) = responder {
                 responder.send(ProposalResponse(outcome));
@@ -94,9 +103,19 @@ impl RaftStateMachine<TypeConfig> for TableStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.voters.clone() };
-        let stored = StoredSnapshot { meta, table: Arc::clone(&self.table) };
-        TableSnapshotBuilder { storage: self.storage.clone(), generation: self.generation, snapshot: stored }
+        let meta = SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.voters.clone(),
+        };
+        let stored = StoredSnapshot {
+            meta,
+            table: Arc::clone(&self.table),
+        };
+        TableSnapshotBuilder {
+            storage: self.storage.clone(),
+            generation: self.generation,
+            snapshot: stored,
+        }
     }
 
     async fn install_snapshot(
@@ -104,11 +123,20 @@ impl RaftStateMachine<TypeConfig> for TableStateMachine {
         meta: &SnapshotMeta,
         table: Arc<SlotTable>,
     ) -> Result<(), io::Error> {
-        let is_kept =
-            self.storage.read(|state| state.snapshot.as_ref().is_some_and(|stored| stored.meta == *meta));
+        let is_kept = self.storage.read(|state| {
+            state
+                .snapshot
+                .as_ref()
+                .is_some_and(|stored| stored.meta == *meta)
+        });
         if !is_kept {
-            let stored = StoredSnapshot { meta: meta.clone(), table: Arc::clone(&table) };
-            self.storage.store_snapshot_durably(self.generation, stored).await?;
+            let stored = StoredSnapshot {
+                meta: meta.clone(),
+                table: Arc::clone(&table),
+            };
+            self.storage
+                .store_snapshot_durably(self.generation, stored)
+                .await?;
         }
         self.table = table;
         self.applied = meta.last_log_id;
@@ -118,6 +146,9 @@ impl RaftStateMachine<TypeConfig> for TableStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
-        Ok(self.storage.read(|state| state.snapshot.clone()).map(to_raft_snapshot))
+        Ok(self
+            .storage
+            .read(|state| state.snapshot.clone())
+            .map(to_raft_snapshot))
     }
 }

@@ -1,10 +1,11 @@
 //! Raft status as this node sees it: a summary of openraft's metrics that rarely changes.
 //!
-//! The leader is a hint, at most one node timeout old: a follower has heard it, or a quorum has answered it.
-//! Decisions that must be right need [`super::Consensus::confirm`].
+//! The leader is a hint, at most one node timeout old: a follower has heard it, or a quorum has
+//! answered it. Decisions that must be right need [`super::Consensus::confirm`].
 //!
-//! The task here also sends the leader's heartbeats, in place of openraft's timer. It sends them when the node wakes for
-//! other work, and omits one after a confirmation. That saves many of the wake-ups of an idle node.
+//! The task here also sends the leader's heartbeats, in place of openraft's timer. It sends them
+//! when the node wakes for other work, and omits one after a confirmation. That saves many of the
+//! wake-ups of an idle node.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -40,13 +41,16 @@ pub struct RaftStatus {
     pub voters: Vec<NodeId>,
     /// Nodes that receive the log and do not vote, ascending.
     pub learners: Vec<NodeId>,
-    /// Voters are being replaced. A commit then needs a majority of the old voters and one of the new voters.
+    /// Voters are being replaced. A commit then needs a majority of the old voters and one of the
+    /// new voters.
     pub is_joint: bool,
-    /// This node does not know yet that the present voters are committed, so the former ones may still be needed.
+    /// This node does not know yet that the present voters are committed, so the former ones may
+    /// still be needed.
     pub is_leaving_joint: bool,
     /// Index of the last entry applied on this node.
     pub applied_index: u64,
-    /// Reason that this node cannot vote: Raft has stopped, or its state file cannot be written at present.
+    /// Reason that this node cannot vote: Raft has stopped, or its state file cannot be written at
+    /// present.
     pub failure: Option<String>,
 }
 
@@ -73,7 +77,8 @@ pub(super) fn watch_metrics(
         loop {
             let latest = metrics.borrow_watched().clone();
             let next = summarize(&latest, id, generation, timing, &storage, is_heard);
-            // Unlike the status, this includes a leader without a quorum, which needs heartbeats to regain it.
+            // Unlike the status, this includes a leader without a quorum, which needs heartbeats to
+            // regain it.
             let is_leader = latest.state == ServerState::Leader;
             let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
@@ -98,7 +103,8 @@ pub(super) fn watch_metrics(
                     }
                 }
                 () = &mut silence, if is_heard => is_heard = false,
-                // No event announces a failure of the storage, so the status is also updated without messages.
+                // No event announces a failure of the storage, so the status is also updated
+                // without messages.
                 () = &mut period, if is_leader || !is_heard => {
                     period.set(sleep(timing.heartbeat_pause()));
                     if is_leader {
@@ -118,7 +124,12 @@ pub(super) fn settled_voters(raft: &Raft, storage: &RaftStorage) -> Option<Vec<N
     let metrics = raft.metrics().borrow_watched().clone();
     // The metrics may lag behind an acknowledgement, but the storage does not.
     let stored = storage.read(|state| {
-        state.last_log_id().max(state.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
+        state.last_log_id().max(
+            state
+                .snapshot
+                .as_ref()
+                .and_then(|snapshot| snapshot.meta.last_log_id),
+        )
     });
     let membership = &metrics.membership_config;
     let is_settled = metrics.running_state.is_ok()
@@ -135,7 +146,11 @@ fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
             tracing::debug!("lost contact with the raft leader, node {}", was.short());
         }
         (was, Some(is)) if was != Some(is) || before.term != now.term => {
-            tracing::debug!("node {} is the raft leader in term {}", is.short(), now.term);
+            tracing::debug!(
+                "node {} is the raft leader in term {}",
+                is.short(),
+                now.term
+            );
         }
         _ => {}
     }
@@ -156,12 +171,23 @@ fn summarize(
     is_heard: bool,
 ) -> RaftStatus {
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
-    let learners = metrics.membership_config.membership().non_write_voter_ids().collect();
+    let learners = metrics
+        .membership_config
+        .membership()
+        .non_write_voter_ids()
+        .collect();
     let running = metrics.running_state.is_ok();
     let alone = voters.len() == 1 && voters.contains(&id);
-    let answered = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
+    let answered = metrics
+        .last_quorum_acked
+        .is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
     let is_leader = running && metrics.state == ServerState::Leader && (alone || answered);
-    let failure = metrics.running_state.as_ref().err().map(ToString::to_string).or_else(|| storage.failure());
+    let failure = metrics
+        .running_state
+        .as_ref()
+        .err()
+        .map(ToString::to_string)
+        .or_else(|| storage.failure());
     RaftStatus {
         generation,
         term: Term(metrics.current_term),

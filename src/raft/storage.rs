@@ -1,12 +1,14 @@
-//! Raft storage of a voter: log, vote and snapshot, in memory and in the state file of the data directory.
+//! Raft storage of a voter: log, vote and snapshot, in memory and in the state file of the data
+//! directory.
 //!
-//! openraft relies on votes, log entries and received snapshots after a crash. They are in the file before
-//! they are acknowledged. The commit index and the purged entries follow from them, and are written together
-//! with the next of them. One task at a time encodes and writes the file, outside the runtime's thread. The file always
-//! holds the state of one moment, and concurrent writers share a write.
+//! openraft relies on votes, log entries and received snapshots after a crash. They are in the file
+//! before they are acknowledged. The commit index and the purged entries follow from them, and are
+//! written together with the next of them. One task at a time encodes and writes the file, outside
+//! the runtime's thread. The file always holds the state of one moment, and concurrent writers
+//! share a write.
 //!
-//! A write that fails is repeated until it succeeds, because a full disk gets free space again. The voter
-//! acknowledges nothing in that time.
+//! A write that fails is repeated until it succeeds, because a full disk gets free space again. The
+//! voter acknowledges nothing in that time.
 
 use std::fmt::Debug;
 use std::io;
@@ -31,7 +33,8 @@ use crate::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState, 
 /// Pause before a failed write is repeated.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Raft storage of a node; clones share it. Like a disk, it outlives the [`super::Consensus`] that uses it.
+/// Raft storage of a node; clones share it. Like a disk, it outlives the [`super::Consensus`] that
+/// uses it.
 #[derive(Clone)]
 pub struct RaftStorage {
     shared: Arc<Shared>,
@@ -58,11 +61,18 @@ struct Shared {
 impl RaftStorage {
     /// Creates a storage without a file, for the node `node`.
     pub fn in_memory(node: NodeId) -> Self {
-        Self::new(StoredState { node, incarnation: 1, ..StoredState::default() }, None)
+        Self::new(
+            StoredState {
+                node,
+                incarnation: 1,
+                ..StoredState::default()
+            },
+            None,
+        )
     }
 
-    /// Opens a data directory and locks it for the lifetime of the storage. Blocks, so call it only at
-    /// startup.
+    /// Opens a data directory and locks it for the lifetime of the storage. Blocks, so call it only
+    /// at startup.
     ///
     /// `new_id` becomes the node id if the directory has none.
     ///
@@ -120,7 +130,11 @@ impl RaftStorage {
     ///
     /// # Errors
     /// The storage is in a later generation, so the caller must not write any more.
-    fn modify(&self, generation: Generation, change: impl FnOnce(&mut StoredState)) -> io::Result<u64> {
+    fn modify(
+        &self,
+        generation: Generation,
+        change: impl FnOnce(&mut StoredState),
+    ) -> io::Result<u64> {
         let mut guard = self.shared.state.lock();
         let (state, count) = &mut *guard;
         if state.generation != generation {
@@ -131,9 +145,9 @@ impl RaftStorage {
         Ok(*count)
     }
 
-    /// Discards log, vote and snapshot, and starts `generation` without them. With a table, this node becomes
-    /// the only voter and the table is committed. The file keeps the old state until the new state is
-    /// complete.
+    /// Discards log, vote and snapshot, and starts `generation` without them. With a table, this
+    /// node becomes the only voter and the table is committed. The file keeps the old state until
+    /// the new state is complete.
     pub(super) async fn begin_generation(&self, generation: Generation, table: Option<SlotTable>) {
         let count = {
             let mut guard = self.shared.state.lock();
@@ -166,18 +180,28 @@ impl RaftStorage {
 
     /// Waits until the file contains change `count`. Returns at once if there is no file.
     async fn flush(&self, count: u64) {
-        let Some((file, writing)) = &self.shared.file else { return };
+        let Some((file, writing)) = &self.shared.file else {
+            return;
+        };
         let mut written = self.shared.flushed_change.lock().await;
         while *written < count {
             let (state, holds) = self.shared.state.lock().clone();
             let file = Arc::clone(file);
             let write = move || file.write(&encode(&state)?);
-            let result = if *writing == WriteMode::Blocking { write() } else { run_blocking(write).await };
+            let result = if *writing == WriteMode::Blocking {
+                write()
+            } else {
+                run_blocking(write).await
+            };
             let failure = result.err().map(|error| error.to_string());
             let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());
             match (earlier, &failure) {
-                (None, Some(error)) => tracing::error!("this node cannot vote until it can write {error}"),
-                (Some(_), None) => tracing::info!("this node can write its state file and vote again"),
+                (None, Some(error)) => {
+                    tracing::error!("this node cannot vote until it can write {error}")
+                }
+                (Some(_), None) => {
+                    tracing::info!("this node can write its state file and vote again")
+                }
                 _ => {}
             }
             match failure {
@@ -194,11 +218,18 @@ impl RaftStorage {
 
     /// The log of the current generation, for openraft.
     pub(super) fn log(&self) -> RaftLog {
-        RaftLog { storage: self.clone(), generation: self.generation() }
+        RaftLog {
+            storage: self.clone(),
+            generation: self.generation(),
+        }
     }
 
     /// Stores a snapshot in memory, unless there is a later one. The next write saves it.
-    pub(super) fn store_snapshot(&self, generation: Generation, snapshot: StoredSnapshot) -> io::Result<u64> {
+    pub(super) fn store_snapshot(
+        &self,
+        generation: Generation,
+        snapshot: StoredSnapshot,
+    ) -> io::Result<u64> {
         self.modify(generation, |state| {
             // A snapshot of the leader may have arrived while this one was built.
             if state
@@ -232,7 +263,10 @@ pub(crate) struct RaftLog {
 
 /// Runs a write of the state file on another thread. A panic continues in the caller.
 async fn run_blocking<R: Send + 'static>(write: impl FnOnce() -> R + Send + 'static) -> R {
-    match tokio::task::spawn_blocking(write).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match tokio::task::spawn_blocking(write)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and drops this task, too.
@@ -252,18 +286,27 @@ impl RaftLogReader<TypeConfig> for RaftLog {
                 Bound::Unbounded => 0,
             };
             let entries = state.entries_from(from).iter().map(|stored| &*stored.entry);
-            entries.take_while(|entry| range.contains(&entry.log_id.index)).cloned().collect()
+            entries
+                .take_while(|entry| range.contains(&entry.log_id.index))
+                .cloned()
+                .collect()
         }))
     }
 
     /// The entries of one message.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.storage.read(|state| {
             let mut entries = Vec::new();
             let mut bytes = 0;
             for stored in state.entries_from(start) {
                 bytes += stored.bytes;
-                if stored.entry.log_id.index >= end || bytes > RAFT_LOG_BATCH_BYTES && !entries.is_empty() {
+                if stored.entry.log_id.index >= end
+                    || bytes > RAFT_LOG_BATCH_BYTES && !entries.is_empty()
+                {
                     break;
                 }
                 entries.push(Entry::clone(&stored.entry));
@@ -281,9 +324,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        Ok(self
-            .storage
-            .read(|state| LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() }))
+        Ok(self.storage.read(|state| LogState {
+            last_purged_log_id: state.purged,
+            last_log_id: state.last_log_id(),
+        }))
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -291,21 +335,32 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let count = self.storage.modify(self.generation, |state| state.vote = Some(*vote))?;
+        let count = self
+            .storage
+            .modify(self.generation, |state| state.vote = Some(*vote))?;
         self.storage.flush(count).await;
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.storage.modify(self.generation, |state| state.committed = committed).map(|_| ())
+        self.storage
+            .modify(self.generation, |state| state.committed = committed)
+            .map(|_| ())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // Committed entries are in the log or in the snapshot, so the file cannot know of later ones.
-        Ok(self.storage.read(|state| state.committed.min(state.last_log_id())))
+        // Committed entries are in the log or in the snapshot, so the file cannot know of later
+        // ones.
+        Ok(self
+            .storage
+            .read(|state| state.committed.min(state.last_log_id())))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -339,7 +394,9 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             .modify(self.generation, |state| {
                 let next = last.map_or(0, |last| last.index + 1);
                 let stays = next.saturating_sub(state.first_index());
-                state.log.truncate(usize::try_from(stays).unwrap_or(usize::MAX));
+                state
+                    .log
+                    .truncate(usize::try_from(stays).unwrap_or(usize::MAX));
             })
             .map(|_| ())
     }
@@ -347,7 +404,9 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.storage
             .modify(self.generation, |state| {
-                state.log.retain(|stored| stored.entry.log_id.index > upto.index);
+                state
+                    .log
+                    .retain(|stored| stored.entry.log_id.index > upto.index);
                 state.purged = state.purged.max(Some(upto));
             })
             .map(|_| ())
@@ -365,9 +424,12 @@ impl RaftSnapshotBuilder<TypeConfig> for TableSnapshotBuilder {
     type SnapshotData = Arc<SlotTable>;
 
     async fn build_snapshot(&mut self) -> Result<crate::state_machine::RaftSnapshot, io::Error> {
-        // Not flushed: the log in the file still reaches back far enough. The write that drops old entries
-        // also saves the snapshot.
-        self.storage.store_snapshot(self.generation, self.snapshot.clone())?;
-        Ok(crate::state_machine::to_raft_snapshot(self.snapshot.clone()))
+        // Not flushed: the log in the file still reaches back far enough. The write that drops old
+        // entries also saves the snapshot.
+        self.storage
+            .store_snapshot(self.generation, self.snapshot.clone())?;
+        Ok(crate::state_machine::to_raft_snapshot(
+            self.snapshot.clone(),
+        ))
     }
 }

@@ -1,4 +1,5 @@
-//! The memory that a payload's compressed strings will need, found without decompressing them. LZF expands up to 88 times.
+//! The memory that a payload's compressed strings will need, found without decompressing them. LZF
+//! expands up to 88 times.
 //!
 //! A malformed payload is counted up to its fault, where decoding ends, too.
 

@@ -1,5 +1,5 @@
-//! Payload of FUNCTION DUMP and FUNCTION RESTORE: each library's source behind its RDB opcode, then the RDB
-//! footer.
+//! Payload of FUNCTION DUMP and FUNCTION RESTORE: each library's source behind its RDB opcode, then
+//! the RDB footer.
 //!
 //! Input is untrusted: decoding never panics, and the decompressed sources share one limit,
 //! [`DECOMPRESSED_MAX_BYTES`].
@@ -52,7 +52,9 @@ pub fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, InvalidFunctionDump> {
         }
         rest = body;
         let source = take_text(&mut rest).map_err(|_| InvalidFunctionDump::Source)?;
-        left_bytes = left_bytes.checked_sub(source.len()).ok_or(InvalidFunctionDump::Source)?;
+        left_bytes = left_bytes
+            .checked_sub(source.len())
+            .ok_or(InvalidFunctionDump::Source)?;
         sources.push(source);
     }
     Ok(sources)

@@ -14,7 +14,8 @@ pub const RESTART_HEADER: &[u8; HEADER_BYTES] = b"LARDER001";
 /// First version with a checksum at the end of the file.
 const CHECKSUM_VERSION: u32 = 5;
 
-/// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown opcode or type.
+/// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown
+/// opcode or type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
     pub vendor: Vendor,
@@ -27,13 +28,17 @@ pub enum Vendor {
     /// Also Valkey before 9.
     Redis,
     Valkey,
-    /// A restart file, or a section of a file for either of them. It is readable without the header.
+    /// A restart file, or a section of a file for either of them. It is readable without the
+    /// header.
     Larder,
 }
 
 impl Format {
     /// The format of Larder's own files.
-    pub const OWN: Self = Self { vendor: Vendor::Larder, has_checksum: true };
+    pub const OWN: Self = Self {
+        vendor: Vendor::Larder,
+        has_checksum: true,
+    };
 
     /// Parses the first [`HEADER_BYTES`] of a file.
     ///
@@ -45,10 +50,21 @@ impl Format {
         }
         let redis = header.strip_prefix(b"REDIS");
         let valkey = header.strip_prefix(b"VALKEY");
-        let version = redis.or(valkey).and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
-        let version = version.filter(|version| *version > 0).ok_or(FormatError::NotRdb)?;
-        let vendor = if valkey.is_some() { Vendor::Valkey } else { Vendor::Redis };
-        Ok(Self { vendor, has_checksum: version >= CHECKSUM_VERSION })
+        let version = redis
+            .or(valkey)
+            .and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
+        let version = version
+            .filter(|version| *version > 0)
+            .ok_or(FormatError::NotRdb)?;
+        let vendor = if valkey.is_some() {
+            Vendor::Valkey
+        } else {
+            Vendor::Redis
+        };
+        Ok(Self {
+            vendor,
+            has_checksum: version >= CHECKSUM_VERSION,
+        })
     }
 }
 
@@ -115,7 +131,8 @@ impl From<MalformedValue> for FormatError {
     }
 }
 
-/// Parses the item at the start of `bytes`, and returns its length. It does not validate the value of a key.
+/// Parses the item at the start of `bytes`, and returns its length. It does not validate the value
+/// of a key.
 ///
 /// # Errors
 /// [`FormatError::Truncated`] if more bytes may complete the item.
@@ -133,9 +150,14 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
     loop {
         match reader.byte()? {
             // A negative time lies in the past.
-            opcode::EXPIRY_MS => meta.expires_at_ms = Some(reader.ms()?.cast_signed().max(0).cast_unsigned()),
+            opcode::EXPIRY_MS => {
+                meta.expires_at_ms = Some(reader.ms()?.cast_signed().max(0).cast_unsigned())
+            }
             opcode::EXPIRY_SECONDS => {
-                let seconds = reader.take(size_of::<u32>())?.try_into().map_or(0, u32::from_le_bytes);
+                let seconds = reader
+                    .take(size_of::<u32>())?
+                    .try_into()
+                    .map_or(0, u32::from_le_bytes);
                 meta.expires_at_ms = Some(u64::from(seconds) * 1000);
             }
             opcode::IDLE => meta.idle_seconds = reader.number()?,
@@ -157,8 +179,12 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
 }
 
 /// Reads the value of the auxiliary field [`ATTRIBUTES_FIELD`].
-pub(super) fn read_attributes<'a>(reader: &mut RdbReader<'a>) -> Result<Attributes<'a>, MalformedValue> {
-    let Cow::Borrowed(bytes) = reader.string()? else { return Err(MalformedValue) };
+pub(super) fn read_attributes<'a>(
+    reader: &mut RdbReader<'a>,
+) -> Result<Attributes<'a>, MalformedValue> {
+    let Cow::Borrowed(bytes) = reader.string()? else {
+        return Err(MalformedValue);
+    };
     Attributes::parse(bytes).ok_or(MalformedValue)
 }
 
@@ -175,6 +201,11 @@ fn read_key<'a>(
     let body = reader.rest();
     Ok(match skip::value(reader, kind)? {
         Some(type_name) => Item::Unsupported(type_name),
-        None => Item::Key(KeyRecord { meta, name, kind, body: &body[..body.len() - reader.rest().len()] }),
+        None => Item::Key(KeyRecord {
+            meta,
+            name,
+            kind,
+            body: &body[..body.len() - reader.rest().len()],
+        }),
     })
 }

@@ -1,7 +1,9 @@
-//! Redis's RDB format, as files and as DUMP payloads. It reads the files of Redis 2.8 to 8.8 and of Valkey, and
-//! writes those of Redis 7.0, Redis 7.4 and Valkey 9. The encoding of a single value is in `src/store/value/rdb`.
+//! Redis's RDB format, as files and as DUMP payloads. It reads the files of Redis 2.8 to 8.8 and of
+//! Valkey, and writes those of Redis 7.0, Redis 7.4 and Valkey 9. The encoding of a single value is
+//! in `src/store/value/rdb`.
 //!
-//! All input is untrusted: no function panics, and a length allocates no memory before its bytes are present.
+//! All input is untrusted: no function panics, and a length allocates no memory before its bytes
+//! are present.
 //!
 //! ```text
 //! item           one item of a file: a key, a function library, an auxiliary field

@@ -1,5 +1,5 @@
-//! Reads an RDB file from its start to its end, in batches of whole items. It holds one batch, or one item that is
-//! larger, and verifies the checksum at the end.
+//! Reads an RDB file from its start to its end, in batches of whole items. It holds one batch, or
+//! one item that is larger, and verifies the checksum at the end.
 
 use std::io::{self, Read};
 
@@ -72,12 +72,24 @@ impl<R: Read> BatchReader<R> {
     /// The source fails, or is no RDB file.
     pub fn open(mut source: R, item_max_bytes: usize) -> Result<Self, ReadError> {
         let mut header = Vec::new();
-        source.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut header)?;
+        source
+            .by_ref()
+            .take(HEADER_BYTES as u64)
+            .read_to_end(&mut header)?;
         let format = Format::parse(&header)?;
         let checksum = continue_crc64(0, &header);
         let unread = Vec::new();
         let position = header.len() as u64;
-        Ok(Self { source, format, unread, item_max_bytes, db: 0, checksum, position, has_ended: false })
+        Ok(Self {
+            source,
+            format,
+            unread,
+            item_max_bytes,
+            db: 0,
+            checksum,
+            position,
+            has_ended: false,
+        })
     }
 
     /// Number of bytes up to the end of the last batch.
@@ -98,7 +110,8 @@ impl<R: Read> BatchReader<R> {
     /// The next batch; `None` at the end.
     ///
     /// # Errors
-    /// The source fails, or the next item or the checksum is invalid. Earlier items have been returned.
+    /// The source fails, or the next item or the checksum is invalid. Earlier items have been
+    /// returned.
     pub fn next_batch(&mut self) -> Result<Option<Batch>, ReadError> {
         let db = self.db;
         let mut length = 0;
@@ -108,13 +121,21 @@ impl<R: Read> BatchReader<R> {
                 Ok((Item::End, _)) | Err(_) if length > 0 => break,
                 Ok((item, item_bytes)) => {
                     length += item_bytes;
-                    self.db = if let Item::SelectDb(selected) = item { selected } else { self.db };
+                    self.db = if let Item::SelectDb(selected) = item {
+                        selected
+                    } else {
+                        self.db
+                    };
                 }
                 Err(FormatError::Truncated) => self.read_more()?,
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok((length > 0).then(|| Batch { format: self.format, db, bytes: self.take(length) }))
+        Ok((length > 0).then(|| Batch {
+            format: self.format,
+            db,
+            bytes: self.take(length),
+        }))
     }
 
     fn take(&mut self, length: usize) -> Vec<u8> {
@@ -124,8 +145,9 @@ impl<R: Read> BatchReader<R> {
         std::mem::replace(&mut self.unread, rest)
     }
 
-    /// Reads once, up to twice the length. If the source fills the buffer, a long item is parsed only a few times. A
-    /// socket may have no more bytes after the file, so this function cannot wait for a full buffer.
+    /// Reads once, up to twice the length. If the source fills the buffer, a long item is parsed
+    /// only a few times. A socket may have no more bytes after the file, so this function cannot
+    /// wait for a full buffer.
     fn read_more(&mut self) -> Result<(), ReadError> {
         let before = self.unread.len();
         if before >= self.item_max_bytes {

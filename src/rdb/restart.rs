@@ -7,16 +7,23 @@ use larder_store::compression::DetachedValue;
 use larder_store::compression::snapshot::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::value::rdb::{self, Dialect, RdbReader, kind};
 
-/// The value of a key of the type [`kind::COMPRESSED`]; `None` if it is invalid, or its dictionary is missing.
+/// The value of a key of the type [`kind::COMPRESSED`]; `None` if it is invalid, or its dictionary
+/// is missing.
 pub fn compressed_value<'a>(
     key: &KeyRecord<'a>,
     dictionaries: &'a Dictionaries,
 ) -> Option<DetachedValue<'a>> {
     let mut reader = RdbReader::new(key.body);
-    dictionaries.value(reader.length().and_then(|length| reader.take(length)).ok()?)
+    dictionaries.value(
+        reader
+            .length()
+            .and_then(|length| reader.take(length))
+            .ok()?,
+    )
 }
 
-/// Returns a batch with plain values in place of the compressed ones. `dictionaries` collects those of the file.
+/// Returns a batch with plain values in place of the compressed ones. `dictionaries` collects those
+/// of the file.
 ///
 /// # Errors
 /// An item is malformed, or does not expand.
@@ -27,11 +34,15 @@ pub fn expand_batch(batch: Batch, dictionaries: &mut Dictionaries) -> Result<Bat
     while !rest.is_empty() {
         let (item, length) = crate::item::parse(rest, batch.format)?;
         match item {
-            Item::Aux(name, value) if *name == *DICTIONARY_FIELD.as_bytes() => dictionaries.add(&value, None),
+            Item::Aux(name, value) if *name == *DICTIONARY_FIELD.as_bytes() => {
+                dictionaries.add(&value, None)
+            }
             Item::Key(key) if key.kind == kind::COMPRESSED => {
                 let value = compressed_value(&key, dictionaries).and_then(|value| value.expand());
                 let value = value.ok_or(FormatError::Malformed)?;
-                record.push(key.meta, &key.name, |out| rdb::encode(value.as_ref(), Dialect::Internal, out));
+                record.push(key.meta, &key.name, |out| {
+                    rdb::encode(value.as_ref(), Dialect::Internal, out)
+                });
                 record.drain(|part| {
                     bytes.extend_from_slice(part);
                     Ok::<(), FormatError>(())

@@ -1,7 +1,8 @@
-//! Sections of Larder's own files. Each ends with a trailer, an auxiliary field that other readers ignore.
+//! Sections of Larder's own files. Each ends with a trailer, an auxiliary field that other readers
+//! ignore.
 //!
-//! A reader finds the trailers without parsing the keys. So all cores can verify and load sections, and a damaged byte
-//! costs only its section. The trailer has these numbers, as hexadecimal text:
+//! A reader finds the trailers without parsing the keys. So all cores can verify and load sections,
+//! and a damaged byte costs only its section. The trailer has these numbers, as hexadecimal text:
 //! ```text
 //! digits  content
 //!     16  random ID of the file, which its first field has, too
@@ -31,7 +32,8 @@ const CHECKSUM_DIGITS: usize = 16;
 const TRAILER_BYTES: usize = TRAILER_PREFIX.len() + 76;
 /// Bytes at the start of a file that [`id_at_start`] needs.
 pub const START_BYTES: usize = HEADER_BYTES + FILE_PREFIX.len() + ID_DIGITS;
-/// Bytes at the end of a file that [`id_at_end`] needs: the last trailer, the end mark and the checksum.
+/// Bytes at the end of a file that [`id_at_end`] needs: the last trailer, the end mark and the
+/// checksum.
 pub const END_BYTES: usize = TRAILER_BYTES + 9;
 /// Bytes of one read.
 const READ_BYTES: u64 = 256 * 1024;
@@ -48,9 +50,16 @@ pub struct Trailer {
 
 impl Trailer {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Self { file_id, number, length, finished_slots, checksum_before } = self;
-        let digits =
-            format!("{file_id:016x}{number:08x}{length:016x}{finished_slots:04x}{checksum_before:016x}");
+        let Self {
+            file_id,
+            number,
+            length,
+            finished_slots,
+            checksum_before,
+        } = self;
+        let digits = format!(
+            "{file_id:016x}{number:08x}{length:016x}{finished_slots:04x}{checksum_before:016x}"
+        );
         [TRAILER_PREFIX, digits.as_bytes()].concat()
     }
 
@@ -71,7 +80,8 @@ fn hexadecimal(digits: &[u8]) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// The ID in the first [`START_BYTES`] of a file; `None` if another program wrote it, or the bytes are damaged.
+/// The ID in the first [`START_BYTES`] of a file; `None` if another program wrote it, or the bytes
+/// are damaged.
 pub fn id_at_start(start: &[u8]) -> Option<u64> {
     hexadecimal(start.get(HEADER_BYTES..)?.strip_prefix(FILE_PREFIX)?)
 }
@@ -100,7 +110,14 @@ impl Section {
         if trailer.number == 0 {
             bytes.drain(..HEADER_BYTES.min(bytes.len()));
         }
-        Some((trailer, Batch { format: Format::OWN, db: 0, bytes }))
+        Some((
+            trailer,
+            Batch {
+                format: Format::OWN,
+                db: 0,
+                bytes,
+            },
+        ))
     }
 }
 
@@ -140,7 +157,10 @@ impl<R: Read> SectionReader<R> {
     pub fn next_section(&mut self) -> io::Result<Option<Section>> {
         let mut searched = 0;
         loop {
-            let found = self.finder.find(&self.unread[searched..]).map(|at| searched + at);
+            let found = self
+                .finder
+                .find(&self.unread[searched..])
+                .map(|at| searched + at);
             if let Some(at) = found.filter(|at| at + TRAILER_BYTES <= self.unread.len()) {
                 match self.split_at_trailer(at) {
                     Some(section) => return Ok(Some(section)),
@@ -152,7 +172,11 @@ impl<R: Read> SectionReader<R> {
             if searched > self.section_max_bytes {
                 self.unread = self.unread.split_off(std::mem::take(&mut searched));
             }
-            let read = self.source.by_ref().take(READ_BYTES).read_to_end(&mut self.unread)?;
+            let read = self
+                .source
+                .by_ref()
+                .take(READ_BYTES)
+                .read_to_end(&mut self.unread)?;
             self.position += read as u64;
             if read == 0 {
                 return Ok(None);
@@ -160,7 +184,8 @@ impl<R: Read> SectionReader<R> {
         }
     }
 
-    /// Takes the section whose trailer is at this offset; `None` if the bytes are no trailer of this file.
+    /// Takes the section whose trailer is at this offset; `None` if the bytes are no trailer of
+    /// this file.
     fn split_at_trailer(&mut self, at: usize) -> Option<Section> {
         let trailer = Trailer::decode(&self.unread[at..])
             .filter(|trailer| self.ids.contains(&Some(trailer.file_id)))?;

@@ -1,5 +1,5 @@
-//! Finds the end of an encoded value without decoding it. Each loop reads at least one byte in each round, so the work
-//! is linear in the input.
+//! Finds the end of an encoded value without decoding it. Each loop reads at least one byte in each
+//! round, so the work is linear in the input.
 
 use crate::item::Vendor;
 use larder_store::value::rdb::{MalformedValue, RdbReader, kind};
@@ -8,14 +8,17 @@ use larder_store::value::stream::ID_BYTES;
 /// Bytes of a time in Unix ms, a 64-bit integer or a double.
 const WORD_BYTES: usize = 8;
 /// The characters of a module type's name, by their 6-bit codes.
-const MODULE_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const MODULE_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 type Skipped = Result<(), MalformedValue>;
 
 /// Whether [`value`] knows a type.
 pub(super) fn is_known(kind: u8, vendor: Vendor) -> bool {
     match kind {
-        kind::STRING..=kind::ZSET_2 | kind::MODULE | kind::HASH_ZIPMAP..=kind::STREAM_LISTPACKS_3 => true,
+        kind::STRING..=kind::ZSET_2
+        | kind::MODULE
+        | kind::HASH_ZIPMAP..=kind::STREAM_LISTPACKS_3 => true,
         kind::VALKEY_HASH => vendor != Vendor::Redis,
         kind::HASH_METADATA..=kind::ARRAY => vendor != Vendor::Valkey,
         kind::COMPRESSED => vendor == Vendor::Larder,
@@ -24,22 +27,31 @@ pub(super) fn is_known(kind: u8, vendor: Vendor) -> bool {
 }
 
 /// Skips a value. Returns the name of its type if Larder lacks that type.
-pub(super) fn value(reader: &mut RdbReader<'_>, kind: u8) -> Result<Option<String>, MalformedValue> {
+pub(super) fn value(
+    reader: &mut RdbReader<'_>,
+    kind: u8,
+) -> Result<Option<String>, MalformedValue> {
     match kind {
         kind::MODULE => return module_value(reader).map(Some),
         kind::ARRAY => return array(reader).map(|()| Some("array".to_owned())),
         kind::LIST | kind::SET | kind::LIST_QUICKLIST => each(reader, RdbReader::skip_string),
-        kind::LIST_QUICKLIST_2 => {
-            each(reader, |reader| numbers(reader, 1).and_then(|()| reader.skip_string()))
-        }
-        kind::ZSET | kind::ZSET_2 => {
-            each(reader, |reader| reader.skip_string().and_then(|()| reader.score(kind).map(drop)))
-        }
+        kind::LIST_QUICKLIST_2 => each(reader, |reader| {
+            numbers(reader, 1).and_then(|()| reader.skip_string())
+        }),
+        kind::ZSET | kind::ZSET_2 => each(reader, |reader| {
+            reader
+                .skip_string()
+                .and_then(|()| reader.score(kind).map(drop))
+        }),
         kind::HASH => each(reader, pair),
-        kind::VALKEY_HASH => each(reader, |reader| pair(reader).and_then(|()| words(reader, 1))),
+        kind::VALKEY_HASH => each(reader, |reader| {
+            pair(reader).and_then(|()| words(reader, 1))
+        }),
         kind::HASH_METADATA => {
             words(reader, 1)?;
-            each(reader, |reader| numbers(reader, 1).and_then(|()| pair(reader)))
+            each(reader, |reader| {
+                numbers(reader, 1).and_then(|()| pair(reader))
+            })
         }
         kind::HASH_LISTPACK_EX => words(reader, 1).and_then(|()| reader.skip_string()),
         kind::STREAM_LISTPACKS
@@ -54,7 +66,10 @@ pub(super) fn value(reader: &mut RdbReader<'_>, kind: u8) -> Result<Option<Strin
 }
 
 /// Skips a number of elements, and these elements.
-fn each<'a>(reader: &mut RdbReader<'a>, mut element: impl FnMut(&mut RdbReader<'a>) -> Skipped) -> Skipped {
+fn each<'a>(
+    reader: &mut RdbReader<'a>,
+    mut element: impl FnMut(&mut RdbReader<'a>) -> Skipped,
+) -> Skipped {
     (0..reader.number()?).try_for_each(|_| element(reader))
 }
 
@@ -80,16 +95,33 @@ fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
         group.skip_string()?;
         numbers(group, if has_meta { 3 } else { 2 })?;
         each(group, |pending| {
-            raw_id(pending).and_then(|()| words(pending, 1)).and_then(|()| numbers(pending, 1))
+            raw_id(pending)
+                .and_then(|()| words(pending, 1))
+                .and_then(|()| numbers(pending, 1))
         })?;
         each(group, |consumer| {
             consumer.skip_string()?;
-            words(consumer, if kind >= kind::STREAM_LISTPACKS_3 { 2 } else { 1 })?;
+            words(
+                consumer,
+                if kind >= kind::STREAM_LISTPACKS_3 {
+                    2
+                } else {
+                    1
+                },
+            )?;
             each(consumer, raw_id)
         })?;
-        if kind >= kind::STREAM_LISTPACKS_5 { each(group, raw_id) } else { Ok(()) }
+        if kind >= kind::STREAM_LISTPACKS_5 {
+            each(group, raw_id)
+        } else {
+            Ok(())
+        }
     })?;
-    if kind >= kind::STREAM_LISTPACKS_4 { reader.skip_producers() } else { Ok(()) }
+    if kind >= kind::STREAM_LISTPACKS_4 {
+        reader.skip_producers()
+    } else {
+        Ok(())
+    }
 }
 
 fn array(reader: &mut RdbReader<'_>) -> Skipped {
@@ -104,8 +136,8 @@ fn array(reader: &mut RdbReader<'_>) -> Skipped {
     })
 }
 
-/// Skips the data of a module: the ID of its type, and fields that begin with their own types. Returns the name of
-/// the module's type.
+/// Skips the data of a module: the ID of its type, and fields that begin with their own types.
+/// Returns the name of the module's type.
 pub(super) fn module_value(reader: &mut RdbReader<'_>) -> Result<String, MalformedValue> {
     const END: u64 = 0;
     const SIGNED: u64 = 1;

@@ -14,7 +14,10 @@ impl SkippedKeys {
     pub fn add(&mut self, reason: &str, keys: u64) {
         if keys > 0 {
             let has_room = self.0.len() < REASONS_MAX || self.0.contains_key(reason);
-            *self.0.entry(if has_room { reason } else { "other reasons" }.to_owned()).or_default() += keys;
+            *self
+                .0
+                .entry(if has_room { reason } else { "other reasons" }.to_owned())
+                .or_default() += keys;
         }
     }
 
@@ -32,7 +35,11 @@ impl SkippedKeys {
 
 impl fmt::Display for SkippedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts: Vec<String> = self.0.iter().map(|(reason, keys)| format!("{keys} ({reason})")).collect();
+        let counts: Vec<String> = self
+            .0
+            .iter()
+            .map(|(reason, keys)| format!("{keys} ({reason})"))
+            .collect();
         f.write_str(&counts.join(", "))
     }
 }

@@ -28,7 +28,9 @@ fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {
 /// The databases of the keys. Each key is named after its database.
 fn keys_of(batch: &Batch) -> Vec<u64> {
     let key = |item: Result<(u64, Item<'_>), _>| match item.expect("a valid item") {
-        (db, Item::Key(key)) => Some(db).inspect(|db| assert_eq!(*key.name, *db.to_string().as_bytes())),
+        (db, Item::Key(key)) => {
+            Some(db).inspect(|db| assert_eq!(*key.name, *db.to_string().as_bytes()))
+        }
         _ => None,
     };
     batch.items().filter_map(key).collect()
@@ -36,10 +38,16 @@ fn keys_of(batch: &Batch) -> Vec<u64> {
 
 fn keys_of_sections(file: &[u8]) -> Vec<u64> {
     let end = &file[file.len().saturating_sub(section::END_BYTES)..];
-    let ids = [section::id_at_start(&file[..section::START_BYTES]), section::id_at_end(end)];
+    let ids = [
+        section::id_at_start(&file[..section::START_BYTES]),
+        section::id_at_end(end),
+    ];
     let mut reader = SectionReader::new(file, ids, usize::MAX);
     let sections = std::iter::from_fn(|| reader.next_section().expect("memory"));
-    sections.filter_map(|section| section.verify()).flat_map(|(_, batch)| keys_of(&batch)).collect()
+    sections
+        .filter_map(|section| section.verify())
+        .flat_map(|(_, batch)| keys_of(&batch))
+        .collect()
 }
 
 /// Gives one byte at a time.
@@ -52,7 +60,13 @@ impl Read for Trickle<'_> {
 }
 
 fn keys_of_stream(source: impl Read, item_max_bytes: usize) -> Result<Vec<u64>, FormatError> {
-    let format = |error| if let ReadError::Format(error) = error { error } else { panic!("{error}") };
+    let format = |error| {
+        if let ReadError::Format(error) = error {
+            error
+        } else {
+            panic!("{error}")
+        }
+    };
     let mut reader = BatchReader::open(source, item_max_bytes).map_err(format)?;
     let mut keys = Vec::new();
     while let Some(batch) = reader.next_batch().map_err(format)? {
@@ -63,7 +77,10 @@ fn keys_of_stream(source: impl Read, item_max_bytes: usize) -> Result<Vec<u64>, 
 
 #[test]
 fn a_checksum_continues() {
-    assert_eq!(continue_crc64(crc64(b"12345"), b"6789"), crc64(b"123456789"));
+    assert_eq!(
+        continue_crc64(crc64(b"12345"), b"6789"),
+        crc64(b"123456789")
+    );
 }
 
 #[test]
@@ -79,7 +96,10 @@ fn any_damaged_byte_costs_one_section_at_most() {
         losses += 3 - keys.len();
     }
     assert!(losses > file.len() / 2, "damage is noticed");
-    assert_eq!(keys_of_sections(&file[..file.len() - section::END_BYTES - 1]), [0, 1]);
+    assert_eq!(
+        keys_of_sections(&file[..file.len() - section::END_BYTES - 1]),
+        [0, 1]
+    );
 }
 
 #[test]
@@ -92,11 +112,20 @@ fn a_value_cannot_imitate_a_section() {
 fn a_stream_is_read_in_any_pieces_and_verified() {
     let mut file = file_of(7, &[b"a", &[b'b'; 500], b"c"]);
     assert_eq!(keys_of_stream(Trickle(&file), 1_000), Ok(vec![0, 1, 2]));
-    assert_eq!(keys_of_stream(&file[..], 400), Err(FormatError::TooLong(400)));
-    assert_eq!(keys_of_stream(&file[..file.len() - 1], 1_000), Err(FormatError::Truncated));
+    assert_eq!(
+        keys_of_stream(&file[..], 400),
+        Err(FormatError::TooLong(400))
+    );
+    assert_eq!(
+        keys_of_stream(&file[..file.len() - 1], 1_000),
+        Err(FormatError::Truncated)
+    );
     *file.last_mut().expect("a checksum") ^= 1;
     assert_eq!(keys_of_stream(&file[..], 1_000), Err(FormatError::Checksum));
-    assert_eq!(keys_of_stream(&b"hello, world"[..], 1_000), Err(FormatError::NotRdb));
+    assert_eq!(
+        keys_of_stream(&b"hello, world"[..], 1_000),
+        Err(FormatError::NotRdb)
+    );
 }
 
 #[test]
@@ -107,5 +136,8 @@ fn values_of_modules_are_skipped_by_name() {
         item::parse(module, Format::OWN),
         Ok((Item::Unsupported("ReJSON-RL".to_owned()), module.len()))
     );
-    assert_eq!(item::parse(b"\x63\x01k", Format::OWN), Err(FormatError::UnknownType(99)));
+    assert_eq!(
+        item::parse(b"\x63\x01k", Format::OWN),
+        Err(FormatError::UnknownType(99))
+    );
 }

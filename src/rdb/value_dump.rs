@@ -1,8 +1,8 @@
-//! Payload of DUMP and RESTORE: a value in RDB format, the RDB version (2 bytes) and a CRC-64 of both (8
-//! bytes), all little-endian.
+//! Payload of DUMP and RESTORE: a value in RDB format, the RDB version (2 bytes) and a CRC-64 of
+//! both (8 bytes), all little-endian.
 //!
-//! A string's attributes follow its value, as the same auxiliary field as in a file. Redis and Valkey read only the
-//! value.
+//! A string's attributes follow its value, as the same auxiliary field as in a file. Redis and
+//! Valkey read only the value.
 
 use crate::item::read_attributes;
 use larder_base::crc64::crc64;
@@ -30,8 +30,8 @@ impl From<MalformedValue> for InvalidDump {
     }
 }
 
-/// Encodes a value as a DUMP payload. Redis 7.0 and Valkey can restore it. A stream with consumers needs Redis 7.2,
-/// and a hash with field TTLs Redis 7.4.
+/// Encodes a value as a DUMP payload. Redis 7.0 and Valkey can restore it. A stream with consumers
+/// needs Redis 7.2, and a hash with field TTLs Redis 7.4.
 pub fn write(value: ValueRef<'_>) -> Vec<u8> {
     let mut payload = body(value);
     close_body(&mut payload);
@@ -41,9 +41,14 @@ pub fn write(value: ValueRef<'_>) -> Vec<u8> {
 /// Encodes a value without the footer, which [`close_body`] appends.
 pub fn body(value: ValueRef<'_>) -> Vec<u8> {
     let mut payload = Vec::new();
-    // The format of Redis 7.0 lacks the time at which a consumer was last active. Nodes use that of Redis 7.2.
+    // The format of Redis 7.0 lacks the time at which a consumer was last active. Nodes use that of
+    // Redis 7.2.
     let has_consumers = matches!(value, ValueRef::Stream(stream) if stream.groups().any(|(_, group)| group.consumers_len() > 0));
-    let dialect = if has_consumers { Dialect::Internal } else { Dialect::Redis };
+    let dialect = if has_consumers {
+        Dialect::Internal
+    } else {
+        Dialect::Redis
+    };
     rdb::encode(value, dialect, &mut payload);
     payload
 }
@@ -64,9 +69,13 @@ pub fn append_footer(payload: &mut Vec<u8>, version: u16) {
 /// Verifies the footer and returns the body before it.
 ///
 /// # Errors
-/// [`InvalidDump::Footer`] if the payload is too short, the version unsupported or the checksum wrong.
+/// [`InvalidDump::Footer`] if the payload is too short, the version unsupported or the checksum
+/// wrong.
 pub(crate) fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
-    let body = payload.len().checked_sub(FOOTER_BYTES).ok_or(InvalidDump::Footer)?;
+    let body = payload
+        .len()
+        .checked_sub(FOOTER_BYTES)
+        .ok_or(InvalidDump::Footer)?;
     let (summed, sum) = payload.split_at(payload.len() - CHECKSUM_BYTES);
     let version = u16::from_le_bytes([summed[body], summed[body + 1]]);
     if !rdb::is_known_version(version) || crc64(summed).to_le_bytes() != sum {
@@ -79,7 +88,10 @@ pub(crate) fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
 ///
 /// # Errors
 /// [`InvalidDump`] if the footer, the value or the attributes are invalid.
-pub fn read<'a>(payload: &'a [u8], thresholds: &Thresholds) -> Result<(Value, Attributes<'a>), InvalidDump> {
+pub fn read<'a>(
+    payload: &'a [u8],
+    thresholds: &Thresholds,
+) -> Result<(Value, Attributes<'a>), InvalidDump> {
     Ok(read_body(verify_footer(payload)?, thresholds)?)
 }
 
@@ -123,8 +135,14 @@ mod tests {
         for at in 0..payload.len() {
             let mut damaged = payload.clone();
             damaged[at] ^= 1;
-            assert_eq!(read(&damaged, &Thresholds::default()).err(), Some(InvalidDump::Footer));
-            assert_eq!(read(&payload[..at], &Thresholds::default()).err(), Some(InvalidDump::Footer));
+            assert_eq!(
+                read(&damaged, &Thresholds::default()).err(),
+                Some(InvalidDump::Footer)
+            );
+            assert_eq!(
+                read(&payload[..at], &Thresholds::default()).err(),
+                Some(InvalidDump::Footer)
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The RDB versions that Larder writes. They differ only in hashes with field TTLs, for which Redis and Valkey each have
-//! an encoding that the other refuses.
+//! The RDB versions that Larder writes. They differ only in hashes with field TTLs, for which Redis
+//! and Valkey each have an encoding that the other refuses.
 
 use crate::item::HEADER_BYTES;
 use larder_store::value::rdb::Dialect;
@@ -27,7 +27,11 @@ impl RdbVersion {
 
     /// The encoding of values.
     pub fn dialect(self) -> Dialect {
-        if self == Self::Valkey9 { Dialect::Valkey } else { Dialect::Redis }
+        if self == Self::Valkey9 {
+            Dialect::Valkey
+        } else {
+            Dialect::Redis
+        }
     }
 
     /// Whether it can hold a hash with field TTLs.

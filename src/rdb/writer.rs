@@ -1,4 +1,5 @@
-//! Writes an RDB file in [sections](super::section) with checksums of their own. Other programs see an ordinary file.
+//! Writes an RDB file in [sections](super::section) with checksums of their own. Other programs see
+//! an ordinary file.
 
 use std::io::{self, Write};
 
@@ -10,9 +11,11 @@ use larder_base::slot::SLOT_COUNT;
 use larder_store::capture::records::RecordBuffer;
 use larder_store::value::rdb::{opcode, put_text};
 
-/// Bytes from which a section ends after the next record. A damaged byte costs the keys of one section.
+/// Bytes from which a section ends after the next record. A damaged byte costs the keys of one
+/// section.
 const SECTION_BYTES: u64 = 1 << 20;
-/// Bytes of records that are collected for one write. A longer write would delay a worker on the same CPU.
+/// Bytes of records that are collected for one write. A longer write would delay a worker on the
+/// same CPU.
 const WRITE_BYTES: usize = 32 * 1024;
 
 /// A file that is being written.
@@ -36,8 +39,15 @@ impl<W: Write> SnapshotWriter<W> {
 
     /// As [`Self::begin`], with any header.
     pub fn with_header(sink: W, header: &[u8; HEADER_BYTES], file_id: u64) -> io::Result<Self> {
-        let mut writer =
-            Self { sink, trailer: Trailer { file_id, ..Trailer::default() }, checksum: 0, written_bytes: 0 };
+        let mut writer = Self {
+            sink,
+            trailer: Trailer {
+                file_id,
+                ..Trailer::default()
+            },
+            checksum: 0,
+            written_bytes: 0,
+        };
         writer.write(header)?;
         writer.field(FILE_FIELD, format!("{file_id:016x}").as_bytes())?;
         Ok(writer)
@@ -68,7 +78,11 @@ impl<W: Write> SnapshotWriter<W> {
 
     /// Writes the records if there are enough. The last one may be incomplete.
     pub fn records(&mut self, records: &mut RecordBuffer) -> io::Result<()> {
-        if records.bytes() >= WRITE_BYTES { self.flush_records(records) } else { Ok(()) }
+        if records.bytes() >= WRITE_BYTES {
+            self.flush_records(records)
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes all records. Call it before an item of another kind.
@@ -76,9 +90,13 @@ impl<W: Write> SnapshotWriter<W> {
         records.drain(|bytes| self.write(bytes))
     }
 
-    /// As [`Self::records`], after a complete record. Ends the section if it is long enough. The file has all keys of
-    /// the first `finished_slots` by now.
-    pub fn complete_records(&mut self, records: &mut RecordBuffer, finished_slots: u16) -> io::Result<()> {
+    /// As [`Self::records`], after a complete record. Ends the section if it is long enough. The
+    /// file has all keys of the first `finished_slots` by now.
+    pub fn complete_records(
+        &mut self,
+        records: &mut RecordBuffer,
+        finished_slots: u16,
+    ) -> io::Result<()> {
         if self.trailer.length + (records.bytes() as u64) < SECTION_BYTES {
             return self.records(records);
         }
@@ -87,14 +105,25 @@ impl<W: Write> SnapshotWriter<W> {
     }
 
     /// Writes the records, and ends the section.
-    pub fn end_section(&mut self, records: &mut RecordBuffer, finished_slots: u16) -> io::Result<()> {
+    pub fn end_section(
+        &mut self,
+        records: &mut RecordBuffer,
+        finished_slots: u16,
+    ) -> io::Result<()> {
         self.flush_records(records)?;
         records.forget_db();
-        let trailer = Trailer { finished_slots, ..self.trailer };
+        let trailer = Trailer {
+            finished_slots,
+            ..self.trailer
+        };
         self.write(&trailer.encode())?;
         self.write(format!("{:016x}", self.checksum).as_bytes())?;
-        self.trailer =
-            Trailer { number: trailer.number + 1, length: 0, checksum_before: self.checksum, ..trailer };
+        self.trailer = Trailer {
+            number: trailer.number + 1,
+            length: 0,
+            checksum_before: self.checksum,
+            ..trailer
+        };
         Ok(())
     }
 

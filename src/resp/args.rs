@@ -1,8 +1,8 @@
 //! The arguments of a request, as ranges of the bytes that carried them.
 //!
-//! [`Args`] borrows the read buffer while a command runs. [`OwnedArgs`] outlives it, for example in the queue of
-//! MULTI. Owned arguments are copied at their exact size, because a slice of the read buffer would keep all of it
-//! allocated.
+//! [`Args`] borrows the read buffer while a command runs. [`OwnedArgs`] outlives it, for example in
+//! the queue of MULTI. Owned arguments are copied at their exact size, because a slice of the read
+//! buffer would keep all of it allocated.
 //!
 //! Arguments are arbitrary bytes; nothing here interprets them.
 
@@ -67,13 +67,19 @@ impl<'a> Args<'a> {
     /// The arguments from `index` on; empty if there are fewer.
     #[inline]
     pub fn from_index(self, index: usize) -> Self {
-        Self { buf: self.buf, ranges: self.ranges.get(index..).unwrap_or(&[]) }
+        Self {
+            buf: self.buf,
+            ranges: self.ranges.get(index..).unwrap_or(&[]),
+        }
     }
 
     /// The first `count` arguments, or all if there are fewer.
     #[inline]
     pub fn up_to(self, count: usize) -> Self {
-        Self { buf: self.buf, ranges: self.ranges.get(..count).unwrap_or(self.ranges) }
+        Self {
+            buf: self.buf,
+            ranges: self.ranges.get(..count).unwrap_or(self.ranges),
+        }
     }
 
     /// Total length of the arguments in bytes.
@@ -81,11 +87,13 @@ impl<'a> Args<'a> {
         self.ranges.iter().map(|range| range.len as usize).sum()
     }
 
-    /// Bytes from the first argument to the end of the last one: [`Args::total_bytes`] and the few between them, without
-    /// a loop.
+    /// Bytes from the first argument to the end of the last one: [`Args::total_bytes`] and the few
+    /// between them, without a loop.
     #[inline]
     pub fn span_bytes(self) -> usize {
-        let (Some(first), Some(last)) = (self.ranges.first(), self.ranges.last()) else { return 0 };
+        let (Some(first), Some(last)) = (self.ranges.first(), self.ranges.last()) else {
+            return 0;
+        };
         (last.start as usize + last.len as usize).saturating_sub(first.start as usize)
     }
 
@@ -107,19 +115,25 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Copies the arguments without the rest of the buffer. Takes one allocation for up to six arguments, two for
-    /// more.
+    /// Copies the arguments without the rest of the buffer. Takes one allocation for up to six
+    /// arguments, two for more.
     #[allow(clippy::wrong_self_convention)]
     pub fn to_owned(self) -> OwnedArgs {
         let mut bytes = Vec::with_capacity(self.total_bytes());
         let mut ranges = SmallVec::with_capacity(self.ranges.len());
         for argument in self.iter() {
-            // Both casts are lossless: the ranges of a request do not overlap, and its buffer is at most 4 GiB
-            // long.
-            ranges.push(Range32 { start: bytes.len() as u32, len: argument.len() as u32 });
+            // Both casts are lossless: the ranges of a request do not overlap, and its buffer is at
+            // most 4 GiB long.
+            ranges.push(Range32 {
+                start: bytes.len() as u32,
+                len: argument.len() as u32,
+            });
             bytes.extend_from_slice(argument);
         }
-        OwnedArgs { bytes: bytes.into_boxed_slice(), ranges }
+        OwnedArgs {
+            bytes: bytes.into_boxed_slice(),
+            ranges,
+        }
     }
 
     #[inline]
@@ -152,7 +166,10 @@ impl Eq for Args<'_> {}
 
 impl fmt::Debug for Args<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_list().entries(self.iter().map(<[u8]>::escape_ascii)).finish()
+        formatter
+            .debug_list()
+            .entries(self.iter().map(<[u8]>::escape_ascii))
+            .finish()
     }
 }
 
@@ -175,9 +192,15 @@ impl OwnedArgs {
             let start = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
             bytes.extend_from_slice(argument.as_ref());
             let end = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
-            ranges.push(Range32 { start, len: end - start });
+            ranges.push(Range32 {
+                start,
+                len: end - start,
+            });
         }
-        Self { bytes: bytes.into_boxed_slice(), ranges }
+        Self {
+            bytes: bytes.into_boxed_slice(),
+            ranges,
+        }
     }
 
     #[inline]
@@ -192,14 +215,20 @@ mod tests {
 
     #[test]
     fn arguments_are_slices_of_the_buffer() {
-        let ranges =
-            [Range32 { start: 4, len: 3 }, Range32 { start: 9, len: 0 }, Range32 { start: 1, len: 2 }];
+        let ranges = [
+            Range32 { start: 4, len: 3 },
+            Range32 { start: 9, len: 0 },
+            Range32 { start: 1, len: 2 },
+        ];
         let args = Args::new(b"0123SET789", &ranges);
         assert_eq!(args.len(), 3);
         assert_eq!(&args[0], b"SET");
         assert_eq!(args.get(1), Some(&b""[..]));
         assert_eq!(args.get(3), None);
-        assert_eq!(args.from_index(1).iter().collect::<Vec<_>>(), [&b""[..], b"12"]);
+        assert_eq!(
+            args.from_index(1).iter().collect::<Vec<_>>(),
+            [&b""[..], b"12"]
+        );
         assert!(args.from_index(4).is_empty());
         assert_eq!(args.up_to(1).iter().collect::<Vec<_>>(), [b"SET"]);
         assert_eq!((args.up_to(0).len(), args.up_to(4).len()), (0, 3));

@@ -1,8 +1,9 @@
-//! All errors that clients can receive, with the exact text of Redis 7.4 wherever Redis has the error.
+//! All errors that clients can receive, with the exact text of Redis 7.4 wherever Redis has the
+//! error.
 //!
-//! A text is the error line without the leading `-` and the line end. Its first word is the code that INFO
-//! errorstats counts. The reply writer replaces CR and LF by blanks. A handler that returns an error has changed
-//! nothing and written no reply.
+//! A text is the error line without the leading `-` and the line end. Its first word is the code
+//! that INFO errorstats counts. The reply writer replaces CR and LF by blanks. A handler that
+//! returns an error has changed nothing and written no reply.
 
 use crate::args::Args;
 use std::borrow::Cow;
@@ -20,13 +21,15 @@ macro_rules! errors {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Error {
             $(#[doc = concat!("`", $text, "`")] $name,)*
-            /// `ERR wrong number of arguments for '<command>' command`, with `client|kill` for a subcommand.
+            /// `ERR wrong number of arguments for '<command>' command`, with `client|kill` for a
+            /// subcommand.
             WrongArity(Cow<'static, str>),
             /// `ERR invalid expire time in '<command>' command`
             InvalidExpireTime(Cow<'static, str>),
             /// `ERR unknown command …`; see [`Error::unknown_command`].
             UnknownCommand(String),
-            /// `ERR unknown subcommand …`; see [`Error::unknown_subcommand`] and [`Error::bad_subcommand`].
+            /// `ERR unknown subcommand …`; see [`Error::unknown_subcommand`] and
+            /// [`Error::bad_subcommand`].
             UnknownSubcommand(String),
             /// `NOPERM …`; see [`Error::no_permission_for_command`].
             NoPermission(String),
@@ -162,7 +165,9 @@ impl Error {
     pub fn exec_aborted_by(cause: &Self) -> Self {
         let cause = cause.to_string();
         let cause = cause.strip_prefix("ERR ").unwrap_or(&cause);
-        Self::Custom(format!("EXECABORT Transaction discarded because of: {cause}"))
+        Self::Custom(format!(
+            "EXECABORT Transaction discarded because of: {cause}"
+        ))
     }
 
     /// Adds the way out for a gateway's client to an error about keys of different slots.
@@ -185,7 +190,8 @@ impl Error {
         Self::InvalidExpireTime(command.into())
     }
 
-    /// The command `args[0]` does not exist. Quotes up to 128 bytes of its name, and of its arguments together.
+    /// The command `args[0]` does not exist. Quotes up to 128 bytes of its name, and of its
+    /// arguments together.
     pub fn unknown_command(args: Args<'_>) -> Self {
         let mut quoted = String::new();
         for argument in args.from_index(1).iter() {
@@ -198,7 +204,9 @@ impl Error {
             quoted.push_str("' ");
         }
         let name = quote(args.get(0).unwrap_or_default(), QUOTED_MAX_BYTES);
-        Self::UnknownCommand(format!("ERR unknown command '{name}', with args beginning with: {quoted}"))
+        Self::UnknownCommand(format!(
+            "ERR unknown command '{name}', with args beginning with: {quoted}"
+        ))
     }
 
     /// The command has no subcommand of this name.
@@ -221,12 +229,17 @@ impl Error {
 
     /// The ACL rules of `user` do not allow `command`.
     pub fn no_permission_for_command(user: &str, command: &str) -> Self {
-        Self::NoPermission(format!("NOPERM User {user} has no permissions to run the '{command}' command"))
+        Self::NoPermission(format!(
+            "NOPERM User {user} has no permissions to run the '{command}' command"
+        ))
     }
 
     /// Another node owns the slot permanently.
     pub fn moved(slot: u16, host: &str, port: u16) -> Self {
-        Self::Moved { slot, line: format!("MOVED {slot} {host}:{port}") }
+        Self::Moved {
+            slot,
+            line: format!("MOVED {slot} {host}:{port}"),
+        }
     }
 
     /// Formats an error with the code `ERR`.
@@ -235,12 +248,15 @@ impl Error {
     }
 }
 
-/// The code of an error line, which is its first word. As in Redis, a line of a script without a space near its start has
-/// the code `ERR`.
+/// The code of an error line, which is its first word. As in Redis, a line of a script without a
+/// space near its start has the code `ERR`.
 pub fn code_of(line: &[u8]) -> Cow<'_, str> {
     let start = &line[..line.len().min(CODE_MAX_BYTES + 1)];
     // In a reply, spaces replace line ends.
-    match start.iter().position(|byte| matches!(byte, b' ' | b'\r' | b'\n')) {
+    match start
+        .iter()
+        .position(|byte| matches!(byte, b' ' | b'\r' | b'\n'))
+    {
         Some(end) => String::from_utf8_lossy(&start[..end]),
         None => Cow::Borrowed("ERR"),
     }
@@ -250,7 +266,10 @@ impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongArity(command) => {
-                write!(formatter, "ERR wrong number of arguments for '{command}' command")
+                write!(
+                    formatter,
+                    "ERR wrong number of arguments for '{command}' command"
+                )
             }
             Self::InvalidExpireTime(command) => {
                 write!(formatter, "ERR invalid expire time in '{command}' command")
@@ -327,7 +346,9 @@ impl fmt::Display for ProtocolError {
             Self::TooBigLength => "too big bulk count string",
             Self::TooBigInline => "too big inline request",
             Self::TooBigRequest => "too big request",
-            Self::TooMuchInput => "unprocessed requests exceed the maximum size (client-query-buffer-limit)",
+            Self::TooMuchInput => {
+                "unprocessed requests exceed the maximum size (client-query-buffer-limit)"
+            }
             Self::UnauthenticatedCount => "unauthenticated multibulk length",
             Self::UnauthenticatedLength => "unauthenticated bulk length",
             Self::UnbalancedQuotes => "unbalanced quotes in request",
@@ -349,16 +370,34 @@ mod tests {
     #[test]
     fn formatted_lines_match_redis() {
         let cases = [
-            (Error::wrong_arity("get"), "ERR wrong number of arguments for 'get' command"),
-            (Error::invalid_expire_time("set"), "ERR invalid expire time in 'set' command"),
-            (Error::unknown_subcommand("client", b"foo"), "ERR unknown subcommand 'foo'. Try CLIENT HELP."),
+            (
+                Error::wrong_arity("get"),
+                "ERR wrong number of arguments for 'get' command",
+            ),
+            (
+                Error::invalid_expire_time("set"),
+                "ERR invalid expire time in 'set' command",
+            ),
+            (
+                Error::unknown_subcommand("client", b"foo"),
+                "ERR unknown subcommand 'foo'. Try CLIENT HELP.",
+            ),
             (
                 Error::no_permission_for_command("bob", "client|kill"),
                 "NOPERM User bob has no permissions to run the 'client|kill' command",
             ),
-            (Error::moved(3999, "10.0.0.1", 6379), "MOVED 3999 10.0.0.1:6379"),
-            (Error::from(ProtocolError::ExpectedBulk(b'x')), "ERR Protocol error: expected '$', got 'x'"),
-            (Error::OutOfMemory, "OOM command not allowed when used memory > 'maxmemory'."),
+            (
+                Error::moved(3999, "10.0.0.1", 6379),
+                "MOVED 3999 10.0.0.1:6379",
+            ),
+            (
+                Error::from(ProtocolError::ExpectedBulk(b'x')),
+                "ERR Protocol error: expected '$', got 'x'",
+            ),
+            (
+                Error::OutOfMemory,
+                "OOM command not allowed when used memory > 'maxmemory'.",
+            ),
             (Error::err("custom text"), "ERR custom text"),
         ];
         for (error, line) in cases {
@@ -371,7 +410,10 @@ mod tests {
         let line = |arguments: &[&[u8]]| {
             Error::unknown_command(OwnedArgs::from_slices(arguments).as_args()).to_string()
         };
-        assert_eq!(line(&[b"foo"]), "ERR unknown command 'foo', with args beginning with: ");
+        assert_eq!(
+            line(&[b"foo"]),
+            "ERR unknown command 'foo', with args beginning with: "
+        );
         assert_eq!(
             line(&[b"foo", b"a", b"b\0c"]),
             "ERR unknown command 'foo', with args beginning with: 'a' 'b' "
@@ -385,7 +427,10 @@ mod tests {
         let half = "x".repeat(100);
         assert_eq!(
             line(&[b"f", &long[..100], &long[..100], b"more"]),
-            format!("ERR unknown command 'f', with args beginning with: '{half}' '{}' ", "x".repeat(25))
+            format!(
+                "ERR unknown command 'f', with args beginning with: '{half}' '{}' ",
+                "x".repeat(25)
+            )
         );
     }
 }

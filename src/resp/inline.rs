@@ -1,8 +1,9 @@
 //! Inline requests: a line of words, as typed in telnet.
 //!
-//! Blanks separate words. In double quotes, `\xHH`, `\n`, `\r`, `\t`, `\b` and `\a` have their meaning in C, and
-//! any other escaped byte stands for itself. In single quotes, only `\'` is an escape. A quote may open anywhere
-//! in a word. It must close before a blank or the end of the line.
+//! Blanks separate words. In double quotes, `\xHH`, `\n`, `\r`, `\t`, `\b` and `\a` have their
+//! meaning in C, and any other escaped byte stands for itself. In single quotes, only `\'` is an
+//! escape. A quote may open anywhere in a word. It must close before a blank or the end of the
+//! line.
 //!
 //! Parsing is linear in the length of the line, which the scanner limits.
 
@@ -12,12 +13,16 @@ use crate::args::Range32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
 
-/// Splits `line`, without its line end, into words. Appends their bytes to `bytes` and their positions to
-/// `ranges`.
+/// Splits `line`, without its line end, into words. Appends their bytes to `bytes` and their
+/// positions to `ranges`.
 ///
 /// # Errors
 /// [`UnbalancedQuotes`]; the appended data is incomplete then.
-pub fn split(line: &[u8], bytes: &mut Vec<u8>, ranges: &mut Vec<Range32>) -> Result<(), UnbalancedQuotes> {
+pub fn split(
+    line: &[u8],
+    bytes: &mut Vec<u8>,
+    ranges: &mut Vec<Range32>,
+) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     loop {
         while let [byte, tail @ ..] = rest
@@ -30,7 +35,10 @@ pub fn split(line: &[u8], bytes: &mut Vec<u8>, ranges: &mut Vec<Range32>) -> Res
         }
         let start = bytes.len();
         rest = word(rest, bytes)?;
-        ranges.push(Range32 { start: start as u32, len: (bytes.len() - start) as u32 });
+        ranges.push(Range32 {
+            start: start as u32,
+            len: (bytes.len() - start) as u32,
+        });
     }
 }
 
@@ -39,7 +47,8 @@ fn word<'a>(mut rest: &'a [u8], bytes: &mut Vec<u8>) -> Result<&'a [u8], Unbalan
     loop {
         match rest {
             [] => return Ok(rest),
-            // As in Redis, vertical tab and form feed separate words only before a word, not behind it.
+            // As in Redis, vertical tab and form feed separate words only before a word, not behind
+            // it.
             [b' ' | b'\t' | b'\n' | b'\r', ..] => return Ok(rest),
             [b'"', tail @ ..] => return after_closing_quote(double_quoted(tail, bytes)?),
             [b'\'', tail @ ..] => return after_closing_quote(single_quoted(tail, bytes)?),
@@ -59,12 +68,17 @@ fn after_closing_quote(rest: &[u8]) -> Result<&[u8], UnbalancedQuotes> {
     }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], bytes: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
+fn double_quoted<'a>(
+    mut rest: &'a [u8],
+    bytes: &mut Vec<u8>,
+) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         rest = match rest {
             [] => return Err(UnbalancedQuotes),
             [b'"', tail @ ..] => return Ok(tail),
-            [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+            [b'\\', b'x', high, low, tail @ ..]
+                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
                 bytes.push(hex(*high) << 4 | hex(*low));
                 tail
             }
@@ -87,7 +101,10 @@ fn double_quoted<'a>(mut rest: &'a [u8], bytes: &mut Vec<u8>) -> Result<&'a [u8]
     }
 }
 
-fn single_quoted<'a>(mut rest: &'a [u8], bytes: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
+fn single_quoted<'a>(
+    mut rest: &'a [u8],
+    bytes: &mut Vec<u8>,
+) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         rest = match rest {
             [] => return Err(UnbalancedQuotes),
@@ -126,7 +143,10 @@ mod tests {
         let mut bytes = Vec::new();
         let mut ranges = Vec::new();
         split(line, &mut bytes, &mut ranges)?;
-        Ok(Args::new(&bytes, &ranges).iter().map(<[u8]>::to_vec).collect())
+        Ok(Args::new(&bytes, &ranges)
+            .iter()
+            .map(<[u8]>::to_vec)
+            .collect())
     }
 
     #[test]
@@ -138,7 +158,10 @@ mod tests {
             (b"  set  k\tv ", &[b"set", b"k", b"v"]),
             (b"\"\" ''", &[b"", b""]),
             (b"\"a b\" 'c d'", &[b"a b", b"c d"]),
-            (br#""\x41\xfF\n\r\t\b\a\q\"" "#, &[b"A\xff\n\r\t\x08\x07q\""]),
+            (
+                br#""\x41\xfF\n\r\t\b\a\q\"" "#,
+                &[b"A\xff\n\r\t\x08\x07q\""],
+            ),
             (br#""\xg1""#, &[b"xg1"]),
             (br"'it\'s \n'", &[br"it's \n"]),
             (b"ab\"c d\"", &[b"abc d"]),
@@ -153,8 +176,21 @@ mod tests {
 
     #[test]
     fn unbalanced_quotes_are_rejected() {
-        for line in [&b"\""[..], b"'", b"\"a\"b", b"'a'b", b"\"a\\\"", b"'a\\'", b"x\"y"] {
-            assert_eq!(words(line), Err(UnbalancedQuotes), "{}", line.escape_ascii());
+        for line in [
+            &b"\""[..],
+            b"'",
+            b"\"a\"b",
+            b"'a'b",
+            b"\"a\\\"",
+            b"'a\\'",
+            b"x\"y",
+        ] {
+            assert_eq!(
+                words(line),
+                Err(UnbalancedQuotes),
+                "{}",
+                line.escape_ascii()
+            );
         }
     }
 }

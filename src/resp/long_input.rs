@@ -11,7 +11,10 @@ pub struct LongInput {
 
 impl LongInput {
     pub fn new(input: Vec<u8>) -> Self {
-        Self { capacity: input.capacity(), bytes: input.into() }
+        Self {
+            capacity: input.capacity(),
+            bytes: input.into(),
+        }
     }
 
     /// Bytes that are allocated for the buffer.
@@ -25,8 +28,8 @@ impl LongInput {
         is_inside.then(|| self.bytes.slice_ref(argument))
     }
 
-    /// Returns the buffer and the position of its first unused byte. If a value has kept the buffer, the result is a copy
-    /// of the unused bytes.
+    /// Returns the buffer and the position of its first unused byte. If a value has kept the
+    /// buffer, the result is a copy of the unused bytes.
     pub fn into_rest(self, used_bytes: usize) -> (Vec<u8>, usize) {
         match self.bytes.try_into_mut() {
             Ok(input) => (input.into(), used_bytes),

@@ -1,8 +1,10 @@
-//! Output buffer of a connection: copied bytes in one reusable buffer, and shared values inserted between them.
+//! Output buffer of a connection: copied bytes in one reusable buffer, and shared values inserted
+//! between them.
 //!
-//! Pending output is read as slices for a vectored write, and removed from the front once sent. Copied bytes are
-//! only appended, and move at most once. The buffer does not interpret its content. It only knows where its writer
-//! has noted an error, and that note stays with the error when output is cut or moved.
+//! Pending output is read as slices for a vectored write, and removed from the front once sent.
+//! Copied bytes are only appended, and move at most once. The buffer does not interpret its
+//! content. It only knows where its writer has noted an error, and that note stays with the error
+//! when output is cut or moved.
 
 use bytes::Bytes;
 use larder_base::limits;
@@ -14,7 +16,8 @@ const LAST_STEP_FACTOR: usize = 8;
 /// Slices to copy per step of [`Output::take_into`].
 const TAKEN_SLICES_MAX: usize = 64;
 
-/// A position in the output. Valid until earlier output is removed or a header is inserted before it.
+/// A position in the output. Valid until earlier output is removed or a header is inserted before
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OutputMark {
     /// Position in the copied bytes since the connection began.
@@ -42,7 +45,11 @@ enum Owner {
 
 impl SharedSegment {
     fn stored_bytes(&self) -> usize {
-        if self.owner == Owner::Output { 0 } else { self.bytes.len() }
+        if self.owner == Owner::Output {
+            0
+        } else {
+            self.bytes.len()
+        }
     }
 }
 
@@ -63,7 +70,8 @@ pub struct Output {
     stored_bytes: usize,
     /// Shared values sent since the connection began.
     shared_dropped: u64,
-    /// Positions of the error lines that are not taken yet, ascending and counted as in [`OutputMark`].
+    /// Positions of the error lines that are not taken yet, ascending and counted as in
+    /// [`OutputMark`].
     errors: Vec<u64>,
     /// Bound of the pending bytes for [`Output::make_room`]; 0 for none.
     pub limit_bytes: usize,
@@ -83,27 +91,39 @@ impl Output {
         self.copied.extend_from_slice(bytes);
     }
 
-    /// Reserves capacity for copied bytes. Beyond the limit it returns false, and the caller leaves them out.
+    /// Reserves capacity for copied bytes. Beyond the limit it returns false, and the caller leaves
+    /// them out.
     #[inline]
     pub fn make_room(&mut self, additional_bytes: usize) -> bool {
-        // `extend` may have doubled the capacity beyond the limit. No limit wraps around to the largest one.
+        // `extend` may have doubled the capacity beyond the limit. No limit wraps around to the
+        // largest one.
         let end = self.copied.capacity().min(self.limit_bytes.wrapping_sub(1));
         self.copied.len() + additional_bytes <= end || self.grow(additional_bytes)
     }
 
     #[cold]
     fn grow(&mut self, additional_bytes: usize) -> bool {
-        let limit_bytes =
-            if self.is_read && self.read_limit_bytes != 0 { self.read_limit_bytes } else { self.limit_bytes };
-        let room = Some(limit_bytes).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
+        let limit_bytes = if self.is_read && self.read_limit_bytes != 0 {
+            self.read_limit_bytes
+        } else {
+            self.limit_bytes
+        };
+        let room = Some(limit_bytes)
+            .filter(|limit| *limit != 0)
+            .unwrap_or(usize::MAX);
         let room = room.saturating_sub(self.copied.len() - self.head);
         self.is_truncated |= additional_bytes > room;
         if self.is_truncated {
             self.omitted_bytes += additional_bytes;
         } else {
-            // Growth needs the old and the new buffer at once. So the last step comes early, and its untouched pages cost nothing.
+            // Growth needs the old and the new buffer at once. So the last step comes early, and
+            // its untouched pages cost nothing.
             let length = self.copied.len();
-            let step = if length > room / LAST_STEP_FACTOR { room } else { length.max(additional_bytes) };
+            let step = if length > room / LAST_STEP_FACTOR {
+                room
+            } else {
+                length.max(additional_bytes)
+            };
             self.copied.reserve_exact(step);
         }
         !self.is_truncated
@@ -114,7 +134,8 @@ impl Output {
         &mut self.copied
     }
 
-    /// Notes that an error line begins `offset` bytes after the present end. The caller copies it next.
+    /// Notes that an error line begins `offset` bytes after the present end. The caller copies it
+    /// next.
     pub(crate) fn note_error(&mut self, offset: usize) {
         self.errors.push(self.mark().copied + offset as u64);
     }
@@ -125,10 +146,13 @@ impl Output {
         !self.errors.is_empty()
     }
 
-    /// Visits the noted errors once, each as its line without `-` and line end. Call it before they are sent.
+    /// Visits the noted errors once, each as its line without `-` and line end. Call it before they
+    /// are sent.
     pub fn take_errors(&mut self, mut visit: impl FnMut(&[u8])) {
         for at in std::mem::take(&mut self.errors) {
-            let Some(at) = at.checked_sub(self.dropped) else { continue };
+            let Some(at) = at.checked_sub(self.dropped) else {
+                continue;
+            };
             let rest = self.copied.get(at as usize + 1..).unwrap_or_default();
             visit(&rest[..memchr::memchr(b'\r', rest).unwrap_or(rest.len())]);
         }
@@ -150,7 +174,10 @@ impl Output {
 
     /// The start of the pending output.
     pub fn start(&self) -> OutputMark {
-        OutputMark { copied: self.dropped + self.head as u64, shared: self.shared_dropped }
+        OutputMark {
+            copied: self.dropped + self.head as u64,
+            shared: self.shared_dropped,
+        }
     }
 
     /// Removes the output since `mark`, none of which may be sent.
@@ -194,7 +221,8 @@ impl Output {
         self.copied.capacity() + self.shared_pending
     }
 
-    /// The memory of the output, without the values of the store. Sent bytes count until their buffer is freed.
+    /// The memory of the output, without the values of the store. Sent bytes count until their
+    /// buffer is freed.
     pub fn memory_bytes(&self) -> usize {
         let shared_bytes = self.shared_pending + self.shared_head - self.stored_bytes;
         self.copied.len() + shared_bytes + self.shared.len() * size_of::<SharedSegment>()
@@ -206,7 +234,8 @@ impl Output {
         self.shared.is_empty().then(|| &self.copied[self.head..])
     }
 
-    /// Fills `slices` with pending output in order, without empty slices. Returns the number of slices filled.
+    /// Fills `slices` with pending output in order, without empty slices. Returns the number of
+    /// slices filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.slices_within(usize::MAX, slices)
     }
@@ -220,7 +249,9 @@ impl Output {
             if piece.is_empty() {
                 return bytes_left > 0;
             }
-            let Some(slot) = slices.get_mut(filled) else { return false };
+            let Some(slot) = slices.get_mut(filled) else {
+                return false;
+            };
             *slot = IoSlice::new(piece);
             bytes_left -= piece.len();
             filled += 1;
@@ -247,13 +278,18 @@ impl Output {
     /// If fewer bytes are pending.
     #[inline]
     pub fn advance(&mut self, sent: usize) {
-        let copied = if self.shared.is_empty() { sent } else { self.advance_shared(sent) };
+        let copied = if self.shared.is_empty() {
+            sent
+        } else {
+            self.advance_shared(sent)
+        };
         self.head += copied;
         assert!(self.head <= self.copied.len(), "more sent than pending");
         self.reclaim();
     }
 
-    /// Advances up to the end of the last shared segment that was reached. Returns the rest of `sent`.
+    /// Advances up to the end of the last shared segment that was reached. Returns the rest of
+    /// `sent`.
     #[inline(never)]
     fn advance_shared(&mut self, mut sent: usize) -> usize {
         while let Some(segment) = self.shared.front() {
@@ -280,8 +316,8 @@ impl Output {
         sent
     }
 
-    /// Moves all pending output to the end of `into`. Swaps the buffers instead of copying if `into` is empty and
-    /// no output is shared.
+    /// Moves all pending output to the end of `into`. Swaps the buffers instead of copying if
+    /// `into` is empty and no output is shared.
     pub fn take_into(&mut self, into: &mut Vec<u8>) {
         self.errors.clear();
         if self.shared.is_empty() && self.head == 0 && into.is_empty() {
@@ -311,7 +347,8 @@ impl Output {
         }
     }
 
-    /// Reuses the space of sent bytes: at once if all are sent, otherwise when they are more than half.
+    /// Reuses the space of sent bytes: at once if all are sent, otherwise when they are more than
+    /// half.
     fn reclaim(&mut self) {
         if self.is_empty() {
             self.dropped += self.copied.len() as u64;
@@ -320,7 +357,8 @@ impl Output {
             self.head = 0;
         } else if self.head > limits::REPLY_RETAINED_BYTES && self.head > self.copied.len() / 2 {
             self.copied.drain(..self.head);
-            self.copied.shrink_to(self.copied.len() + limits::REPLY_RETAINED_BYTES);
+            self.copied
+                .shrink_to(self.copied.len() + limits::REPLY_RETAINED_BYTES);
             self.dropped += self.head as u64;
             self.head = 0;
         }
@@ -328,7 +366,10 @@ impl Output {
 
     /// Converts `mark` to indexes into `copied` and `shared`.
     fn position(&self, mark: OutputMark) -> (usize, usize) {
-        ((mark.copied - self.dropped) as usize, (mark.shared - self.shared_dropped) as usize)
+        (
+            (mark.copied - self.dropped) as usize,
+            (mark.shared - self.shared_dropped) as usize,
+        )
     }
 
     /// Appends bytes without copying them.
@@ -344,7 +385,11 @@ impl Output {
 
     fn push_segment(&mut self, bytes: Bytes, owner: Owner) {
         self.shared_pending += bytes.len();
-        self.shared.push_back(SharedSegment { at: self.dropped + self.copied.len() as u64, bytes, owner });
+        self.shared.push_back(SharedSegment {
+            at: self.dropped + self.copied.len() as u64,
+            bytes,
+            owner,
+        });
     }
 
     /// Replaces each value of the store, once, by the same bytes from `lend`.
@@ -352,7 +397,12 @@ impl Output {
         if self.stored_bytes == 0 {
             return;
         }
-        for segment in self.shared.iter_mut().rev().take_while(|segment| segment.owner != Owner::Lender) {
+        for segment in self
+            .shared
+            .iter_mut()
+            .rev()
+            .take_while(|segment| segment.owner != Owner::Lender)
+        {
             if segment.owner == Owner::Store {
                 segment.bytes = lend(std::mem::take(&mut segment.bytes));
                 segment.owner = Owner::Lender;
@@ -376,13 +426,17 @@ impl Output {
             rest.copied = self.copied.split_off(copied_at);
         }
         let first_error = self.first_error_since(mark);
-        rest.errors.extend(self.errors.drain(first_error..).map(|at| at - mark.copied));
+        rest.errors
+            .extend(self.errors.drain(first_error..).map(|at| at - mark.copied));
         for segment in self.shared.drain(shared..) {
             self.shared_pending -= segment.bytes.len();
             self.stored_bytes -= segment.stored_bytes();
             rest.shared_pending += segment.bytes.len();
             rest.stored_bytes += segment.stored_bytes();
-            rest.shared.push_back(SharedSegment { at: segment.at - mark.copied, ..segment });
+            rest.shared.push_back(SharedSegment {
+                at: segment.at - mark.copied,
+                ..segment
+            });
         }
         rest
     }
@@ -401,20 +455,29 @@ impl Output {
         self.errors.extend(other.errors.iter().map(|at| base + at));
         self.shared_pending += other.shared_pending;
         self.stored_bytes += other.stored_bytes;
-        self.shared.extend(
-            other.shared.into_iter().map(|segment| SharedSegment { at: base + segment.at, ..segment }),
-        );
+        self.shared
+            .extend(other.shared.into_iter().map(|segment| SharedSegment {
+                at: base + segment.at,
+                ..segment
+            }));
     }
 
-    /// Inserts `header` at `mark`. Moves the bytes behind it if they are few, otherwise inserts the header as a
-    /// shared segment.
+    /// Inserts `header` at `mark`. Moves the bytes behind it if they are few, otherwise inserts the
+    /// header as a shared segment.
     pub(crate) fn insert_header(&mut self, mark: OutputMark, header: &[u8]) {
         let (copied_at, shared) = self.position(mark);
         if self.copied.len() - copied_at > limits::REPLY_MOVE_MAX_BYTES {
             let bytes = Bytes::copy_from_slice(header);
             self.shared_pending += bytes.len();
             let at = mark.copied;
-            self.shared.insert(shared, SharedSegment { at, bytes, owner: Owner::Output });
+            self.shared.insert(
+                shared,
+                SharedSegment {
+                    at,
+                    bytes,
+                    owner: Owner::Output,
+                },
+            );
             return;
         }
         insert(&mut self.copied, copied_at, header);
@@ -523,14 +586,21 @@ mod tests {
         for kept_bytes in [0, 1, 2, 3, SHARED_REPLY_MIN, all.len() - 1, all.len()] {
             let mut slices = [IoSlice::new(&[]); 8];
             let filled = reply.slices_within(all.len() - kept_bytes, &mut slices);
-            let sent: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).collect();
+            let sent: Vec<u8> = slices[..filled]
+                .iter()
+                .flat_map(|slice| slice.to_vec())
+                .collect();
             assert_eq!(sent, all[..all.len() - kept_bytes]);
         }
         reply.advance(2);
         let start = reply.start();
         assert_eq!(reply.bytes_since(start), reply.pending_bytes());
         reply.integer(7);
-        assert_eq!(reply.bytes_since(start), reply.pending_bytes(), "later output is behind the start");
+        assert_eq!(
+            reply.bytes_since(start),
+            reply.pending_bytes(),
+            "later output is behind the start"
+        );
     }
 
     proptest! {

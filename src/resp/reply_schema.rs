@@ -1,8 +1,9 @@
-//! Reply schemas: the possible replies of a command, as `const` data in its specification. Tests check
-//! every reply against them.
+//! Reply schemas: the possible replies of a command, as `const` data in its specification. Tests
+//! check every reply against them.
 //!
-//! One schema covers both protocol versions. In RESP2, a map is a flat array, a set an array, a double its text, a
-//! boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed and not part of a schema.
+//! One schema covers both protocol versions. In RESP2, a map is a flat array, a set an array, a
+//! double its text, a boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed
+//! and not part of a schema.
 
 use crate::reply::Proto;
 use crate::reply_framing::split_elements;
@@ -52,7 +53,8 @@ pub enum Schema {
 pub struct SchemaMismatch(pub String);
 
 impl Schema {
-    /// Checks whether `reply`, one complete reply in version `proto`, has this schema. Errors match every schema.
+    /// Checks whether `reply`, one complete reply in version `proto`, has this schema. Errors match
+    /// every schema.
     ///
     /// # Errors
     /// A message with the expected and the actual reply.
@@ -60,7 +62,10 @@ impl Schema {
         if reply.starts_with(b"-") || self.fits(reply, proto) {
             return Ok(());
         }
-        Err(SchemaMismatch(format!("expected {self:?} under {proto:?}, got {}", reply.escape_ascii())))
+        Err(SchemaMismatch(format!(
+            "expected {self:?} under {proto:?}, got {}",
+            reply.escape_ascii()
+        )))
     }
 
     fn fits(&self, reply: &[u8], proto: Proto) -> bool {
@@ -84,10 +89,14 @@ impl Schema {
             Self::Array(each) => kind == b'*' && all_fit(&[**each], reply, proto),
             Self::ArrayOrNull(each) => is_null || Self::Array(each).fits(reply, proto),
             Self::Tuple(schemas) => kind == b'*' && each_fits(schemas, reply, proto),
-            Self::Map(key, value) => is_kind(b'%', b'*') && all_fit(&[**key, **value], reply, proto),
+            Self::Map(key, value) => {
+                is_kind(b'%', b'*') && all_fit(&[**key, **value], reply, proto)
+            }
             Self::Set(each) => is_kind(b'~', b'*') && all_fit(&[**each], reply, proto),
             Self::Push(schemas) => is_kind(b'>', b'*') && each_fits(schemas, reply, proto),
-            Self::Double => is_kind(b',', b'$') && is_double(if resp3 { line } else { bulk_text(line) }),
+            Self::Double => {
+                is_kind(b',', b'$') && is_double(if resp3 { line } else { bulk_text(line) })
+            }
             Self::DoubleOrNull => is_null || Self::Double.fits(reply, proto),
             Self::Boolean if resp3 => matches!(reply, b"#t\r\n" | b"#f\r\n"),
             Self::Boolean => matches!(reply, b":0\r\n" | b":1\r\n"),
@@ -111,7 +120,10 @@ fn all_fit(schemas: &[Schema], reply: &[u8], proto: Proto) -> bool {
 fn each_fits(schemas: &[Schema], reply: &[u8], proto: Proto) -> bool {
     split_elements(reply).is_some_and(|elements| {
         elements.len() == schemas.len()
-            && elements.iter().zip(schemas).all(|(element, schema)| schema.fits(element, proto))
+            && elements
+                .iter()
+                .zip(schemas)
+                .all(|(element, schema)| schema.fits(element, proto))
     })
 }
 
@@ -159,7 +171,12 @@ mod tests {
                 true,
                 true,
             ),
-            (&Schema::OneOf(&[Schema::Integer, Schema::Null]), b":1\r\n", true, true),
+            (
+                &Schema::OneOf(&[Schema::Integer, Schema::Null]),
+                b":1\r\n",
+                true,
+                true,
+            ),
             (&Schema::Nothing, b":1\r\n", false, false),
         ];
         for (schema, bytes, resp2, resp3) in cases {

@@ -1,15 +1,16 @@
 //! Request scanner: finds the arguments of one request in the received bytes.
 //!
-//! A request is `*count` followed by that many `$length` bulk strings. If its first byte is not `*`, it is an
-//! inline request.
+//! A request is `*count` followed by that many `$length` bulk strings. If its first byte is not
+//! `*`, it is an inline request.
 //!
-//! Scanning resumes where it stopped, so its cost is linear in the length of the request. The result does not
-//! depend on how the input was split into reads. The scanner never recurses, copies only the words of inline
-//! requests, and does not allocate in the steady state. A large count or length reserves no memory before its
-//! bytes arrive. All limits are in [`RequestLimits`] and [`larder_base::limits`].
+//! Scanning resumes where it stopped, so its cost is linear in the length of the request. The
+//! result does not depend on how the input was split into reads. The scanner never recurses, copies
+//! only the words of inline requests, and does not allocate in the steady state. A large count or
+//! length reserves no memory before its bytes arrive. All limits are in [`RequestLimits`] and
+//! [`larder_base::limits`].
 //!
-//! Errors have Redis's texts. Unlike Redis, the scanner rejects a line or bulk string without CR LF, and a NUL
-//! byte in an inline request, where Redis would wait for more input.
+//! Errors have Redis's texts. Unlike Redis, the scanner rejects a line or bulk string without CR
+//! LF, and a NUL byte in an inline request, where Redis would wait for more input.
 
 use crate::args::{Args, Range32};
 use crate::error::ProtocolError;
@@ -47,10 +48,12 @@ impl RequestLimits {
 pub enum Scan {
     /// The request is incomplete. Call again with the same bytes and more behind them.
     Incomplete {
-        /// Number of bytes known to be missing, at least 1. Within a bulk string, its complete rest.
+        /// Number of bytes known to be missing, at least 1. Within a bulk string, its complete
+        /// rest.
         wanted_bytes: usize,
     },
-    /// A complete request with at least one argument. [`Scanner::args`] returns the arguments until the next scan.
+    /// A complete request with at least one argument. [`Scanner::args`] returns the arguments until
+    /// the next scan.
     Request { consumed_bytes: usize },
     /// An empty line, `*0` or a negative count. Skip it without a reply.
     Nothing { consumed_bytes: usize },
@@ -96,7 +99,8 @@ impl Default for Scanner {
     }
 }
 
-/// A scan result other than a complete request, for which the scanner's functions return the consumed bytes.
+/// A scan result other than a complete request, for which the scanner's functions return the
+/// consumed bytes.
 type ScanExit = Scan;
 
 const ONE_MORE: ScanExit = Scan::Incomplete { wanted_bytes: 1 };
@@ -116,8 +120,8 @@ impl Scanner {
         }
     }
 
-    /// Scans one request. `buf` must begin with its first byte: after `Incomplete`, pass the same bytes and more
-    /// behind them; otherwise, the bytes behind `consumed_bytes`.
+    /// Scans one request. `buf` must begin with its first byte: after `Incomplete`, pass the same
+    /// bytes and more behind them; otherwise, the bytes behind `consumed_bytes`.
     #[inline]
     pub fn scan(&mut self, buf: &[u8], limits: &RequestLimits) -> Scan {
         let outcome = match self.phase {
@@ -199,7 +203,9 @@ impl Scanner {
         next: usize,
     ) -> Result<usize, ScanExit> {
         if count <= 0 {
-            return Err(Scan::Nothing { consumed_bytes: next });
+            return Err(Scan::Nothing {
+                consumed_bytes: next,
+            });
         }
         let count = count as usize;
         if count > limits.args_max {
@@ -243,7 +249,10 @@ impl Scanner {
                     return Err(incomplete(end + 2, buf.len()));
                 }
             }
-            self.ranges.push(Range32 { start: at as u32, len: length as u32 });
+            self.ranges.push(Range32 {
+                start: at as u32,
+                len: length as u32,
+            });
             at = end + 2;
             remaining -= 1;
         }
@@ -339,8 +348,9 @@ impl Scanner {
     }
 }
 
-/// Parses the line at `at` if it consists of `kind`, 1 to 6 digits and CR LF, as nearly all do. Returns the number
-/// and the position behind the line. Returns `None` for any other line, including incomplete and invalid ones.
+/// Parses the line at `at` if it consists of `kind`, 1 to 6 digits and CR LF, as nearly all do.
+/// Returns the number and the position behind the line. Returns `None` for any other line,
+/// including incomplete and invalid ones.
 #[inline(always)]
 pub(super) fn short_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let line: &[u8; 5] = buf.get(at..)?.first_chunk()?;
@@ -394,7 +404,9 @@ fn incomplete(wanted: usize, have: usize) -> ScanExit {
     if wanted > limits::REQUEST_MAX_BYTES {
         return Scan::Error(ProtocolError::TooBigRequest);
     }
-    Scan::Incomplete { wanted_bytes: wanted - have }
+    Scan::Incomplete {
+        wanted_bytes: wanted - have,
+    }
 }
 
 #[cfg(test)]
@@ -453,8 +465,12 @@ mod tests {
     #[test]
     fn multibulk_and_inline_requests_can_alternate() {
         let input = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n\r\nPING\n*0\r\n*-1\r\n  \r\nset k \"a b\"\r\n*1\r\n$4\r\nQUIT\r\n";
-        let expected: Vec<Vec<&[u8]>> =
-            vec![vec![b"GET", b"k"], vec![b"PING"], vec![b"set", b"k", b"a b"], vec![b"QUIT"]];
+        let expected: Vec<Vec<&[u8]>> = vec![
+            vec![b"GET", b"k"],
+            vec![b"PING"],
+            vec![b"set", b"k", b"a b"],
+            vec![b"QUIT"],
+        ];
         let (requests, error) = scan_all(input, &[], &LIMITS);
         assert_eq!(requests, expected);
         assert_eq!(error, None);
@@ -474,8 +490,14 @@ mod tests {
             ("*1\r\n$x\r\n".into(), "invalid bulk length"),
             ("*1\r\n$03\r\nabc\r\n".into(), "invalid bulk length"),
             ("*1\r\n$2000000000\r\n".into(), "invalid bulk length"),
-            ("*1\r\n$99999999999999999999\r\n".into(), "invalid bulk length"),
-            ("*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n".into(), "expected '$', got 'f'"),
+            (
+                "*1\r\n$99999999999999999999\r\n".into(),
+                "invalid bulk length",
+            ),
+            (
+                "*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n".into(),
+                "expected '$', got 'f'",
+            ),
             ("*1\r\n*1\r\n*1\r\n".into(), "expected '$', got '*'"),
             (format!("*{long}"), "too big mbulk count string"),
             (format!("*1\r\n${long}"), "too big bulk count string"),
@@ -502,7 +524,10 @@ mod tests {
         assert_eq!(error(b"*10\r\n"), None);
         assert_eq!(error(b"*11\r\n"), Some(ProtocolError::UnauthenticatedCount));
         assert_eq!(error(b"*1\r\n$16384\r\n"), None);
-        assert_eq!(error(b"*1\r\n$16385\r\n"), Some(ProtocolError::UnauthenticatedLength));
+        assert_eq!(
+            error(b"*1\r\n$16385\r\n"),
+            Some(ProtocolError::UnauthenticatedLength)
+        );
     }
 
     #[test]
@@ -517,7 +542,10 @@ mod tests {
         input[1020] = b'\r';
         input.push(b'\n');
         let consumed_bytes = input.len();
-        assert_eq!(scanner.scan(&input, &LIMITS), Scan::Request { consumed_bytes });
+        assert_eq!(
+            scanner.scan(&input, &LIMITS),
+            Scan::Request { consumed_bytes }
+        );
         assert!(!scanner.is_inside_request());
         assert_eq!(scanner.scan(b"", &LIMITS), wanted(1));
     }
@@ -534,15 +562,25 @@ mod tests {
         scanner.release_excess();
         assert_eq!(scanner.ranges.capacity(), 0);
         let (first, rest) = giant.split_at(giant.len() / 2);
-        assert!(matches!(scanner.scan(first, &LIMITS), Scan::Incomplete { .. }));
+        assert!(matches!(
+            scanner.scan(first, &LIMITS),
+            Scan::Incomplete { .. }
+        ));
         scanner.release_excess();
         assert_eq!(
             scanner.scan(&[first, rest].concat(), &LIMITS),
-            Scan::Request { consumed_bytes: giant.len() }
+            Scan::Request {
+                consumed_bytes: giant.len()
+            }
         );
         assert_eq!(scanner.args(&giant).len(), 10 * limits::ARGS_RETAINED_MAX);
         let inline = [&[b'x'; 60_000][..], b"\r\n"].concat();
-        assert_eq!(scanner.scan(&inline, &LIMITS), Scan::Request { consumed_bytes: inline.len() });
+        assert_eq!(
+            scanner.scan(&inline, &LIMITS),
+            Scan::Request {
+                consumed_bytes: inline.len()
+            }
+        );
         scanner.release_excess();
         assert_eq!(scanner.words.capacity(), 0);
     }

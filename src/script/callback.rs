@@ -1,11 +1,12 @@
 //! Rust functions that scripts call, and the garbage collector while they run.
 //!
-//! Lua 5.1 runs finalizers in the middle of any allocation, and mlua's errors have finalizers. At Lua's nesting limit
-//! the call of a finalizer fails. That error jumps over the Rust function, whose memory then leaks, and can leave the
-//! memory limit switched off. So the collector rests while a function runs that may be near this limit.
+//! Lua 5.1 runs finalizers in the middle of any allocation, and mlua's errors have finalizers. At
+//! Lua's nesting limit the call of a finalizer fails. That error jumps over the Rust function,
+//! whose memory then leaks, and can leave the memory limit switched off. So the collector rests
+//! while a function runs that may be near this limit.
 //!
-//! The collector also sees only the small Lua part of an error, and not its text on the Rust heap. [`Collector`]
-//! counts the bytes that Lua overlooks, and collects when they add up.
+//! The collector also sees only the small Lua part of an error, and not its text on the Rust heap.
+//! [`Collector`] counts the bytes that Lua overlooks, and collects when they add up.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -60,8 +61,8 @@ fn create_guarded<A: FromLuaMulti, R: IntoLuaMulti>(
     let collector = Collector::of(lua);
     let callback = lua.create_function(move |lua, args: A| {
         let used_bytes = collector.stop_if_deep(lua);
-        // After an error the collector stays stopped, because mlua allocates a traceback. The function that catches the
-        // error restarts it.
+        // After an error the collector stays stopped, because mlua allocates a traceback. The
+        // function that catches the error restarts it.
         let results = body(lua, args)?;
         if let Some(used_bytes) = used_bytes {
             collector.add_overlooked(lua.used_memory().saturating_sub(used_bytes));
@@ -90,15 +91,18 @@ impl Collector {
 
     /// Adapts to the interpreter's memory limit.
     pub fn set_limit(&self, limit_bytes: usize) {
-        self.overlooked_max_bytes.set(limit_bytes / OVERLOOKED_SHARE);
+        self.overlooked_max_bytes
+            .set(limit_bytes / OVERLOOKED_SHARE);
     }
 
     /// Counts bytes that only a collection frees, and that Lua does not know.
     pub(crate) fn add_overlooked(&self, bytes: usize) {
-        self.overlooked_bytes.set(self.overlooked_bytes.get().saturating_add(bytes));
+        self.overlooked_bytes
+            .set(self.overlooked_bytes.get().saturating_add(bytes));
     }
 
-    /// Stops the collector if the running function may be near the nesting limit. Then returns the size of the heap.
+    /// Stops the collector if the running function may be near the nesting limit. Then returns the
+    /// size of the heap.
     fn stop_if_deep(&self, lua: &Lua) -> Option<usize> {
         if !self.has_coroutines.get() && lua.inspect_stack(DEEP_LEVELS, |_| ()).is_none() {
             return None;
@@ -122,7 +126,8 @@ impl Collector {
         }
     }
 
-    /// Calls `work`, which makes Lua restart its collector, and stops the collector again if it was stopped.
+    /// Calls `work`, which makes Lua restart its collector, and stops the collector again if it was
+    /// stopped.
     pub fn run<T>(&self, lua: &Lua, work: impl FnOnce(&Lua) -> T) -> T {
         let outcome = work(lua);
         if self.is_stopped.get() {

@@ -1,12 +1,13 @@
-//! Errors of scripts: [`RaisedError`] inside the interpreter, and [`Failure`] for the caller of a script.
+//! Errors of scripts: [`RaisedError`] inside the interpreter, and [`Failure`] for the caller of a
+//! script.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use mlua::{Error, Lua};
 
-/// An error raised by a function that this server provides to scripts. Scripts that catch it see the string
-/// or table that Redis would raise.
+/// An error raised by a function that this server provides to scripts. Scripts that catch it see
+/// the string or table that Redis would raise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RaisedError {
     /// Caught as a string.
@@ -44,7 +45,11 @@ impl From<RaisedError> for Error {
 impl RaisedError {
     /// An error table with the code `ERR`, as the functions of `redis` raise it.
     pub(crate) fn err(text: &str) -> Error {
-        Self::Reply { line: format!("ERR {text}").into_bytes(), from_command: false }.into()
+        Self::Reply {
+            line: format!("ERR {text}").into_bytes(),
+            from_command: false,
+        }
+        .into()
     }
 
     /// A string that starts with the caller's position, as Lua's own libraries raise it.
@@ -59,7 +64,10 @@ impl RaisedError {
 
     /// `bad argument #<position> to '<function>' (<why>)`.
     pub(crate) fn bad_argument(lua: &Lua, position: usize, function: &str, why: &str) -> Error {
-        Self::at_caller(lua, &format!("bad argument #{position} to '{function}' ({why})"))
+        Self::at_caller(
+            lua,
+            &format!("bad argument #{position} to '{function}' ({why})"),
+        )
     }
 
     /// The raised error inside the interpreter's wrappers, if there is one.
@@ -74,13 +82,17 @@ impl RaisedError {
     }
 }
 
-/// The position of the running function's caller, as `user_script:1: `. Empty if the caller is not a Lua
-/// function. Skips the sandbox's own Lua code, and callers that a tail call has removed from the stack.
+/// The position of the running function's caller, as `user_script:1: `. Empty if the caller is not
+/// a Lua function. Skips the sandbox's own Lua code, and callers that a tail call has removed from
+/// the stack.
 fn caller(lua: &Lua) -> String {
     let at = |level| {
         lua.inspect_stack(level, |debug| {
             let source = debug.source();
-            let is_skipped = matches!(source.source.as_deref(), Some(SANDBOX_SOURCE | REMOVED_SOURCE));
+            let is_skipped = matches!(
+                source.source.as_deref(),
+                Some(SANDBOX_SOURCE | REMOVED_SOURCE)
+            );
             let line = debug.current_line();
             (!is_skipped).then(|| (source.short_src.map(Cow::into_owned), line))
         })
@@ -124,14 +136,18 @@ pub struct CaughtError {
 }
 
 impl CaughtError {
-    /// Adds the position to the error. `name` is the script's SHA1 or the function's name; without one the
-    /// position is left out.
+    /// Adds the position to the error. `name` is the script's SHA1 or the function's name; without
+    /// one the position is left out.
     pub(crate) fn into_failure(self, name: &str) -> Failure {
         let mut line = self.line;
         if let Some((source, at)) = self.position.filter(|_| !name.is_empty()) {
             line.extend_from_slice(format!(" script: {name}, on {source}:{at}.").as_bytes());
         }
-        Failure { line, from_command: self.from_command, stopped: false }
+        Failure {
+            line,
+            from_command: self.from_command,
+            stopped: false,
+        }
     }
 }
 
@@ -167,8 +183,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Whether the interpreter ran out of memory. A script that raises an error with the same text counts,
-    /// too.
+    /// Whether the interpreter ran out of memory. A script that raises an error with the same text
+    /// counts, too.
     pub fn is_out_of_memory(&self) -> bool {
         memchr::memmem::find(&self.line, OUT_OF_MEMORY).is_some()
     }
@@ -183,6 +199,10 @@ impl Failure {
 
     /// A failure that no command has returned.
     pub fn new(line: impl Into<Vec<u8>>) -> Self {
-        Self { line: line.into(), from_command: false, stopped: false }
+        Self {
+            line: line.into(),
+            from_command: false,
+            stopped: false,
+        }
     }
 }

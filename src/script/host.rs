@@ -23,15 +23,20 @@ pub struct ScriptAbort {
 
 /// The server as a running script sees it.
 pub trait Host {
-    /// Runs a command and appends its encoded reply. A refused command has an error reply, and so has one whose reply
-    /// exceeds `max_bytes`.
+    /// Runs a command and appends its encoded reply. A refused command has an error reply, and so
+    /// has one whose reply exceeds `max_bytes`.
     ///
     /// # Errors
     /// The script must end; `reply` is then unused.
-    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, max_bytes: usize) -> Result<(), ScriptAbort>;
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+        max_bytes: usize,
+    ) -> Result<(), ScriptAbort>;
 
-    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::pace), and so do long-running
-    /// library functions. `heap_bytes` is the present memory of the interpreter.
+    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::pace), and so
+    /// do long-running library functions. `heap_bytes` is the present memory of the interpreter.
     ///
     /// # Errors
     /// The script must end.

@@ -1,9 +1,10 @@
 //! Connects the interpreter's functions to the [`Host`] of the current run.
 //!
-//! The functions live as long as the interpreter, the host as long as one run. A run lends its host to the
-//! thread ([`HostBridge::with_host_lent`]), where the functions find it until the run ends. A function that a
-//! script kept from an earlier run therefore uses the present run's host, or none. This needs no unsafe code
-//! and no new functions for each run, which would cost as much as a whole command.
+//! The functions live as long as the interpreter, the host as long as one run. A run lends its host
+//! to the thread ([`HostBridge::with_host_lent`]), where the functions find it until the run ends.
+//! A function that a script kept from an earlier run therefore uses the present run's host, or
+//! none. This needs no unsafe code and no new functions for each run, which would cost as much as a
+//! whole command.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,21 +23,22 @@ use crate::stdlib::drand48::Drand48;
 use larder_resp::args::{Args, Range32};
 use larder_resp::reply::Proto;
 
-/// Largest capacity of a buffer that is kept for the next command. Larger requests and replies share the memory limit with
-/// the heap.
+/// Largest capacity of a buffer that is kept for the next command. Larger requests and replies
+/// share the memory limit with the heap.
 const KEPT_BUFFER_MAX_BYTES: usize = 64 << 10;
 
-/// Growth of the heap that starts a new garbage collection, in per cent: Lua's default, and the value for a
-/// small heap. A larger value would let garbage, above all in the table of strings, push live data out of the
-/// CPU cache.
+/// Growth of the heap that starts a new garbage collection, in per cent: Lua's default, and the
+/// value for a small heap. A larger value would let garbage, above all in the table of strings,
+/// push live data out of the CPU cache.
 const GC_PAUSE: i32 = 200;
 const GC_PAUSE_WHILE_SMALL: i32 = 400;
 
-/// Upper bound of the heap bytes that one byte of a reply takes. The worst case is an array of errors without
-/// text: 200 bytes of heap for each 3 bytes of reply.
+/// Upper bound of the heap bytes that one byte of a reply takes. The worst case is an array of
+/// errors without text: 200 bytes of heap for each 3 bytes of reply.
 const HEAP_BYTES_PER_REPLY_BYTE: usize = 96;
 
-/// Largest error, with its traceback, that a script can catch. An error leaks if its finalizer runs at the nesting limit.
+/// Largest error, with its traceback, that a script can catch. An error leaks if its finalizer runs
+/// at the nesting limit.
 const CAUGHT_ERROR_MAX_BYTES: usize = 64 << 10;
 const LONG_ERROR: &str = "ERR Script raised an error of more than 64 KB: use shorter names";
 const PANICKED: &str = "ERR Error running script, internal error";
@@ -52,14 +54,18 @@ pub(crate) fn now_ns() -> Option<u64> {
     HOST.is_set().then(|| HOST.with(|host| host.now_ns()))
 }
 
-/// The checkpoint of the hook: returns whether the script must end. It neither uses Lua's stack nor panics. The interpreter must
-/// have its bridge as application data.
+/// The checkpoint of the hook: returns whether the script must end. It neither uses Lua's stack nor
+/// panics. The interpreter must have its bridge as application data.
 pub(crate) fn must_stop(lua: &Lua) -> bool {
-    let Some(bridge) = lua.app_data_ref::<Rc<HostBridge>>() else { return true };
+    let Some(bridge) = lua.app_data_ref::<Rc<HostBridge>>() else {
+        return true;
+    };
     match catch_unwind(AssertUnwindSafe(|| bridge.checkpoint(lua))) {
         Ok(outcome) => outcome.is_err(),
         Err(_) => {
-            bridge.abort(ScriptAbort { error: PANICKED.into() });
+            bridge.abort(ScriptAbort {
+                error: PANICKED.into(),
+            });
             true
         }
     }
@@ -94,13 +100,21 @@ impl HostRequest {
         if self.bytes.len() > u32::MAX as usize {
             return Err(failure::out_of_memory());
         }
-        self.ranges.push(Range32 { start: start as u32, len: (self.bytes.len() - start) as u32 });
+        self.ranges.push(Range32 {
+            start: start as u32,
+            len: (self.bytes.len() - start) as u32,
+        });
         Ok(())
     }
 
     /// Frees the buffers if they are large.
     fn release(&mut self) {
-        if self.bytes.capacity().max(self.ranges.capacity() * size_of::<Range32>()) > KEPT_BUFFER_MAX_BYTES {
+        if self
+            .bytes
+            .capacity()
+            .max(self.ranges.capacity() * size_of::<Range32>())
+            > KEPT_BUFFER_MAX_BYTES
+        {
             *self = Self::default();
         }
     }
@@ -149,8 +163,8 @@ impl HostBridge {
         }
     }
 
-    /// Lends `host` to the interpreter while `run` runs. Call [`Self::close`] afterwards, whatever the
-    /// outcome.
+    /// Lends `host` to the interpreter while `run` runs. Call [`Self::close`] afterwards, whatever
+    /// the outcome.
     pub(crate) fn with_host_lent<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         self.proto.set(Proto::Resp2);
         self.random.set(None);
@@ -167,7 +181,8 @@ impl HostBridge {
         self.abort.take()
     }
 
-    /// Frees the request and the reply if they are large, so that the heap can use their part of the memory limit.
+    /// Frees the request and the reply if they are large, so that the heap can use their part of
+    /// the memory limit.
     #[inline]
     pub(crate) fn release_buffers(&self) {
         self.request.borrow_mut().release();
@@ -187,7 +202,11 @@ impl HostBridge {
             return Ok(());
         }
         self.collector.run(lua, Lua::gc_collect)?;
-        if bytes <= self.room_bytes(lua) { Ok(()) } else { Err(failure::out_of_memory()) }
+        if bytes <= self.room_bytes(lua) {
+            Ok(())
+        } else {
+            Err(failure::out_of_memory())
+        }
     }
 
     /// Whether a script is running.
@@ -206,7 +225,9 @@ impl HostBridge {
         self.check_aborted()?;
         // A host never runs scripts itself; if it did, they would find no host.
         if !self.is_open.replace(false) {
-            return Err(RaisedError::err("redis.call/pcall can only be called inside a script invocation"));
+            return Err(RaisedError::err(
+                "redis.call/pcall can only be called inside a script invocation",
+            ));
         }
         let outcome = HOST.with(|host| request(host));
         self.is_open.set(true);
@@ -226,14 +247,18 @@ impl HostBridge {
             let mut reply = self.reply.borrow_mut();
             reply.clear();
             let room_bytes = self.room_bytes(lua).saturating_sub(request.total_bytes());
-            let outcome = host.call(request.args(), &mut reply, room_bytes.max(KEPT_BUFFER_MAX_BYTES));
+            let outcome = host.call(
+                request.args(),
+                &mut reply,
+                room_bytes.max(KEPT_BUFFER_MAX_BYTES),
+            );
             request.release();
             outcome
         })
     }
 
-    /// Whether the script's user may run the command in [`Self::request`]; `None` if the command does not
-    /// exist.
+    /// Whether the script's user may run the command in [`Self::request`]; `None` if the command
+    /// does not exist.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -264,8 +289,8 @@ impl HostBridge {
         })
     }
 
-    /// The next random number in [0, 1). A script that sets no seed gets unpredictable numbers, and no run
-    /// continues another run's sequence.
+    /// The next random number in [0, 1). A script that sets no seed gets unpredictable numbers, and
+    /// no run continues another run's sequence.
     ///
     /// # Errors
     /// The script must end.
@@ -280,20 +305,25 @@ impl HostBridge {
         Ok(fraction)
     }
 
-    /// Chooses a long pause between garbage collections, or Lua's default. Short scripts should not pay for
-    /// repeated scans of the libraries; a growing script must not reach the memory limit because of garbage.
+    /// Chooses a long pause between garbage collections, or Lua's default. Short scripts should not
+    /// pay for repeated scans of the libraries; a growing script must not reach the memory limit
+    /// because of garbage.
     pub(crate) fn set_long_gc_pause(&self, lua: &Lua, is_long: bool) {
         if self.has_long_gc_pause.replace(is_long) != is_long {
-            let pause = if is_long { GC_PAUSE_WHILE_SMALL } else { GC_PAUSE };
+            let pause = if is_long {
+                GC_PAUSE_WHILE_SMALL
+            } else {
+                GC_PAUSE
+            };
             lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(pause)));
         }
     }
 
     /// Creates the Lua values of a reply of `bytes` bytes.
     ///
-    /// Without a memory limit, mlua needs no protected call for each value, which would cost more than a
-    /// short value itself. So the limit is lifted while the values are created, if they are certain to fit
-    /// and the heap is less than half full.
+    /// Without a memory limit, mlua needs no protected call for each value, which would cost more
+    /// than a short value itself. So the limit is lifted while the values are created, if they are
+    /// certain to fit and the heap is less than half full.
     ///
     /// # Errors
     /// Those of `make`.
@@ -305,17 +335,28 @@ impl HostBridge {
     ) -> Result<R, Error> {
         let limit_bytes = self.limit_bytes.get();
         // The string table may double its size, but is smaller than the strings.
-        let needed_bytes = bytes.saturating_add(1).saturating_mul(HEAP_BYTES_PER_REPLY_BYTE);
-        let may_exceed = lua.used_memory().saturating_mul(2).saturating_add(needed_bytes) > limit_bytes;
+        let needed_bytes = bytes
+            .saturating_add(1)
+            .saturating_mul(HEAP_BYTES_PER_REPLY_BYTE);
+        let may_exceed = lua
+            .used_memory()
+            .saturating_mul(2)
+            .saturating_add(needed_bytes)
+            > limit_bytes;
         if may_exceed && bytes <= KEPT_BUFFER_MAX_BYTES {
             return make();
         }
         if may_exceed && bytes.saturating_mul(3) > self.room_bytes(lua) {
-            // Lua does not collect when an allocation fails, and earlier replies may be garbage by now.
+            // Lua does not collect when an allocation fails, and earlier replies may be garbage by
+            // now.
             self.collector.run(lua, Lua::gc_collect)?;
         }
         // A long reply takes its part of the limit until its values exist. A limit of 0 means none.
-        lua.set_memory_limit(if may_exceed { limit_bytes.saturating_sub(bytes).max(1) } else { 0 })?;
+        lua.set_memory_limit(if may_exceed {
+            limit_bytes.saturating_sub(bytes).max(1)
+        } else {
+            0
+        })?;
         let made = make();
         lua.set_memory_limit(limit_bytes)?;
         made
@@ -326,7 +367,8 @@ impl HostBridge {
         self.limit_bytes.get().saturating_sub(lua.used_memory())
     }
 
-    /// Checks whether the script must end. Called by the hook and by long-running library functions.
+    /// Checks whether the script must end. Called by the hook and by long-running library
+    /// functions.
     ///
     /// # Errors
     /// The script must end.
@@ -342,14 +384,17 @@ impl HostBridge {
         self.with_host(|host| host.checkpoint(heap_bytes))
     }
 
-    /// Counts the memory that a caught error has outside of the heap. A very long error ends the script.
+    /// Counts the memory that a caught error has outside of the heap. A very long error ends the
+    /// script.
     pub(crate) fn count_error(&self, error: &Value) {
         let Value::Error(error) = error else { return };
         let bytes = failure::size_of_error(error);
         if bytes <= CAUGHT_ERROR_MAX_BYTES {
             return self.collector.add_overlooked(bytes);
         }
-        self.abort(ScriptAbort { error: LONG_ERROR.into() });
+        self.abort(ScriptAbort {
+            error: LONG_ERROR.into(),
+        });
         self.collector.add_overlooked(usize::MAX);
     }
 
@@ -358,8 +403,13 @@ impl HostBridge {
         self.abort.borrow_mut().get_or_insert(stop);
     }
 
-    /// Fails if the script was stopped. All that catches errors makes a checkpoint first, so a stop cannot be caught.
+    /// Fails if the script was stopped. All that catches errors makes a checkpoint first, so a stop
+    /// cannot be caught.
     fn check_aborted(&self) -> Result<(), Error> {
-        if self.abort.borrow().is_some() { Err(RaisedError::Stop.into()) } else { Ok(()) }
+        if self.abort.borrow().is_some() {
+            Err(RaisedError::Stop.into())
+        } else {
+            Ok(())
+        }
     }
 }

@@ -1,8 +1,10 @@
-//! Decides how often Lua's instruction hook runs, and which of its calls check for SCRIPT KILL and the time limits.
+//! Decides how often Lua's instruction hook runs, and which of its calls check for SCRIPT KILL and
+//! the time limits.
 //!
-//! Lua calls the hook after a number of instructions, the stride. That is no measure of time: an addition of two long
-//! strings of digits takes a tenth of a second. So the stride is short, and the hook mostly reads only the clock. A slow stride
-//! leads to a checkpoint at once, and to a stride of one instruction, which then doubles while the script is fast.
+//! Lua calls the hook after a number of instructions, the stride. That is no measure of time: an
+//! addition of two long strings of digits takes a tenth of a second. So the stride is short, and
+//! the hook mostly reads only the clock. A slow stride leads to a checkpoint at once, and to a
+//! stride of one instruction, which then doubles while the script is fast.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -41,5 +43,12 @@ pub(crate) fn advance(stride: c_int, now_ns: u64) -> Step {
     let instructions = INSTRUCTIONS.get() + stride;
     let is_checkpoint = is_slow || instructions >= CHECKPOINT_INSTRUCTIONS;
     INSTRUCTIONS.set(if is_checkpoint { 0 } else { instructions });
-    Step { is_checkpoint, stride: if is_slow { 1 } else { (2 * stride).min(STRIDE_MAX) } }
+    Step {
+        is_checkpoint,
+        stride: if is_slow {
+            1
+        } else {
+            (2 * stride).min(STRIDE_MAX)
+        },
+    }
 }

@@ -1,5 +1,6 @@
-//! Read-only tables, which Lua 5.1 lacks. Scripts see an empty front table whose metatable reads from the
-//! real one, the backing table, and refuses writes. Functions that bypass metatables are replaced.
+//! Read-only tables, which Lua 5.1 lacks. Scripts see an empty front table whose metatable reads
+//! from the real one, the backing table, and refuses writes. Functions that bypass metatables are
+//! replaced.
 //!
 //! A script must never reach a backing table: every later script would see its changes.
 
@@ -31,11 +32,14 @@ impl ReadonlyTables {
         let write = callback::create(lua, |lua, ()| -> Result<(), Error> {
             Err(RaisedError::at_caller(lua, READ_ONLY))
         })?;
-        Ok(Self { backing: lua.create_table()?, write })
+        Ok(Self {
+            backing: lua.create_table()?,
+            write,
+        })
     }
 
-    /// Creates a read-only front table for `table`. `missing` is called for absent keys; `getmetatable`
-    /// returns `shown`.
+    /// Creates a read-only front table for `table`. `missing` is called for absent keys;
+    /// `getmetatable` returns `shown`.
     ///
     /// # Errors
     /// Out of memory.
@@ -79,7 +83,12 @@ impl ReadonlyTables {
             let table = table_argument(lua, &args, "rawset")?;
             for position in 2..=3 {
                 if args.len() < position {
-                    return Err(RaisedError::bad_argument(lua, position, "rawset", "value expected"));
+                    return Err(RaisedError::bad_argument(
+                        lua,
+                        position,
+                        "rawset",
+                        "value expected",
+                    ));
                 }
             }
             if readonly.backing_table(&table)?.is_some() {
@@ -100,7 +109,12 @@ impl ReadonlyTables {
         let raw_get = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawget")?;
             let Some(key) = args.get(1) else {
-                return Err(RaisedError::bad_argument(lua, 2, "rawget", "value expected"));
+                return Err(RaisedError::bad_argument(
+                    lua,
+                    2,
+                    "rawget",
+                    "value expected",
+                ));
             };
             let table = readonly.backing_table(&table)?.unwrap_or(table);
             table.raw_get::<Value>(key)
@@ -111,7 +125,14 @@ impl ReadonlyTables {
             let metatable = match args.get(1) {
                 Some(Value::Nil) => None,
                 Some(Value::Table(metatable)) => Some(metatable.clone()),
-                _ => return Err(RaisedError::bad_argument(lua, 2, "setmetatable", "nil or table expected")),
+                _ => {
+                    return Err(RaisedError::bad_argument(
+                        lua,
+                        2,
+                        "setmetatable",
+                        "nil or table expected",
+                    ));
+                }
             };
             if readonly.backing_table(&table)?.is_some() {
                 return Err(RaisedError::text(READ_ONLY));
@@ -119,7 +140,10 @@ impl ReadonlyTables {
             if let Some(present) = table.metatable()
                 && present.raw_get::<Value>("__metatable")? != Value::Nil
             {
-                return Err(RaisedError::at_caller(lua, "cannot change a protected metatable"));
+                return Err(RaisedError::at_caller(
+                    lua,
+                    "cannot change a protected metatable",
+                ));
             }
             table.set_metatable(metatable)?;
             Ok(table)
@@ -138,7 +162,12 @@ impl ReadonlyTables {
             })?;
             Ok((walk, table, Value::Nil))
         })?;
-        Ok(vec![("rawset", raw_set), ("rawget", raw_get), ("setmetatable", set_metatable), ("pairs", pairs)])
+        Ok(vec![
+            ("rawset", raw_set),
+            ("rawget", raw_get),
+            ("setmetatable", set_metatable),
+            ("pairs", pairs),
+        ])
     }
 }
 
@@ -148,7 +177,12 @@ fn table_argument(lua: &Lua, args: &[Value], function: &str) -> Result<Table, Er
         Some(Value::Table(table)) => Ok(table.clone()),
         other => {
             let got = other.map_or("no value", type_name);
-            Err(RaisedError::bad_argument(lua, 1, function, &format!("table expected, got {got}")))
+            Err(RaisedError::bad_argument(
+                lua,
+                1,
+                function,
+                &format!("table expected, got {got}"),
+            ))
         }
     }
 }
@@ -162,16 +196,22 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// Two converters for errors that scripts catch: the first returns what `pcall` returns, the second the error
-/// value itself. Each error must pass one of them on its way to a script, because mlua's errors are userdata.
+/// Two converters for errors that scripts catch: the first returns what `pcall` returns, the second
+/// the error value itself. Each error must pass one of them on its way to a script, because mlua's
+/// errors are userdata.
 ///
 /// # Errors
 /// Out of memory.
-pub(crate) fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, Function), Error> {
+pub(crate) fn create_catchers(
+    lua: &Lua,
+    bridge: &Rc<HostBridge>,
+) -> Result<(Function, Function), Error> {
     let own = Rc::clone(bridge);
     let text = callback::create(lua, move |lua, error: Value| {
         let value = caught_value(lua, &own, error)?;
-        let Value::Table(table) = &value else { return Ok(value) };
+        let Value::Table(table) = &value else {
+            return Ok(value);
+        };
         Ok(match table.raw_get::<Value>("err")? {
             text @ (Value::String(_) | Value::Number(_) | Value::Integer(_)) => text,
             _ => value,
@@ -182,14 +222,17 @@ pub(crate) fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Fun
     Ok((text, value))
 }
 
-/// The string or table that Redis would raise in the place of an error of mlua. Other errors are the script's own values.
+/// The string or table that Redis would raise in the place of an error of mlua. Other errors are
+/// the script's own values.
 ///
 /// # Errors
 /// The script must end, or is out of memory.
 fn caught_value(lua: &Lua, bridge: &HostBridge, value: Value) -> Result<Value, Error> {
     bridge.count_error(&value);
     bridge.checkpoint(lua)?;
-    let Value::Error(error) = value else { return Ok(value) };
+    let Value::Error(error) = value else {
+        return Ok(value);
+    };
     match RaisedError::find(&error) {
         Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
         Some(RaisedError::Reply { line, from_command }) => {
@@ -214,7 +257,11 @@ pub(crate) fn error_table(lua: &Lua, line: &[u8], from_command: bool) -> Result<
 
 /// The first line of an error that the interpreter or mlua raised.
 pub(crate) fn first_line(error: &Error) -> String {
-    full_message(error).lines().next().unwrap_or_default().to_owned()
+    full_message(error)
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The full text of an error that the interpreter or mlua raised.

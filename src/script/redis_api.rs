@@ -1,4 +1,5 @@
-//! The table `redis` (`redis.call`, `redis.log`, …), through which scripts and functions use the server.
+//! The table `redis` (`redis.call`, `redis.log`, …), through which scripts and functions use the
+//! server.
 
 use std::rc::Rc;
 
@@ -27,16 +28,26 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
     add_commands(lua, bridge, &api)?;
     add_settings(lua, bridge, &api)?;
     add_values(lua, &api)?;
-    for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
+    for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"]
+        .into_iter()
+        .enumerate()
+    {
         api.raw_set(name, level)?;
     }
-    for (name, bits) in
-        [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", REPL_ALL)]
-    {
+    for (name, bits) in [
+        ("REPL_NONE", 0),
+        ("REPL_AOF", 1),
+        ("REPL_SLAVE", 2),
+        ("REPL_REPLICA", 2),
+        ("REPL_ALL", REPL_ALL),
+    ] {
         api.raw_set(name, bits)?;
     }
     if !functions {
-        api.raw_set("replicate_commands", callback::create(lua, |_, ()| Ok(true))?)?;
+        api.raw_set(
+            "replicate_commands",
+            callback::create(lua, |_, ()| Ok(true))?,
+        )?;
         api.raw_set("breakpoint", callback::create(lua, |_, ()| Ok(false))?)?;
         api.raw_set("debug", callback::create(lua, |_, ()| Ok(()))?)?;
     }
@@ -56,11 +67,16 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     let common = Rc::new(CommonStrings::new(lua)?);
     let own = Rc::clone(bridge);
     let strings = Rc::clone(&common);
-    let call =
-        callback::create_for_command(lua, move |lua, values| match command(lua, &own, &strings, &values)? {
+    let call = callback::create_for_command(lua, move |lua, values| {
+        match command(lua, &own, &strings, &values)? {
             LuaReply::Value(value) => Ok(value),
-            LuaReply::Error(line) => Err(RaisedError::Reply { line, from_command: true }.into()),
-        })?;
+            LuaReply::Error(line) => Err(RaisedError::Reply {
+                line,
+                from_command: true,
+            }
+            .into()),
+        }
+    })?;
     api.raw_set("call", call)?;
     let own = Rc::clone(bridge);
     let pcall = callback::create_for_command(lua, move |lua, values| {
@@ -68,7 +84,9 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             Ok(LuaReply::Value(value)) => return Ok(value),
             Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
             Err(error) => match RaisedError::find(&error) {
-                Some(RaisedError::Reply { line, from_command }) => error_table(lua, line, *from_command)?,
+                Some(RaisedError::Reply { line, from_command }) => {
+                    error_table(lua, line, *from_command)?
+                }
                 _ => return Err(error),
             },
         };
@@ -82,7 +100,9 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         own.release_buffers();
         match answer? {
             Some(allowed) => Ok(allowed),
-            None => Err(RaisedError::err("Invalid command passed to redis.acl_check_cmd()")),
+            None => Err(RaisedError::err(
+                "Invalid command passed to redis.acl_check_cmd()",
+            )),
         }
     })?;
     api.raw_set("acl_check_cmd", may_call)
@@ -98,7 +118,9 @@ fn command(
     let converted = call_arguments::stage(lua, bridge, values).and_then(|()| {
         bridge.call(lua)?;
         let reply = bridge.reply.borrow();
-        bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
+        bridge.with_room(lua, reply.len(), || {
+            resp_to_lua::read_reply(lua, &reply, common)
+        })
     });
     bridge.release_buffers();
     converted
@@ -133,12 +155,16 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     api.raw_set("set_repl", set_repl)?;
     let own = Rc::clone(bridge);
     let log = callback::create(lua, move |lua, args: Variadic<Value>| {
-        let [level, words @ ..] = &args[..] else { return Err(RaisedError::err(LOG_ARGUMENTS)) };
+        let [level, words @ ..] = &args[..] else {
+            return Err(RaisedError::err(LOG_ARGUMENTS));
+        };
         if words.is_empty() {
             return Err(RaisedError::err(LOG_ARGUMENTS));
         }
         let Some(level) = lua.coerce_number(level.clone())? else {
-            return Err(RaisedError::err("First argument must be a number (log level)."));
+            return Err(RaisedError::err(
+                "First argument must be a number (log level).",
+            ));
         };
         let level = match level as i64 {
             0 => ScriptLogLevel::Debug,
@@ -148,7 +174,11 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             _ => return Err(RaisedError::err("Invalid log level.")),
         };
         let line = log_line(lua, words)?;
-        if own.is_open() { own.log(level, &line) } else { Ok(()) }
+        if own.is_open() {
+            own.log(level, &line)
+        } else {
+            Ok(())
+        }
     })?;
     api.raw_set("log", log)
 }
@@ -163,7 +193,9 @@ const LOG_CUT_MARK: &[u8] = b"...";
 fn log_line(lua: &Lua, words: &[Value]) -> Result<Vec<u8>, Error> {
     let mut line = Vec::new();
     for (at, word) in words.iter().enumerate() {
-        let Some(text) = lua.coerce_string(word.clone())? else { continue };
+        let Some(text) = lua.coerce_string(word.clone())? else {
+            continue;
+        };
         if at > 0 {
             line.push(b' ');
         }
@@ -199,7 +231,9 @@ fn add_values(lua: &Lua, api: &Table) -> Result<(), Error> {
     })?;
     api.raw_set("error_reply", error)?;
     let sha1 = callback::create(lua, |lua, args: Variadic<Value>| {
-        let [text] = &args[..] else { return Err(RaisedError::err("wrong number of arguments")) };
+        let [text] = &args[..] else {
+            return Err(RaisedError::err("wrong number of arguments"));
+        };
         let text = lua.coerce_string(text.clone())?;
         lua.create_string(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
     })?;
@@ -219,8 +253,14 @@ fn only_string(args: &[Value]) -> Option<&LuaString> {
 fn error_line(text: &[u8]) -> Vec<u8> {
     let trimmed = |text: &'_ [u8]| -> Vec<u8> {
         let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
-        let start = text.iter().position(|byte| !is_end(byte)).unwrap_or(text.len());
-        let end = text.iter().rposition(|byte| !is_end(byte)).map_or(start, |at| at + 1);
+        let start = text
+            .iter()
+            .position(|byte| !is_end(byte))
+            .unwrap_or(text.len());
+        let end = text
+            .iter()
+            .rposition(|byte| !is_end(byte))
+            .map_or(start, |at| at + 1);
         text[start..end].to_vec()
     };
     let text = trimmed(text.strip_prefix(b"-").unwrap_or(text));
@@ -236,7 +276,10 @@ pub fn sha1_hex(bytes: &[u8]) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = [0; 40];
     for (pair, byte) in text.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
-        pair.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+        pair.copy_from_slice(&[
+            DIGITS[usize::from(byte >> 4)],
+            DIGITS[usize::from(byte & 15)],
+        ]);
     }
     text
 }

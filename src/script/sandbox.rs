@@ -1,8 +1,9 @@
 //! The globals and Lua libraries that scripts see. All are read-only.
 //!
-//! Only the functions listed here are available. Excluded are functions that reach the host, or run long
-//! without a chance for the hook to interrupt them. Functions whose C code in Lua 5.1 is unsafe (overflowing
-//! lengths, loops that memory does not bound, loading of bytecode) are replaced.
+//! Only the functions listed here are available. Excluded are functions that reach the host, or run
+//! long without a chance for the hook to interrupt them. Functions whose C code in Lua 5.1 is
+//! unsafe (overflowing lengths, loops that memory does not bound, loading of bytecode) are
+//! replaced.
 
 use std::rc::Rc;
 
@@ -37,8 +38,9 @@ const STRING: &[&str] = &["byte", "dump", "len", "sub"];
 const TABLE: &[&str] = &["concat", "getn", "maxn", "setn"];
 /// Members of `math` taken from Lua unchanged.
 const MATH: &[&str] = &[
-    "abs", "acos", "asin", "atan", "atan2", "ceil", "cos", "cosh", "deg", "exp", "floor", "fmod", "frexp",
-    "huge", "ldexp", "log", "log10", "mod", "modf", "pi", "pow", "rad", "sin", "sinh", "sqrt", "tan", "tanh",
+    "abs", "acos", "asin", "atan", "atan2", "ceil", "cos", "cosh", "deg", "exp", "floor", "fmod",
+    "frexp", "huge", "ldexp", "log", "log10", "mod", "modf", "pi", "pow", "rad", "sin", "sinh",
+    "sqrt", "tan", "tanh",
 ];
 /// Members of `coroutine` taken from Lua unchanged.
 const COROUTINE: &[&str] = &["running", "status"];
@@ -55,7 +57,8 @@ pub(crate) struct Sandbox {
     pub globals: Table,
     /// The globals as scripts see them.
     pub readonly_globals: Table,
-    /// Lists a table's keys, or its keys and values: `(table, with_values)` returns the list and its length.
+    /// Lists a table's keys, or its keys and values: `(table, with_values)` returns the list and
+    /// its length.
     pub flatten: Function,
     pub readonly_tables: ReadonlyTables,
     /// Raises the error for a global that does not exist.
@@ -78,7 +81,11 @@ pub(crate) struct SandboxParts<'a> {
 /// # Errors
 /// Out of memory.
 pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
-    let SandboxParts { bridge, api, libraries } = parts;
+    let SandboxParts {
+        bridge,
+        api,
+        libraries,
+    } = parts;
     let raw = lua.globals();
     timed_compile::prepare(lua, &raw)?;
     let readonly = ReadonlyTables::new(lua)?;
@@ -110,15 +117,42 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
     standard::add(lua, &math, &strings)?;
     globals.raw_set("loadstring", loadstring(lua, &front, bridge)?)?;
     lua.set_globals(front.clone())?;
-    let prelude = lua.load(PRELUDE).set_name(SANDBOX_SOURCE).set_environment(front.clone());
-    let flatten =
-        prelude.call((&raw, hidden, &readonly.backing, &globals, &strings, &tables, &coroutines))?;
+    let prelude = lua
+        .load(PRELUDE)
+        .set_name(SANDBOX_SOURCE)
+        .set_environment(front.clone());
+    let flatten = prelude.call((
+        &raw,
+        hidden,
+        &readonly.backing,
+        &globals,
+        &strings,
+        &tables,
+        &coroutines,
+    ))?;
     let run = raw.get("xpcall")?;
-    let own = [("string", &strings), ("table", &tables), ("coroutine", &coroutines), ("math", &math)];
+    let own = [
+        ("string", &strings),
+        ("table", &tables),
+        ("coroutine", &coroutines),
+        ("math", &math),
+    ];
     let others = libraries.iter().map(|(name, table)| (*name, table));
-    publish(lua, &readonly, &globals, own.into_iter().chain([("redis", api)]).chain(others))?;
+    publish(
+        lua,
+        &readonly,
+        &globals,
+        own.into_iter().chain([("redis", api)]).chain(others),
+    )?;
     protect_strings(lua, &readonly, &globals, &strings)?;
-    Ok(Sandbox { globals, readonly_globals: front, readonly_tables: readonly, missing, flatten, run })
+    Ok(Sandbox {
+        globals,
+        readonly_globals: front,
+        readonly_tables: readonly,
+        missing,
+        flatten,
+        run,
+    })
 }
 
 /// A table of the functions that only the prelude calls.
@@ -148,7 +182,10 @@ fn publish<'t>(
     libraries: impl Iterator<Item = (&'t str, &'t Table)>,
 ) -> Result<(), Error> {
     let clock = lua.create_table()?;
-    clock.raw_set("clock", callback::create(lua, |_, ()| Ok(processor_seconds()))?)?;
+    clock.raw_set(
+        "clock",
+        callback::create(lua, |_, ()| Ok(processor_seconds()))?,
+    )?;
     let protect = |table: &Table| readonly.protect(lua, table, None, Value::Boolean(false));
     globals.raw_set("os", protect(&clock)?)?;
     for (name, table) in libraries {
@@ -169,7 +206,10 @@ fn protect_strings(
     metatable.raw_set("__index", strings)?;
     let shown = lua.create_table()?;
     shown.raw_set("__index", globals.raw_get::<Table>("string")?)?;
-    metatable.raw_set("__metatable", readonly.protect(lua, &shown, None, Value::Boolean(false))?)?;
+    metatable.raw_set(
+        "__metatable",
+        readonly.protect(lua, &shown, None, Value::Boolean(false))?,
+    )?;
     lua.set_type_metatable::<LuaString>(Some(metatable));
     Ok(())
 }
@@ -191,7 +231,10 @@ fn library(lua: &Lua, raw: &Table, name: &str, members: &[&str]) -> Result<Table
 /// Creates the function that raises the error for a missing global.
 fn missing(lua: &Lua) -> Result<Function, Error> {
     callback::create(lua, |lua, (_, name): (Value, Value)| -> Result<(), Error> {
-        let name = lua.coerce_string(name)?.map(|name| name.to_string_lossy()).unwrap_or_default();
+        let name = lua
+            .coerce_string(name)?
+            .map(|name| name.to_string_lossy())
+            .unwrap_or_default();
         Err(RaisedError::at_caller(
             lua,
             &format!("Script attempted to access nonexistent global variable '{name}'"),
@@ -217,7 +260,12 @@ fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
                 Some(text) => text.to_string_lossy(),
                 None => {
                     let message = format!("string expected, got {}", type_name(value));
-                    return Err(RaisedError::bad_argument(lua, 1, "collectgarbage", &message));
+                    return Err(RaisedError::bad_argument(
+                        lua,
+                        1,
+                        "collectgarbage",
+                        &message,
+                    ));
                 }
             },
         };
@@ -257,7 +305,12 @@ pub(crate) fn integer(
     let value = match args.get(index) {
         None | Some(Value::Nil) if default.is_some() => return Ok(default.unwrap_or_default()),
         None => {
-            return Err(RaisedError::bad_argument(lua, index + 1, function, "number expected, got no value"));
+            return Err(RaisedError::bad_argument(
+                lua,
+                index + 1,
+                function,
+                "number expected, got no value",
+            ));
         }
         Some(value) => value,
     };
@@ -265,7 +318,12 @@ pub(crate) fn integer(
         Some(number) => Ok((number as i64).clamp(i64::from(i32::MIN), i64::from(i32::MAX))),
         None => {
             let message = format!("number expected, got {}", type_name(value));
-            Err(RaisedError::bad_argument(lua, index + 1, function, &message))
+            Err(RaisedError::bad_argument(
+                lua,
+                index + 1,
+                function,
+                &message,
+            ))
         }
     }
 }
@@ -278,11 +336,19 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
         let (low, high) = match args.len() {
             0 => return Ok(fraction),
             1 => (1, integer(lua, &args, 0, "random", None)?),
-            2 => (integer(lua, &args, 0, "random", None)?, integer(lua, &args, 1, "random", None)?),
+            2 => (
+                integer(lua, &args, 0, "random", None)?,
+                integer(lua, &args, 1, "random", None)?,
+            ),
             _ => return Err(RaisedError::at_caller(lua, "wrong number of arguments")),
         };
         if low > high {
-            return Err(RaisedError::bad_argument(lua, args.len(), "random", "interval is empty"));
+            return Err(RaisedError::bad_argument(
+                lua,
+                args.len(),
+                "random",
+                "interval is empty",
+            ));
         }
         Ok((fraction * (high - low + 1) as f64).floor() + low as f64)
     })?;
@@ -326,19 +392,29 @@ fn load_error(lua: &Lua, message: &str) -> Result<LoadResult, Error> {
     Ok((Value::Nil, Value::String(lua.create_string(message)?)))
 }
 
-/// Compiles source code. Stops the garbage collector for the time, because Lua 5.1's parser does not anchor
-/// every object that it uses.
+/// Compiles source code. Stops the garbage collector for the time, because Lua 5.1's parser does
+/// not anchor every object that it uses.
 ///
 /// # Errors
 /// The source does not compile, takes too long to, or is bytecode.
-pub(crate) fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
+pub(crate) fn compile(
+    lua: &Lua,
+    environment: &Table,
+    source: &[u8],
+    name: &str,
+) -> Result<Function, Error> {
     // C ends the name at the first NUL.
     let name = name.split('\0').next().unwrap_or_default();
     if timed_compile::is_needed(source) {
-        return without_collector(lua, || timed_compile::compile(lua, environment, source, name));
+        return without_collector(lua, || {
+            timed_compile::compile(lua, environment, source, name)
+        });
     }
-    let chunk =
-        lua.load(source).set_name(name).set_mode(ChunkMode::Text).set_environment(environment.clone());
+    let chunk = lua
+        .load(source)
+        .set_name(name)
+        .set_mode(ChunkMode::Text)
+        .set_environment(environment.clone());
     without_collector(lua, || chunk.into_function())
 }
 
@@ -353,9 +429,19 @@ fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
 ///
 /// # Errors
 /// The argument is missing or of another type.
-pub(crate) fn string(lua: &Lua, args: &[Value], index: usize, function: &str) -> Result<LuaString, Error> {
+pub(crate) fn string(
+    lua: &Lua,
+    args: &[Value],
+    index: usize,
+    function: &str,
+) -> Result<LuaString, Error> {
     let Some(value) = args.get(index) else {
-        return Err(RaisedError::bad_argument(lua, index + 1, function, "string expected, got no value"));
+        return Err(RaisedError::bad_argument(
+            lua,
+            index + 1,
+            function,
+            "string expected, got no value",
+        ));
     };
     lua.coerce_string(value.clone())?.ok_or_else(|| {
         let message = format!("string expected, got {}", type_name(value));

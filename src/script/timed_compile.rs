@@ -1,7 +1,7 @@
 //! Compiles long sources under a time limit.
 //!
-//! Lua's parser is quadratic in a chain of `elseif` or `or`, and in strings with equal hashes. No hook interrupts it. So it
-//! gets the source in pieces, and none after the limit.
+//! Lua's parser is quadratic in a chain of `elseif` or `or`, and in strings with equal hashes. No
+//! hook interrupts it. So it gets the source in pieces, and none after the limit.
 
 use mlua::{Error, Function, Lua, Table};
 
@@ -35,22 +35,39 @@ pub(crate) fn is_needed(source: &[u8]) -> bool {
 ///
 /// # Errors
 /// The source does not compile within the limit.
-pub(crate) fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
+pub(crate) fn compile(
+    lua: &Lua,
+    environment: &Table,
+    source: &[u8],
+    name: &str,
+) -> Result<Function, Error> {
     let deadline_ns = thread_cpu_ns() + COMPILE_MAX_NS;
     let mut pieces = source.chunks(PIECE_BYTES);
     let mut is_late = false;
     let (function, message): (Option<Function>, Option<mlua::LuaString>) = lua.scope(|scope| {
         let reader = scope.create_function_mut(|lua, ()| {
             is_late = thread_cpu_ns() > deadline_ns;
-            pieces.next().filter(|_| !is_late).map(|piece| lua.create_string(piece)).transpose()
+            pieces
+                .next()
+                .filter(|_| !is_late)
+                .map(|piece| lua.create_string(piece))
+                .transpose()
         })?;
-        lua.named_registry_value::<Function>(LOAD)?.call((reader, name))
+        lua.named_registry_value::<Function>(LOAD)?
+            .call((reader, name))
     })?;
     let message = match (function, message.map(|message| message.to_string_lossy())) {
         _ if is_late => "the script takes too long to compile; split it".to_owned(),
-        (Some(function), _) => return function.set_environment(environment.clone()).map(|_| function),
+        (Some(function), _) => {
+            return function
+                .set_environment(environment.clone())
+                .map(|_| function);
+        }
         (None, Some(message)) if message != "not enough memory" => message,
         (None, _) => return Err(failure::out_of_memory()),
     };
-    Err(Error::SyntaxError { message, incomplete_input: false })
+    Err(Error::SyntaxError {
+        message,
+        incomplete_input: false,
+    })
 }

@@ -1,8 +1,8 @@
-//! Sockets, tasks and timers for clients. The worker that owns a connection executes its commands in
-//! place. This crate does not know what a command means.
+//! Sockets, tasks and timers for clients. The worker that owns a connection executes its commands
+//! in place. This crate does not know what a command means.
 //!
-//! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one runs long
-//! scripts, and one does the periodic work.
+//! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one
+//! runs long scripts, and one does the periodic work.
 //!
 //! - [`net`]: listeners, client sockets, and the limit of file descriptors.
 //! - [`worker`]: a thread with its runtime and connections.
@@ -59,29 +59,45 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds all addresses, and starts the threads. On error nothing is running, and the message is a single line.
+    /// Binds all addresses, and starts the threads. On error nothing is running, and the message is
+    /// a single line.
     pub fn start(hub: Arc<Hub>, config: &Config) -> anyhow::Result<Self> {
         net::fd_limit::ensure_limit(&hub)?;
         let bound = net::listener::bind(config)?;
-        let address =
-            if config.prefers_tls_port() { BoundListener::tls_address } else { BoundListener::address };
+        let address = if config.prefers_tls_port() {
+            BoundListener::tls_address
+        } else {
+            BoundListener::address
+        };
         let local_addrs: Vec<SocketAddr> = bound.iter().filter_map(address).collect();
         if let Some(first) = local_addrs.first() {
             hub.process.client_port.get_or_init(|| first.port());
         }
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let acceptor = Threads::new(Arc::clone(&hub));
-        let server = Self { hub, local_addrs, acceptor, threads };
+        let server = Self {
+            hub,
+            local_addrs,
+            acceptor,
+            threads,
+        };
         // If a thread fails to start, dropping the server stops the others.
-        server.start_threads(bound).context("cannot start a thread")?;
+        server
+            .start_threads(bound)
+            .context("cannot start a thread")?;
         Ok(server)
     }
 
     fn start_threads(&self, bound: Vec<BoundListener>) -> io::Result<()> {
         let (stop, stopped) = watch::channel(false);
         let (resumed, resumptions) = sync_channel(1);
-        let (senders, queues): (Vec<_>, Vec<_>) =
-            self.hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX)).unzip();
+        let (senders, queues): (Vec<_>, Vec<_>) = self
+            .hub
+            .stats
+            .workers
+            .iter()
+            .map(|_| mpsc::channel(HANDOFF_MAX))
+            .unzip();
         let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
         for (index, queue) in queues.into_iter().enumerate() {
             let config = WorkerConfig {
@@ -94,7 +110,8 @@ impl Server {
                 threads: Arc::clone(&self.threads),
                 inherited: InheritedState::default(),
             };
-            self.threads.spawn(format!("larder-{index}"), move || worker::run(config))?;
+            self.threads
+                .spawn(format!("larder-{index}"), move || worker::run(config))?;
         }
         let hub = Arc::clone(&self.hub);
         let handles = Arc::clone(&workers);
@@ -120,8 +137,8 @@ impl Server {
         })
     }
 
-    /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that serves, or
-    /// if a cluster announces it.
+    /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that
+    /// serves, or if a cluster announces it.
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.local_addrs
     }
@@ -135,7 +152,9 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if !self.acceptor.is_empty() || !self.threads.is_empty() {
-            self.hub.shutdown_signal.request(ShutdownMode::Immediate, "failed start");
+            self.hub
+                .shutdown_signal
+                .request(ShutdownMode::Immediate, "failed start");
             self.hub.scripting.running.close_offload_queue();
             self.acceptor.join();
             self.threads.join();
@@ -143,15 +162,19 @@ impl Drop for Server {
     }
 }
 
-/// Runs the accepting thread: accepts connections until a shutdown, then closes them. If the shutdown is aborted
-/// in time, it binds the listeners again and continues. `drained_since_ns` gets the time at which it began to close them.
+/// Runs the accepting thread: accepts connections until a shutdown, then closes them. If the
+/// shutdown is aborted in time, it binds the listeners again and continues. `drained_since_ns` gets
+/// the time at which it began to close them.
 fn accept(
     hub: &Arc<Hub>,
     mut bound: Vec<BoundListener>,
     workers: &Arc<[WorkerHandle]>,
     drained_since_ns: &mut u64,
 ) -> io::Result<()> {
-    let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
+    let runtime = Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .build()?;
     runtime.block_on(async {
         let addresses: Vec<SocketAddr> = bound.iter().filter_map(BoundListener::address).collect();
         loop {
@@ -171,18 +194,21 @@ fn accept(
             }
             acceptors.shutdown().await;
             if outcome.is_err() {
-                hub.shutdown_signal.request(ShutdownMode::Immediate, "failed listener");
+                hub.shutdown_signal
+                    .request(ShutdownMode::Immediate, "failed listener");
             }
             *drained_since_ns = hub.clock.mono_ns();
             if shutdown::drain(hub).await {
                 return outcome;
             }
             info!("shutdown aborted; accepting connections again");
-            bound = net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
-                error!("{reason:#}; shutting down");
-                hub.shutdown_signal.request(ShutdownMode::Graceful, "failed listener");
-                Vec::new()
-            });
+            bound =
+                net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
+                    error!("{reason:#}; shutting down");
+                    hub.shutdown_signal
+                        .request(ShutdownMode::Graceful, "failed listener");
+                    Vec::new()
+                });
         }
     })
 }

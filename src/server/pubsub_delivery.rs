@@ -1,5 +1,6 @@
-//! Delivery of messages published on other nodes. A task of each worker sends them to local subscribers, in the
-//! order of arrival and in small batches, so that other clients are not delayed.
+//! Delivery of messages published on other nodes. A task of each worker sends them to local
+//! subscribers, in the order of arrival and in small batches, so that other clients are not
+//! delayed.
 
 use std::rc::Rc;
 
@@ -24,9 +25,15 @@ pub(crate) async fn deliver(context: Rc<WorkerContext>) {
         let mut records = Records::new(&messages);
         if deliver_some(hub, scope, &mut records) {
             // If another thread replaces this one in between, it finds the rest.
-            context.undelivered.replace(Some((scope, messages.slice_ref(records.rest()))));
+            context
+                .undelivered
+                .replace(Some((scope, messages.slice_ref(records.rest()))));
         }
-        context.stats.borrow().busy_ns.add(hub.clock.mono_ns().saturating_sub(started_ns));
+        context
+            .stats
+            .borrow()
+            .busy_ns
+            .add(hub.clock.mono_ns().saturating_sub(started_ns));
         yield_now().await;
     }
 }
@@ -38,15 +45,23 @@ fn deliver_some(hub: &Hub, scope: Scope, records: &mut Records<'_>) -> bool {
     let mut receivers = 0;
     for _ in 0..PUBSUB_DELIVERY_MESSAGES {
         // An invalid record also ends the batch.
-        let Some((channel, message)) = records.next() else { return false };
+        let Some((channel, message)) = records.next() else {
+            return false;
+        };
         receivers += match scope {
             Scope::Cluster => {
-                hub.persistence.replica_feed.publish("PUBLISH", channel, message);
+                hub.persistence
+                    .replica_feed
+                    .publish("PUBLISH", channel, message);
                 hub.pubsub.publish(channel, message, &limits, now_ms)
             }
-            Scope::Events => {
-                hub.pubsub.publish_to(|client| client.has(flag::GATEWAY), channel, message, &limits, now_ms)
-            }
+            Scope::Events => hub.pubsub.publish_to(
+                |client| client.has(flag::GATEWAY),
+                channel,
+                message,
+                &limits,
+                now_ms,
+            ),
             Scope::Shard => hub.pubsub.publish_shard(channel, message, &limits, now_ms),
         };
         if receivers >= PUBSUB_DELIVERY_SUBSCRIBERS {

@@ -1,15 +1,16 @@
 //! Replacement of a worker's thread.
 //!
-//! A long script moves to the script thread only if it can restart there. Otherwise it keeps its worker's thread.
-//! After `busy-reply-threshold`, or 5 seconds, it calls `WorkerContext::replace_thread` at its checkpoints. A new
-//! thread then continues as this worker: with its other connections, its accepted sockets and its background tasks.
+//! A long script moves to the script thread only if it can restart there. Otherwise it keeps its
+//! worker's thread. After `busy-reply-threshold`, or 5 seconds, it calls
+//! `WorkerContext::replace_thread` at its checkpoints. A new thread then continues as this worker:
+//! with its other connections, its accepted sockets and its background tasks.
 //!
-//! The old thread finishes the script, returns that connection to the worker and ends. Clients that are blocked
-//! on another node stay on the old thread until they are served. Otherwise an element that is popped for them
-//! could be lost.
+//! The old thread finishes the script, returns that connection to the worker and ends. Clients that
+//! are blocked on another node stay on the old thread until they are served. Otherwise an element
+//! that is popped for them could be lost.
 //!
-//! Bound: [`REPLACED_THREADS_MAX`](larder_base::limits::REPLACED_THREADS_MAX) old threads. While there are that
-//! many, further workers wait for their scripts.
+//! Bound: [`REPLACED_THREADS_MAX`](larder_base::limits::REPLACED_THREADS_MAX) old threads. While
+//! there are that many, further workers wait for their scripts.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -105,7 +106,9 @@ impl WorkerThread {
     /// Starts a background task of the worker. It ends if the thread is replaced.
     pub(crate) fn spawn_background(&self, task: impl Future<Output = ()> + 'static) {
         let slot: Rc<BackgroundTask> = Rc::new(RefCell::new(Some(Box::pin(task))));
-        self.background_tasks.borrow_mut().push(Rc::downgrade(&slot));
+        self.background_tasks
+            .borrow_mut()
+            .push(Rc::downgrade(&slot));
         spawn_local(poll_fn(move |cx| match slot.borrow_mut().as_mut() {
             Some(task) => task.as_mut().poll(cx),
             None => Poll::Ready(()),
@@ -114,7 +117,10 @@ impl WorkerThread {
 
     /// The next accepted connection; `None` if there will be no more.
     pub(crate) fn poll_accepted(&self, cx: &mut Context<'_>) -> Poll<Option<Handoff>> {
-        self.queue.borrow_mut().as_mut().map_or(Poll::Ready(None), |queue| queue.poll_recv(cx))
+        self.queue
+            .borrow_mut()
+            .as_mut()
+            .map_or(Poll::Ready(None), |queue| queue.poll_recv(cx))
     }
 
     /// Sends a connection from this replaced thread back to the worker.
@@ -130,7 +136,8 @@ impl WorkerThread {
         }
     }
 
-    /// Ends all background tasks at once, so that none takes a wake-up that is meant for its successor.
+    /// Ends all background tasks at once, so that none takes a wake-up that is meant for its
+    /// successor.
     fn end_background_tasks(&self) {
         for task in self.background_tasks.take() {
             let Some(task) = task.upgrade() else { continue };
@@ -141,8 +148,9 @@ impl WorkerThread {
 }
 
 impl WorkerContext {
-    /// Starts a thread that continues as this worker, without the connection whose command is running. Returns
-    /// counters for the old thread, or `None` if it was replaced before or must stay.
+    /// Starts a thread that continues as this worker, without the connection whose command is
+    /// running. Returns counters for the old thread, or `None` if it was replaced before or must
+    /// stay.
     pub(crate) fn replace_thread(&self) -> Option<Arc<WorkerStats>> {
         if self.thread.is_replaced() {
             return None;
@@ -151,7 +159,10 @@ impl WorkerContext {
             Ok(successor) => successor,
             Err(error) => {
                 if !self.thread.has_failed.replace(true) {
-                    warn!("clients of thread {} wait for a script: {error}", self.index);
+                    warn!(
+                        "clients of thread {} wait for a script: {error}",
+                        self.index
+                    );
                 }
                 return None;
             }
@@ -186,25 +197,27 @@ impl WorkerContext {
         Some(stats)
     }
 
-    /// Starts the new thread, which serves as soon as it receives its configuration. Also returns counters for the
-    /// old one. Fails for example without free file descriptors.
+    /// Starts the new thread, which serves as soon as it receives its configuration. Also returns
+    /// counters for the old one. Fails for example without free file descriptors.
     fn start_successor(&self) -> io::Result<(Arc<WorkerStats>, SyncSender<WorkerConfig>)> {
         let stats = self.hub.stats.for_replaced_thread();
         let stats = stats.ok_or_else(|| io::Error::other("scripts hold too many other threads"))?;
         let (sender, config) = sync_channel::<WorkerConfig>(1);
         let (ready, is_ready) = sync_channel(1);
-        self.thread.threads.spawn(format!("larder-{}", self.index), move || {
-            match worker::build_runtime() {
-                Ok(runtime) => {
-                    drop(ready.send(Ok(())));
-                    if let Ok(config) = config.recv() {
-                        runtime.block_on(worker::serve(config));
+        self.thread
+            .threads
+            .spawn(format!("larder-{}", self.index), move || {
+                match worker::build_runtime() {
+                    Ok(runtime) => {
+                        drop(ready.send(Ok(())));
+                        if let Ok(config) = config.recv() {
+                            runtime.block_on(worker::serve(config));
+                        }
                     }
+                    Err(error) => drop(ready.send(Err(error))),
                 }
-                Err(error) => drop(ready.send(Err(error))),
-            }
-            Ok(())
-        })?;
+                Ok(())
+            })?;
         is_ready.recv().map_err(io::Error::other)??;
         Ok((stats, sender))
     }
@@ -214,7 +227,9 @@ impl WorkerContext {
         let mut moved = Vec::new();
         let mut connections = mem::take(&mut *self.connections.borrow_mut());
         connections.retain(|entry| {
-            let Some(slot) = entry.upgrade() else { return false };
+            let Some(slot) = entry.upgrade() else {
+                return false;
+            };
             moved.extend(slot.take(HandoffTiming::Now));
             !slot.is_empty()
         });
@@ -232,8 +247,11 @@ impl WorkerContext {
                 drop(self.handle().queue.send(connection).await);
             }
             // While this thread waited for room in the queue, another connection may have returned.
-            let has_left = |entry: &Weak<ConnectionSlot>| entry.upgrade().is_none_or(|slot| slot.is_empty());
-            if self.thread.returning.borrow().is_empty() && self.connections.borrow().iter().all(has_left) {
+            let has_left =
+                |entry: &Weak<ConnectionSlot>| entry.upgrade().is_none_or(|slot| slot.is_empty());
+            if self.thread.returning.borrow().is_empty()
+                && self.connections.borrow().iter().all(has_left)
+            {
                 return;
             }
         }

@@ -1,8 +1,8 @@
 //! Script thread: runs long scripts one after another, so that they do not block a worker.
 //!
-//! It receives [`Waiter`]s in which connections have parked session and request (`connection::offload`). The
-//! request starts from the beginning and may run for any time. If one exceeds `busy-reply-threshold`, the clients
-//! behind it get the error BUSY.
+//! It receives [`Waiter`]s in which connections have parked session and request
+//! (`connection::offload`). The request starts from the beginning and may run for any time. If one
+//! exceeds `busy-reply-threshold`, the clients behind it get the error BUSY.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -33,7 +33,8 @@ pub(crate) fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
         None
     }));
     while let Ok(waiter) = requests.recv() {
-        // A panic must not end the thread. Its client is disconnected, because part of the script may have run.
+        // A panic must not end the thread. Its client is disconnected, because part of the script
+        // may have run.
         if catch_unwind(AssertUnwindSafe(|| serve(&mut worker, &waiter))).is_err() {
             error!("a script of {} panicked", waiter.client.peer);
             waiter.client.kill();
@@ -45,10 +46,14 @@ pub(crate) fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
 /// Replies BUSY to all waiting requests.
 fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     // `busy-reply-threshold` may be 0, for no such error.
-    let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
+    let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else {
+        return;
+    };
     while let Ok(waiter) = requests.try_recv() {
         hub.scripting.running.note_served();
-        let Some(mut parked) = take_request(&waiter) else { continue };
+        let Some(mut parked) = take_request(&waiter) else {
+            continue;
+        };
         parked.reply.error(&busy);
         return_request(hub, &waiter, parked, true);
     }
@@ -60,20 +65,26 @@ fn take_request(waiter: &Waiter) -> Option<Box<ParkedCommand>> {
 
 /// Returns the request to its connection. If it is `done`, it includes the reply.
 fn return_request(hub: &Hub, waiter: &Waiter, parked: Box<ParkedCommand>, done: bool) {
-    let abandoned =
-        waiter.finish_offload(parked, done).and_then(|request| request.downcast::<ParkedCommand>().ok());
+    let abandoned = waiter
+        .finish_offload(parked, done)
+        .and_then(|request| request.downcast::<ParkedCommand>().ok());
     if let Some(mut parked) = abandoned {
         execute::close_session(hub, &mut parked.session);
     }
 }
 
 fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
-    let Some(mut parked) = take_request(waiter) else { return };
+    let Some(mut parked) = take_request(waiter) else {
+        return;
+    };
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
     let mut is_done = true;
-    // Another script may have the script lock or a declared key, or the slot may be about to migrate.
-    while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {
+    // Another script may have the script lock or a declared key, or the slot may be about to
+    // migrate.
+    while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry
+        && !waiter.client.is_killed()
+    {
         if slot_has_moved(&worker.hub, &parked) {
             is_done = false;
             break;
@@ -88,7 +99,8 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     return_request(&worker.hub, waiter, parked, is_done);
 }
 
-/// Whether a gateway client's slot has migrated before the request ran. The gateway then forwards the request.
+/// Whether a gateway client's slot has migrated before the request ran. The gateway then forwards
+/// the request.
 fn slot_has_moved(hub: &Hub, parked: &ParkedCommand) -> bool {
     let router = &hub.cluster.router;
     let is_remote = |slot| matches!(router.locate(&router.view(), slot), SlotLocation::Remote(_));

@@ -1,11 +1,12 @@
 //! Shutdown by a signal, the SHUTDOWN command, or the program that embeds the server.
 //!
-//! A cluster node first migrates its slots. Then the listeners close, and so do idle connections. The others
-//! finish the requests that they have received and write the replies. At the deadline all remaining connections
-//! are cut. Until then SHUTDOWN ABORT can cancel the shutdown. A command that does not end cannot delay it further.
+//! A cluster node first migrates its slots. Then the listeners close, and so do idle connections.
+//! The others finish the requests that they have received and write the replies. At the deadline
+//! all remaining connections are cut. Until then SHUTDOWN ABORT can cancel the shutdown. A command
+//! that does not end cannot delay it further.
 //!
-//! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout` and terminals
-//! signal both the process and its group.
+//! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout`
+//! and terminals signal both the process and its group.
 
 use std::io;
 use std::process;
@@ -33,56 +34,65 @@ use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 const SAME_SIGNAL_NS: u64 = 1_000_000_000;
 /// Least time that threads have to end, even if the clients have used up `shutdown-timeout`.
 const THREADS_WAIT_MIN: Duration = Duration::from_secs(2);
-/// Time that a shard's lock must stay taken to count as held by a command. A snapshot takes it only briefly.
+/// Time that a shard's lock must stay taken to count as held by a command. A snapshot takes it only
+/// briefly.
 const HELD_LOCK_WAIT: Duration = Duration::from_secs(1);
 
-/// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a shutdown, and a
-/// second one exits with code 1. SIGHUP calls `on_hangup`. Fails if the handlers cannot be installed.
+/// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a
+/// shutdown, and a second one exits with code 1. SIGHUP calls `on_hangup`. Fails if the handlers
+/// cannot be installed.
 pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let inside = runtime.enter();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    // The handler stays installed. A write beyond `ulimit -f` then fails instead of ending the process.
+    // The handler stays installed. A write beyond `ulimit -f` then fails instead of ending the
+    // process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
     drop(inside);
     let hub = Arc::clone(hub);
-    thread::Builder::new().name("larder-signals".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            let mut first_ns = None;
-            loop {
-                let name = tokio::select! {
-                    _ = terminate.recv() => "SIGTERM",
-                    _ = interrupt.recv() => "SIGINT",
-                    _ = hangup.recv() => {
-                        on_hangup();
-                        continue;
-                    }
-                };
-                let now_ns = hub.clock.mono_ns();
-                match first_ns.filter(|_| hub.shutdown_signal.requested().is_some()) {
-                    None => {
-                        first_ns = Some(now_ns);
-                        hub.shutdown_signal.request(ShutdownMode::Graceful, name);
-                    }
-                    Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}
-                    Some(_) => {
-                        warn!("{name} again: exiting immediately");
-                        process::exit(1);
+    thread::Builder::new()
+        .name("larder-signals".to_owned())
+        .spawn(move || {
+            runtime.block_on(async {
+                let mut first_ns = None;
+                loop {
+                    let name = tokio::select! {
+                        _ = terminate.recv() => "SIGTERM",
+                        _ = interrupt.recv() => "SIGINT",
+                        _ = hangup.recv() => {
+                            on_hangup();
+                            continue;
+                        }
+                    };
+                    let now_ns = hub.clock.mono_ns();
+                    match first_ns.filter(|_| hub.shutdown_signal.requested().is_some()) {
+                        None => {
+                            first_ns = Some(now_ns);
+                            hub.shutdown_signal.request(ShutdownMode::Graceful, name);
+                        }
+                        Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}
+                        Some(_) => {
+                            warn!("{name} again: exiting immediately");
+                            process::exit(1);
+                        }
                     }
                 }
-            }
-        });
-    })?;
+            });
+        })?;
     Ok(())
 }
 
-/// Migrates the slots of a cluster node to the others, or leaves them for a restart, for at most `cluster-drain-timeout`. Clients are served
-/// and redirected in that time. An immediate shutdown ends it early.
+/// Migrates the slots of a cluster node to the others, or leaves them for a restart, for at most
+/// `cluster-drain-timeout`. Clients are served and redirected in that time. An immediate shutdown
+/// ends it early.
 pub async fn leave_cluster(hub: &Hub) {
     let time_limit = Duration::from_secs(hub.config.load().cluster_drain_timeout);
-    if !hub.cluster.is_enabled() || time_limit.is_zero() || hub.persistence.has(Restriction::Loading) {
+    if !hub.cluster.is_enabled()
+        || time_limit.is_zero()
+        || hub.persistence.has(Restriction::Loading)
+    {
         return;
     }
     let restarts = hub.returns_after_shutdown();
@@ -94,7 +104,11 @@ pub async fn leave_cluster(hub: &Hub) {
     {
         warn!("draining: {}", obstacle.reason);
     }
-    let state = if restarts { MembershipState::Restarting } else { MembershipState::Draining };
+    let state = if restarts {
+        MembershipState::Restarting
+    } else {
+        MembershipState::Draining
+    };
     let outcome = match hub.cluster.request(AdminRequest::ShutDown(state)) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
@@ -103,7 +117,8 @@ pub async fn leave_cluster(hub: &Hub) {
         biased;
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
         () = hub.shutdown_signal.wait_aborted() => {}
-        // The node logs the result. It ends the drain itself before this time, unless its thread is delayed.
+        // The node logs the result. It ends the drain itself before this time, unless its thread is
+        // delayed.
         _ = timeout(time_limit, outcome) => {}
     }
     if hub.shutdown_signal.requested().is_none()
@@ -114,8 +129,9 @@ pub async fn leave_cluster(hub: &Hub) {
 }
 
 /// Closes all connections: idle ones at once, the others when their replies are written. After
-/// `shutdown-timeout`, or at an immediate shutdown, it cuts the remaining ones. The listeners must be closed
-/// before. Returns false if the shutdown was aborted, and the remaining clients are then served as before.
+/// `shutdown-timeout`, or at an immediate shutdown, it cuts the remaining ones. The listeners must
+/// be closed before. Returns false if the shutdown was aborted, and the remaining clients are then
+/// served as before.
 pub async fn drain(hub: &Hub) -> bool {
     hub.clients.signal_all(clients::signal::DRAIN);
     let time_limit = Duration::from_secs(hub.config.load().shutdown_timeout);
@@ -133,14 +149,18 @@ pub async fn drain(hub: &Hub) -> bool {
     }
     let remaining = hub.clients.connected();
     if remaining > 0 {
-        info!("closing {} with unsent replies", counted(remaining as u64, "connection"));
+        info!(
+            "closing {} with unsent replies",
+            counted(remaining as u64, "connection")
+        );
         hub.clients.signal_all(clients::signal::KILL);
     }
     true
 }
 
-/// Waits for the threads that were told to stop, until `shutdown-timeout` after `drained_since_ns`. The shutdown then
-/// continues without them. If one holds a shard, no snapshot is possible, and the process exits with code 1.
+/// Waits for the threads that were told to stop, until `shutdown-timeout` after `drained_since_ns`.
+/// The shutdown then continues without them. If one holds a shard, no snapshot is possible, and the
+/// process exits with code 1.
 pub(crate) fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u64) {
     let used = Duration::from_nanos(hub.clock.mono_ns().saturating_sub(drained_since_ns));
     let left = Duration::from_secs(hub.config.load().shutdown_timeout).saturating_sub(used);
@@ -156,5 +176,7 @@ pub(crate) fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u
         );
         process::exit(1);
     }
-    warn!("a command on thread {running} still runs after shutdown-timeout; shutting down without it");
+    warn!(
+        "a command on thread {running} still runs after shutdown-timeout; shutting down without it"
+    );
 }

@@ -1,5 +1,5 @@
-//! A server without threads or listeners, for the simulation. Its worker, connections and gateway are those of
-//! [`Server`](super::Server).
+//! A server without threads or listeners, for the simulation. Its worker, connections and gateway
+//! are those of [`Server`](super::Server).
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -17,10 +17,11 @@ use larder_hub::Hub;
 use larder_hub::clients::NewClient;
 use larder_net::transport::ByteStream;
 
-/// Serves the links of other nodes, and each of `clients` as a connection to the gateway, until that channel is closed.
+/// Serves the links of other nodes, and each of `clients` as a connection to the gateway, until
+/// that channel is closed.
 ///
-/// The hub must have one worker, whose tasks go to the current `LocalSet`. The work of the timer thread is left to the
-/// caller.
+/// The hub must have one worker, whose tasks go to the current `LocalSet`. The work of the timer
+/// thread is left to the caller.
 pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream>>) {
     let (sender, queue) = mpsc::channel(HANDOFF_MAX);
     let workers: Arc<[WorkerHandle]> = Arc::new([WorkerHandle::new(sender)]);
@@ -40,10 +41,27 @@ pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream
     spawn_local(Acceptor::new(Arc::clone(&hub), Arc::clone(&workers)).run_links(links));
     let acceptor = Acceptor::new(Arc::clone(&hub), workers);
     while let Some(stream) = clients.recv().await {
-        let new = NewClient { now_ms: hub.clock.wall_ms(), ..NewClient::default() };
-        let Some(client) = hub.clients.register(new, hub.config.load().maxclients as usize) else { continue };
+        let new = NewClient {
+            now_ms: hub.clock.wall_ms(),
+            ..NewClient::default()
+        };
+        let Some(client) = hub
+            .clients
+            .register(new, hub.config.load().maxclients as usize)
+        else {
+            continue;
+        };
         let socket = AcceptedSocket::Simulated(stream);
         let origin = HandoffOrigin::Accepted(ListenerKind::Gateway);
-        acceptor.send_to_worker(0, Handoff { socket, client, origin }).await;
+        acceptor
+            .send_to_worker(
+                0,
+                Handoff {
+                    socket,
+                    client,
+                    origin,
+                },
+            )
+            .await;
     }
 }

@@ -24,7 +24,10 @@ pub struct Threads {
 impl Threads {
     /// No thread is running.
     pub fn new(hub: Arc<Hub>) -> Self {
-        Self { hub, handles: Mutex::new(Vec::new()) }
+        Self {
+            hub,
+            handles: Mutex::new(Vec::new()),
+        }
     }
 
     /// Starts a thread. If `run` fails, the server shuts down.
@@ -38,7 +41,8 @@ impl Threads {
             allocator::use_arena_of_values();
             if let Err(error) = run() {
                 error!("thread {name}: {error}");
-                hub.shutdown_signal.request(ShutdownMode::Immediate, format!("error in thread {name}"));
+                hub.shutdown_signal
+                    .request(ShutdownMode::Immediate, format!("error in thread {name}"));
             }
         })?;
         let mut handles = self.handles.lock();
@@ -52,8 +56,8 @@ impl Threads {
         self.handles.lock().is_empty()
     }
 
-    /// Waits until all threads have ended, at most for `limit`. Returns the names of the others, which run on
-    /// detached.
+    /// Waits until all threads have ended, at most for `limit`. Returns the names of the others,
+    /// which run on detached.
     pub(crate) fn join_within(&self, limit: Duration) -> Vec<String> {
         // The pauses are counted, so a suspended process does not use up the time.
         let mut left = limit;
@@ -63,14 +67,18 @@ impl Threads {
         }
         let handles = std::mem::take(&mut *self.handles.lock());
         let running = handles.iter().filter(|handle| !handle.is_finished());
-        running.map(|handle| handle.thread().name().unwrap_or_default().to_owned()).collect()
+        running
+            .map(|handle| handle.thread().name().unwrap_or_default().to_owned())
+            .collect()
     }
 
     /// Waits until all threads have ended.
     pub fn join(&self) {
         loop {
             // The threads may start others in the meantime, so the lock is not held while waiting.
-            let Some(thread) = self.handles.lock().pop() else { return };
+            let Some(thread) = self.handles.lock().pop() else {
+                return;
+            };
             // A panic was already reported by its thread.
             drop(thread.join());
         }

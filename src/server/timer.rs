@@ -1,11 +1,13 @@
-//! The timer thread: does the periodic work of the whole server, so that a worker without clients to serve needs no
-//! timer. An idle server then wakes a few times a second, with any number of workers.
+//! The timer thread: does the periodic work of the whole server, so that a worker without clients
+//! to serve needs no timer. An idle server then wakes a few times a second, with any number of
+//! workers.
 //!
-//! Each tick runs one slice of maintenance on every shard. If work remains there, the shard's worker takes it over. So
-//! the work of a tick is bounded by the number of shards. A tick also wakes the workers whose [`Rest`] has ended.
+//! Each tick runs one slice of maintenance on every shard. If work remains there, the shard's
+//! worker takes it over. So the work of a tick is bounded by the number of shards. A tick also
+//! wakes the workers whose [`Rest`] has ended.
 //!
-//! Ticks are further apart while all workers rest, the memory usage is constant, and no key is about to expire. The
-//! first request after that starts a tick at once.
+//! Ticks are further apart while all workers rest, the memory usage is constant, and no key is
+//! about to expire. The first request after that starts a tick at once.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -35,7 +37,12 @@ pub struct Rest {
 }
 
 /// Runs until the server stops. A worker sends to `resumed` when it ends its rest.
-pub(crate) fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, stop: &watch::Receiver<bool>) {
+pub(crate) fn run(
+    hub: &Hub,
+    workers: &[WorkerHandle],
+    resumed: &Receiver<()>,
+    stop: &watch::Receiver<bool>,
+) {
     let mut memory_check_ns = 0;
     let mut known_memory = None;
     while !*stop.borrow() {
@@ -48,8 +55,13 @@ pub(crate) fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, s
             hub.record_floods(false);
         }
         hub.stats.rates.sample(now_ms, || throughput(hub));
-        // Replication, the load of a snapshot and maintenance change the memory usage without any worker.
-        let memory = (hub.keyspace.counted_bytes(), hub.clients.memory.bytes(), hub.tracking.used_bytes());
+        // Replication, the load of a snapshot and maintenance change the memory usage without any
+        // worker.
+        let memory = (
+            hub.keyspace.counted_bytes(),
+            hub.clients.memory.bytes(),
+            hub.tracking.used_bytes(),
+        );
         let is_constant = known_memory.replace(memory) == Some(memory);
         let rest_end_ms = end_rests(hub, workers, now_ms);
         let mut pause_ms = TICK_MS;
@@ -57,13 +69,16 @@ pub(crate) fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, s
             let due_ms = rest_end_ms.min(maintenance::next_expiry_ms(&hub.keyspace));
             pause_ms = due_ms.saturating_sub(now_ms).clamp(TICK_MS, IDLE_TICK_MS);
         }
-        if resumed.recv_timeout(Duration::from_millis(pause_ms)) == Err(RecvTimeoutError::Disconnected) {
+        if resumed.recv_timeout(Duration::from_millis(pause_ms))
+            == Err(RecvTimeoutError::Disconnected)
+        {
             return;
         }
     }
 }
 
-/// Runs one slice on each shard, and wakes the workers of those with more work. Returns whether there are any.
+/// Runs one slice on each shard, and wakes the workers of those with more work. Returns whether
+/// there are any.
 fn maintain(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> bool {
     if hub.process.background_paused.load(Ordering::Relaxed) {
         return false;
@@ -80,7 +95,8 @@ fn maintain(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> bool {
     has_backlog
 }
 
-/// Wakes the workers that must check their connections again. Returns the time until which all workers rest.
+/// Wakes the workers that must check their connections again. Returns the time until which all
+/// workers rest.
 fn end_rests(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> u64 {
     let mut earliest_ms = u64::MAX;
     for worker in workers {

@@ -1,10 +1,12 @@
-//! Worker: a thread with a current-thread runtime that serves its connections from socket to store, without
-//! other threads.
+//! Worker: a thread with a current-thread runtime that serves its connections from socket to store,
+//! without other threads.
 //!
-//! Buffers and clock readings that a connection needs only during a poll belong to the worker, in `Scratch`.
-//! So an idle connection costs little more than its socket. No borrow of them may live across an await.
+//! Buffers and clock readings that a connection needs only during a poll belong to the worker, in
+//! `Scratch`. So an idle connection costs little more than its socket. No borrow of them may live
+//! across an await.
 //!
-//! A worker has no timer while it rests. It is then woken by its sockets, or by the [timer thread](super::timer).
+//! A worker has no timer while it rests. It is then woken by its sockets, or by the
+//! [timer thread](super::timer).
 
 use std::future::poll_fn;
 use std::io;
@@ -46,7 +48,8 @@ use larder_store::maintenance::MaintenanceLoop;
 /// Pause before a worker tries again to advance a purge.
 const PURGE_RETRY: Duration = Duration::from_millis(1);
 
-/// The part of a worker that other threads use. Aligned like its counters, so that no two workers share a cache line.
+/// The part of a worker that other threads use. Aligned like its counters, so that no two workers
+/// share a cache line.
 #[repr(align(128))]
 pub struct WorkerHandle {
     /// Connections for the worker to serve.
@@ -100,7 +103,10 @@ pub(crate) fn run(config: WorkerConfig) -> io::Result<()> {
 
 /// Builds the runtime of a worker's thread.
 pub(crate) fn build_runtime() -> io::Result<LocalRuntime> {
-    Builder::new_current_thread().enable_io().enable_time().build_local(LocalOptions::default())
+    Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .build_local(LocalOptions::default())
 }
 
 /// Serves connections until the server stops, or until another thread continues as this worker.
@@ -113,9 +119,9 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     if context.hub.cluster.is_enabled() {
         let context = Rc::clone(&context);
         let receives_invalidations = index == 0 && context.hub.config.load().gateway_port != 0;
-        spawn_local(
-            async move { larder_gateway::maintain(&context.upstreams, receives_invalidations).await },
-        );
+        spawn_local(async move {
+            larder_gateway::maintain(&context.upstreams, receives_invalidations).await
+        });
     }
     let thread = &context.thread;
     thread.spawn_background(run_client_checks(Rc::clone(&context)));
@@ -175,10 +181,21 @@ impl WorkerContext {
     }
 
     fn start_connection(self: &Rc<Self>, handoff: Handoff) {
-        let Handoff { socket, client, origin } = handoff;
-        let guard = ClientGuard { context: Rc::clone(self), client: Arc::clone(&client), has_moved: false };
+        let Handoff {
+            socket,
+            client,
+            origin,
+        } = handoff;
+        let guard = ClientGuard {
+            context: Rc::clone(self),
+            client: Arc::clone(&client),
+            has_moved: false,
+        };
         let has_changed_worker = client.worker.swap(self.index, Ordering::Relaxed) != self.index;
-        self.stats.borrow().connections_moved_in.add(u64::from(has_changed_worker));
+        self.stats
+            .borrow()
+            .connections_moved_in
+            .add(u64::from(has_changed_worker));
         let connection = match (ClientStream::register(socket), origin) {
             (Ok(stream), HandoffOrigin::Accepted(listener_kind)) => {
                 self.stats.borrow().connections_opened.add(1);
@@ -197,8 +214,13 @@ impl WorkerContext {
                 return;
             }
         };
-        let slot = ConnectionSlot::new(connection, has_changed_worker.then(|| self.hub.clock.mono_ns()));
-        self.connections.borrow_mut().push_back(Rc::downgrade(&slot));
+        let slot = ConnectionSlot::new(
+            connection,
+            has_changed_worker.then(|| self.hub.clock.mono_ns()),
+        );
+        self.connections
+            .borrow_mut()
+            .push_back(Rc::downgrade(&slot));
         spawn_local(ConnectionTask(slot));
     }
 
@@ -213,14 +235,16 @@ impl WorkerContext {
     async fn end_remaining_subscriptions(&self) {
         loop {
             let next = self.ending_subscriptions.borrow_mut().pop_front();
-            let Some((client, subscriptions)) = next else { return };
+            let Some((client, subscriptions)) = next else {
+                return;
+            };
             self.end_subscriptions(client, subscriptions);
             yield_now().await;
         }
     }
 
-    /// Checks the next `count` connections. Closes those that are idle, closing,
-    /// unauthenticated or over their output limit for too long. Returns the time until which those connections need no
+    /// Checks the next `count` connections. Closes those that are idle, closing, unauthenticated or
+    /// over their output limit for too long. Returns the time until which those connections need no
     /// further check, unless they are polled.
     fn enforce_client_limits(&self, count: usize, now_ms: u64) -> u64 {
         let config = self.hub.config.load();
@@ -230,12 +254,17 @@ impl WorkerContext {
         let mut connections = self.connections.borrow_mut();
         let mut due_ms = u64::MAX;
         for _ in 0..count.min(connections.len()) {
-            let Some(entry) = connections.pop_front() else { break };
-            let Some(slot) = entry.upgrade() else { continue };
+            let Some(entry) = connections.pop_front() else {
+                break;
+            };
+            let Some(slot) = entry.upgrade() else {
+                continue;
+            };
             let client = &slot.client;
             let idle_ms = client.idle_ms(now_ms);
-            let may_be_idle =
-                client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE);
+            let may_be_idle = client.has(
+                flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE,
+            );
             let can_time_out = timeout_ms > 0 && !may_be_idle;
             let needs_password =
                 client.has(flag::AWAITS_AUTH) && !self.hub.allows_anonymous_discovery(client);
@@ -243,14 +272,21 @@ impl WorkerContext {
             let is_late = must_log_in && now_ms > client.connected_ms + auth_ms;
             self.hub.count_client_memory(client, &config);
             if is_late {
-                self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");
+                self.hub.audit(
+                    client,
+                    AuditEvent::Denial,
+                    "did not authenticate within auth-timeout",
+                );
             }
             if is_late || client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
                 client.kill();
             } else if can_time_out && idle_ms > timeout_ms {
                 client.signal(signal::IDLE);
-            } else if client.exceeds_output_limit(client.unsent_bytes(), client.output_limit(limits), now_ms)
-            {
+            } else if client.exceeds_output_limit(
+                client.unsent_bytes(),
+                client.output_limit(limits),
+                now_ms,
+            ) {
                 client.kill_for_output_limit();
             }
             if client.has(flag::CLOSING) || client.unsent_bytes() > 0 {
@@ -268,8 +304,9 @@ impl WorkerContext {
     }
 }
 
-/// Once a second, checks the worker's connections and moves busy ones to idle workers. After a second without activity,
-/// the checks pause until the next request, or until the timer thread wakes the worker.
+/// Once a second, checks the worker's connections and moves busy ones to idle workers. After a
+/// second without activity, the checks pause until the next request, or until the timer thread
+/// wakes the worker.
 async fn run_client_checks(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut balancer = Balancer::new(&context);
@@ -280,13 +317,22 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
             balancer = Balancer::new(&context);
         }
         context.thread.is_active.set(false);
-        let mut rest = Rest { until_ms: u64::MAX, config_version: hub.config.version() };
-        // The list shrinks as closed connections leave it. A share of the remainder would never reach its end, and the
-        // worker would rest without knowing the deadlines there.
-        let count = context.connections.borrow().len().div_ceil(CLIENT_CHECK_SLICES);
+        let mut rest = Rest {
+            until_ms: u64::MAX,
+            config_version: hub.config.version(),
+        };
+        // The list shrinks as closed connections leave it. A share of the remainder would never
+        // reach its end, and the worker would rest without knowing the deadlines there.
+        let count = context
+            .connections
+            .borrow()
+            .len()
+            .div_ceil(CLIENT_CHECK_SLICES);
         for _ in 0..CLIENT_CHECK_SLICES {
             sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-            rest.until_ms = rest.until_ms.min(context.enforce_client_limits(count, hub.clock.wall_ms()));
+            rest.until_ms = rest
+                .until_ms
+                .min(context.enforce_client_limits(count, hub.clock.wall_ms()));
             context.end_remaining_subscriptions().await;
         }
         balancer.balance(&context);
@@ -298,14 +344,17 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
 
 /// Wakes subscribers with new messages, a few at a time. In between, the runtime polls the sockets.
 async fn run_wake_queue(context: Rc<WorkerContext>) {
-    let Some(wake_queue) = context.hub.pubsub.wake_queue(context.index) else { return };
+    let Some(wake_queue) = context.hub.pubsub.wake_queue(context.index) else {
+        return;
+    };
     loop {
         poll_fn(|cx| wake_queue.poll_wake(cx, WAKE_BATCH)).await;
         yield_now().await;
     }
 }
 
-/// Works off the backlog that the timer thread finds in this worker's shards: expiration, eviction and defragmentation.
+/// Works off the backlog that the timer thread finds in this worker's shards: expiration, eviction
+/// and defragmentation.
 async fn run_maintenance(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut maintenance = MaintenanceLoop::new(context.index, hub.stats.workers.len());
@@ -315,11 +364,14 @@ async fn run_maintenance(context: Rc<WorkerContext>) {
             let now_ms = hub.clock.wall_ms();
             let started_ns = hub.clock.mono_ns();
             let may_remove = || hub.clients.paused(now_ms).is_none();
-            let pause_ms = maintenance.tick(&hub.keyspace, now_ms, || hub.clock.mono_ns(), may_remove);
+            let pause_ms =
+                maintenance.tick(&hub.keyspace, now_ms, || hub.clock.mono_ns(), may_remove);
             hub.finish_maintenance(context.index, now_ms);
             let elapsed_ns = hub.clock.mono_ns().saturating_sub(started_ns);
             let threshold_ms = hub.config.load().latency_monitor_threshold;
-            hub.stats.latency.record("expire-cycle", threshold_ms, elapsed_ns, now_ms);
+            hub.stats
+                .latency
+                .record("expire-cycle", threshold_ms, elapsed_ns, now_ms);
             match pause_ms {
                 None => break,
                 // The runtime polls the sockets in between.

@@ -1,24 +1,27 @@
 //! Cache prefetching and SIMD tag comparison: the only unsafe code of the store. No function here
 //! may read or write through a pointer.
 //!
-//! *Prefetch.* A look-up waits for two or three cache lines, one after the other: 60 % of the CPU time of a
-//! pipelined GET on a million keys. The look-ups of a batch are independent, so their lines can load in parallel
-//! (see [`super::keyspace::Keyspace::prefetch_batch`]). Ordinary loads would not work: they must complete before the
-//! next locked instruction, and every shard lock is one. Safety: a prefetch has no visible effect, and even an
-//! invalid address causes no fault.
+//! *Prefetch.* A look-up waits for two or three cache lines, one after the other: 60 % of the CPU
+//! time of a pipelined GET on a million keys. The look-ups of a batch are independent, so their
+//! lines can load in parallel (see [`super::keyspace::Keyspace::prefetch_batch`]). Ordinary loads
+//! would not work: they must complete before the next locked instruction, and every shard lock is
+//! one. Safety: a prefetch has no visible effect, and even an invalid address causes no fault.
 //!
-//! *Comparison of sixteen tags.* It takes less than 20 instructions, and a compiled loop some 70. Safety: SSE2 is
-//! part of every x86-64 processor and NEON of every ARMv8 one, and the operands are values, not addresses.
+//! *Comparison of sixteen tags.* It takes less than 20 instructions, and a compiled loop some 70.
+//! Safety: SSE2 is part of every x86-64 processor and NEON of every ARMv8 one, and the operands are
+//! values, not addresses.
 
 /// Tags in one comparison.
 pub(super) const TAGS_PER_MATCH: usize = 16;
 /// Size of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Prefetches the cache lines of `bytes`. If `bytes` is not aligned to a line, the last line may be missing.
+/// Prefetches the cache lines of `bytes`. If `bytes` is not aligned to a line, the last line may be
+/// missing.
 #[inline(always)]
 pub(super) fn prefetch(bytes: &[u8]) {
-    // Many buckets and entries have only one line, for which the setup of the loop would cost more than the prefetch.
+    // Many buckets and entries have only one line, for which the setup of the loop would cost more
+    // than the prefetch.
     prefetch_line(bytes.as_ptr());
     let mut at = LINE_BYTES;
     while at < bytes.len() {
@@ -60,7 +63,8 @@ fn prefetch_line(line: *const u8) {
         _mm_prefetch::<_MM_HINT_T0>(line.cast());
     }
     #[cfg(target_arch = "aarch64")]
-    // SAFETY: a prefetch has no observable effect, whatever the address; `prfm` is part of every ARMv8 processor.
+    // SAFETY: a prefetch has no observable effect, whatever the address; `prfm` is part of every
+    // ARMv8 processor.
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{}]", in(reg) line, options(nostack, readonly, preserves_flags));
     }
@@ -68,7 +72,8 @@ fn prefetch_line(line: *const u8) {
     let _ = line;
 }
 
-/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is equal.
+/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is
+/// equal.
 #[cfg(target_arch = "x86_64")]
 #[inline(always)]
 #[allow(unsafe_code)]
@@ -88,26 +93,39 @@ pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
     found.cast_unsigned()
 }
 
-/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is equal.
+/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is
+/// equal.
 #[cfg(all(target_arch = "aarch64", target_endian = "little"))]
 #[inline(always)]
 #[allow(unsafe_code)]
 pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
-    use std::arch::aarch64::{vaddvq_u16, vandq_u16, vceqq_u16, vcombine_u16, vcreate_u16, vdupq_n_u16};
+    use std::arch::aarch64::{
+        vaddvq_u16, vandq_u16, vceqq_u16, vcombine_u16, vcreate_u16, vdupq_n_u16,
+    };
     let (words, _) = tags.as_chunks();
     let [a, b, c, d] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(words[at]));
     // SAFETY: the instructions are NEON, a part of ARMv8, and their operands are values.
     unsafe {
         let vector = |low, high| vcombine_u16(vcreate_u16(low), vcreate_u16(high));
-        // NEON cannot gather one bit of each lane. So each equal lane keeps its own bit, and the lanes are added.
+        // NEON cannot gather one bit of each lane. So each equal lane keeps its own bit, and the
+        // lanes are added.
         let bits = vector(0x0008_0004_0002_0001, 0x0080_0040_0020_0010);
-        let equal = |tags| u32::from(vaddvq_u16(vandq_u16(vceqq_u16(tags, vdupq_n_u16(tag)), bits)));
+        let equal = |tags| {
+            u32::from(vaddvq_u16(vandq_u16(
+                vceqq_u16(tags, vdupq_n_u16(tag)),
+                bits,
+            )))
+        };
         equal(vector(a, b)) | equal(vector(c, d)) << 8
     }
 }
 
-/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is equal.
-#[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_endian = "little"))))]
+/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is
+/// equal.
+#[cfg(not(any(
+    target_arch = "x86_64",
+    all(target_arch = "aarch64", target_endian = "little")
+)))]
 #[inline]
 pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
     let (pairs, _) = tags.as_chunks();
@@ -131,7 +149,10 @@ mod tests {
                     .filter(|&lane| tags[lane] == wanted)
                     .map(|lane| 1u32 << lane)
                     .sum::<u32>();
-                assert_eq!(matches(bytes.first_chunk().expect("sixteen tags"), wanted), expected);
+                assert_eq!(
+                    matches(bytes.first_chunk().expect("sixteen tags"), wanted),
+                    expected
+                );
             }
         }
     }

@@ -11,9 +11,11 @@
 //! 7–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
-//! Kind 0 is a compressed string or hash. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
+//! Kind 0 is a compressed string or hash. It is never raw, and sets that bit only because a first
+//! byte of 0 marks a free cell.
 //!
-//! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
+//! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at
+//! them.
 
 use std::ops::Range;
 
@@ -44,8 +46,9 @@ const STALE_MARK: u16 = 1 << 15;
 /// 2026-01-01T00:00:00Z in Unix ms.
 const EXPIRY_EPOCH_MS: u64 = 1_767_225_600_000;
 
-const _: () =
-    assert!(crate::memory::arena::class_bytes(crate::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX);
+const _: () = assert!(
+    crate::memory::arena::class_bytes(crate::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
+);
 const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
 const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::memory::arena::class_bytes(0));
 const _: () = assert!(ATTRIBUTES_BYTES_MAX < STALE_MARK as usize);
@@ -98,7 +101,9 @@ fn expiry_bytes(flags: u8) -> usize {
 /// The form of an expiration, and the number to store.
 #[inline(always)]
 fn encode_expiry(expires_at_ms: Option<u64>, origin_ms: u64) -> (u8, u64) {
-    let Some(expires_at_ms) = expires_at_ms else { return (0, 0) };
+    let Some(expires_at_ms) = expires_at_ms else {
+        return (0, 0);
+    };
     let near = expires_at_ms.wrapping_sub(origin_ms);
     let far = expires_at_ms.wrapping_sub(EXPIRY_EPOCH_MS);
     if near < 1 << 32 {
@@ -117,8 +122,13 @@ fn attributes_bytes(attributes: Attributes<'_>) -> usize {
         return 0;
     }
     let bytes = ATTRIBUTES_HEAD_BYTES + attributes.as_bytes().len();
-    // A long slack has its length in the last bytes of the cell, which must not be those of the attributes.
-    if bytes + size_of::<u16>() > SLACK_MASK as usize { bytes + size_of::<u16>() } else { bytes }
+    // A long slack has its length in the last bytes of the cell, which must not be those of the
+    // attributes.
+    if bytes + size_of::<u16>() > SLACK_MASK as usize {
+        bytes + size_of::<u16>()
+    } else {
+        bytes
+    }
 }
 
 /// All that an entry holds besides key, value and access statistics.
@@ -126,8 +136,8 @@ fn attributes_bytes(attributes: Attributes<'_>) -> usize {
 pub struct Metadata<'a> {
     /// The end of the TTL, in Unix ms.
     pub expires_at_ms: Option<u64>,
-    /// The value was edited, and stays plain: a string until it is replaced, and a hash until a sweep clears the flag. The encoding of such a
-    /// string is `raw`.
+    /// The value was edited, and stays plain: a string until it is replaced, and a hash until a
+    /// sweep clears the flag. The encoding of such a string is `raw`.
     pub raw: bool,
     /// Only a string has attributes.
     pub attributes: Attributes<'a>,
@@ -147,9 +157,17 @@ impl EntryContent<'_> {
     /// Size of the entry.
     #[inline]
     pub fn bytes(&self, origin_ms: u64) -> usize {
-        let Metadata { expires_at_ms, attributes, .. } = self.metadata;
+        let Metadata {
+            expires_at_ms,
+            attributes,
+            ..
+        } = self.metadata;
         let expiry_size = expiry_bytes(encode_expiry(expires_at_ms, origin_ms).0);
-        HEADER_BYTES + expiry_size + self.key.len() + self.payload.len() + attributes_bytes(attributes)
+        HEADER_BYTES
+            + expiry_size
+            + self.key.len()
+            + self.payload.len()
+            + attributes_bytes(attributes)
     }
 }
 
@@ -164,7 +182,8 @@ pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
     let raw = if content.metadata.raw { RAW } else { 0 };
     cell[0] = (cell[0] & (0b11 << QUEUE_SHIFT)) | content.kind as u8 | expiry_flags | raw;
     cell[2] = content.key.len() as u8;
-    // All eight bytes are written at once. Key and value then overwrite the unused ones, or these lie in the slack.
+    // All eight bytes are written at once. Key and value then overwrite the unused ones, or these
+    // lie in the slack.
     if expiry_size != 0 {
         cell[HEADER_BYTES..][..8].copy_from_slice(&stored.to_le_bytes());
     }
@@ -288,7 +307,8 @@ pub fn key(cell: &[u8]) -> &[u8] {
     &cell[at..at + cell[2] as usize]
 }
 
-/// Whether the entry itself holds this key. False for the empty key, which also stands for one in the object.
+/// Whether the entry itself holds this key. False for the empty key, which also stands for one in
+/// the object.
 #[inline(always)]
 pub(crate) fn holds_key(cell: &[u8], wanted: &[u8]) -> bool {
     !wanted.is_empty() && same_bytes(key(cell), wanted)
@@ -342,7 +362,9 @@ pub(crate) fn object_number(cell: &[u8]) -> u32 {
 /// Encoding and bytes of an [`EntryKind::Packed`] entry. The encoding's number is the last byte.
 #[inline]
 pub(crate) fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
-    let (&encoding, bytes) = payload(cell).split_last().expect("a packed payload is not empty");
+    let (&encoding, bytes) = payload(cell)
+        .split_last()
+        .expect("a packed payload is not empty");
     (PackedEncoding::from_number(encoding), bytes)
 }
 
@@ -371,7 +393,11 @@ fn read_number<const BYTES: usize>(stored: &[u8]) -> u64 {
 
 /// Sets [`Metadata::raw`].
 pub(crate) fn set_raw(cell: &mut [u8]) {
-    debug_assert_ne!(kind(cell), EntryKind::Compressed, "a value is expanded before its edit");
+    debug_assert_ne!(
+        kind(cell),
+        EntryKind::Compressed,
+        "a value is expanded before its edit"
+    );
     cell[0] |= RAW;
 }
 
@@ -413,13 +439,15 @@ pub(crate) fn set_frequency(cell: &mut [u8], frequency: u8) {
     cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
-/// Whether the entry has the highest frequency, this access clock and this era, so that another access changes nothing.
+/// Whether the entry has the highest frequency, this access clock and this era, so that another
+/// access changes nothing.
 #[inline]
 pub(crate) fn is_touched(cell: &[u8], clock: u16, era: u8) -> bool {
     cell[ERA_AT] == era && frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
 }
 
-/// Records an access: raises the frequency, and sets the access clock and the era. Returns whether that has changed the entry.
+/// Records an access: raises the frequency, and sets the access clock and the era. Returns whether
+/// that has changed the entry.
 #[inline(always)]
 pub fn touch(cell: &mut [u8], clock: u16, era: u8) -> bool {
     // Without a store, the cores that read a hot key can all keep its cache line.
@@ -488,9 +516,17 @@ mod tests {
             Some(1_800_000_000_123),
         ] {
             for slack in [0, 1, 62, 63, 64, 1000] {
-                let metadata = Metadata { expires_at_ms: expiry, raw: true, ..Metadata::default() };
-                let content =
-                    EntryContent { kind: EntryKind::Inline, key: b"abc", payload: b"12345", metadata };
+                let metadata = Metadata {
+                    expires_at_ms: expiry,
+                    raw: true,
+                    ..Metadata::default()
+                };
+                let content = EntryContent {
+                    kind: EntryKind::Inline,
+                    key: b"abc",
+                    payload: b"12345",
+                    metadata,
+                };
                 let mut cell = vec![0xAA; content.bytes(ORIGIN_MS) + slack];
                 reset(&mut cell, 77);
                 set_queue(&mut cell, Queue::Main);
@@ -506,7 +542,10 @@ mod tests {
                 assert_eq!((segment_id(&cell), access_clock(&cell)), (200, 77));
                 touch(&mut cell, 78, 0);
                 touch(&mut cell, 79, 0);
-                assert_eq!((frequency(&cell), access_clock(&cell), payload(&cell)), (3, 79, &b"12345"[..]));
+                assert_eq!(
+                    (frequency(&cell), access_clock(&cell), payload(&cell)),
+                    (3, 79, &b"12345"[..])
+                );
                 assert_eq!(length(&cell), cell.len() - slack);
             }
         }
@@ -518,16 +557,26 @@ mod tests {
         for tag_bytes in 1..=TAG_BYTES_MAX {
             let name = vec![b't'; tag_bytes];
             let encoded = AttributesBuf::new(0, 0, CacheTag::new(&name).into_iter());
-            let written = Metadata { attributes: encoded.as_attributes(), ..Metadata::default() };
-            let content =
-                EntryContent { kind: EntryKind::Inline, key: b"k", payload: b"v", metadata: written };
+            let written = Metadata {
+                attributes: encoded.as_attributes(),
+                ..Metadata::default()
+            };
+            let content = EntryContent {
+                kind: EntryKind::Inline,
+                key: b"k",
+                payload: b"v",
+                metadata: written,
+            };
             for unused in 0..70 {
                 let mut cell = vec![0xAA; content.bytes(ORIGIN_MS) + unused];
                 write(&mut cell, &content, ORIGIN_MS);
                 assert!(!is_marked_stale(&cell));
                 mark_stale(&mut cell);
                 assert!(is_marked_stale(&cell));
-                assert_eq!((payload(&cell), metadata(&cell, ORIGIN_MS)), (&b"v"[..], written));
+                assert_eq!(
+                    (payload(&cell), metadata(&cell, ORIGIN_MS)),
+                    (&b"v"[..], written)
+                );
                 assert_eq!(size(&cell), cell.len() - unused);
             }
         }
@@ -540,14 +589,27 @@ mod tests {
         let key = shard_map.key(b"key");
         let written = [ORIGIN_MS, ORIGIN_MS + (1 << 33)].map(|origin_ms| {
             let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, origin_ms);
-            let value = NewString { bytes: b"value", raw: false };
-            db.set_string(&key, None, value, ExpiryUpdate::At(origin_ms + 5), origin_ms).expect("room");
+            let value = NewString {
+                bytes: b"value",
+                raw: false,
+            };
+            db.set_string(
+                &key,
+                None,
+                value,
+                ExpiryUpdate::At(origin_ms + 5),
+                origin_ms,
+            )
+            .expect("room");
             (db, origin_ms)
         });
         for (db, origin_ms) in &written {
             let found = db.peek(&key).expect("it was stored");
             assert_eq!(db.expires_at_ms(found), Some(origin_ms + 5));
-            assert_eq!(db.table.arena.cell(found.handle)[0] & EXPIRY_MASK, EXPIRY_NEAR);
+            assert_eq!(
+                db.table.arena.cell(found.handle)[0] & EXPIRY_MASK,
+                EXPIRY_NEAR
+            );
         }
     }
 }

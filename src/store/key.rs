@@ -1,8 +1,9 @@
 //! A key with its derived slot, shard and hash, computed once for each command.
 //!
-//! On a single server, each shard has the same hash slots of every database. On a cluster node, these *hash shards*
-//! have database 0 only. Behind them, each of the databases 1 to 15 has a shard of its own, with one slot. So one lock
-//! and one replication log cover all that a transaction can do there.
+//! On a single server, each shard has the same hash slots of every database. On a cluster node,
+//! these *hash shards* have database 0 only. Behind them, each of the databases 1 to 15 has a shard
+//! of its own, with one slot. So one lock and one replication log cover all that a transaction can
+//! do there.
 
 use std::ops::Range;
 
@@ -17,8 +18,8 @@ use super::shard_set::ShardSet;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::slot::{SLOT_COUNT, Slot, slot_of};
 
-/// The distribution of one database's keys over slots and shards. Every map of a keyspace converts all slots and
-/// shards, also those of other databases.
+/// The distribution of one database's keys over slots and shards. Every map of a keyspace converts
+/// all slots and shards, also those of other databases.
 #[derive(Clone, Debug)]
 pub struct ShardMap {
     hasher: RandomState,
@@ -29,29 +30,47 @@ pub struct ShardMap {
 }
 
 impl ShardMap {
-    /// Distributes keys over `2^shard_bits` shards. Hashes are seeded from the operating system's entropy, so
-    /// clients cannot construct collisions.
+    /// Distributes keys over `2^shard_bits` shards. Hashes are seeded from the operating system's
+    /// entropy, so clients cannot construct collisions.
     pub fn new(shard_bits: u32) -> Self {
-        Self { hasher: RandomState::new(), shard_bits, has_database_shards: false, database_slot: None }
+        Self {
+            hasher: RandomState::new(),
+            shard_bits,
+            has_database_shards: false,
+            database_slot: None,
+        }
     }
 
     /// Like [`ShardMap::new`], with fixed hash seeds for tests and reproducible measurements.
     pub fn seeded(shard_bits: u32, seed: u64) -> Self {
         let hasher = RandomState::with_seeds(seed, !seed, seed.rotate_left(17), 0x6c61_7264);
-        Self { hasher, ..Self::new(shard_bits) }
+        Self {
+            hasher,
+            ..Self::new(shard_bits)
+        }
     }
 
     /// Adds a shard for each of the databases 1 to 15, as a cluster node has.
     #[must_use]
     pub fn with_databases(self) -> Self {
-        Self { has_database_shards: true, ..self }
+        Self {
+            has_database_shards: true,
+            ..self
+        }
     }
 
     /// The map of a database. On a single server, all databases have the same one.
     #[must_use]
     pub fn of_database(&self, db: usize) -> Self {
-        let database_slot = if self.has_database_shards { Slot::of_database(db) } else { None };
-        Self { database_slot, ..self.clone() }
+        let database_slot = if self.has_database_shards {
+            Slot::of_database(db)
+        } else {
+            None
+        };
+        Self {
+            database_slot,
+            ..self.clone()
+        }
     }
 
     /// The map of the keys in a shard.
@@ -73,7 +92,12 @@ impl ShardMap {
 
     /// Number of all shards, of all databases.
     pub fn shards(&self) -> usize {
-        self.hash_shards() + if self.has_database_shards { DATABASES_MAX - 1 } else { 0 }
+        self.hash_shards()
+            + if self.has_database_shards {
+                DATABASES_MAX - 1
+            } else {
+                0
+            }
     }
 
     /// Number of the shards with hash slots, which come first; a power of two.
@@ -103,7 +127,11 @@ impl ShardMap {
 
     /// Number of slots in each shard of this database.
     pub fn slots_per_shard(&self) -> usize {
-        if self.database_slot.is_some() { 1 } else { SLOT_COUNT >> self.shard_bits }
+        if self.database_slot.is_some() {
+            1
+        } else {
+            SLOT_COUNT >> self.shard_bits
+        }
     }
 
     /// All slots in a shard of this database, ascending.
@@ -123,30 +151,47 @@ impl ShardMap {
         self.key_inline(bytes)
     }
 
-    /// As [`ShardMap::key`], without a call and a copy of the result; for the loops that hash the keys of requests.
+    /// As [`ShardMap::key`], without a call and a copy of the result; for the loops that hash the
+    /// keys of requests.
     #[inline(always)]
     pub fn key_inline<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         let hash = self.hash(bytes);
         if let Some(slot) = self.database_slot {
-            let hashed = KeyHash { slot: LocalSlot::FIRST, hash };
-            return Key { bytes, slot, shard: self.shard_of(slot), hashed, probable_entry: Handle::NONE };
+            let hashed = KeyHash {
+                slot: LocalSlot::FIRST,
+                hash,
+            };
+            return Key {
+                bytes,
+                slot,
+                shard: self.shard_of(slot),
+                hashed,
+                probable_entry: Handle::NONE,
+            };
         }
         let slot = slot_of(bytes);
         Key {
             bytes,
             slot,
             shard: self.shard_of(slot),
-            hashed: KeyHash { slot: self.slot_in_shard(slot), hash },
+            hashed: KeyHash {
+                slot: self.slot_in_shard(slot),
+                hash,
+            },
             probable_entry: Handle::NONE,
         }
     }
 
-    /// The shard of a slot. Neighbouring hash slots lie in different shards, so a node with a contiguous range uses
-    /// all shards.
+    /// The shard of a slot. Neighbouring hash slots lie in different shards, so a node with a
+    /// contiguous range uses all shards.
     #[inline]
     pub fn shard_of(&self, slot: Slot) -> usize {
         let last = self.hash_shards() - 1;
-        if slot.is_hash_slot() { slot.number() as usize & last } else { last + slot.database() }
+        if slot.is_hash_slot() {
+            slot.number() as usize & last
+        } else {
+            last + slot.database()
+        }
     }
 
     /// The shards of some slots.
@@ -197,6 +242,7 @@ pub struct Key<'a> {
     pub shard: usize,
     /// Hash and slot for the shard's index.
     pub hashed: KeyHash,
-    /// The entry that a prefetch has found, without a lock that still holds. So it may be gone, or belong to another key.
+    /// The entry that a prefetch has found, without a lock that still holds. So it may be gone, or
+    /// belong to another key.
     pub(super) probable_entry: Handle,
 }

@@ -1,10 +1,11 @@
 //! The keyspace, an in-memory store with expiration, eviction and slot migration.
 //!
-//! The store knows neither RESP, configuration nor sockets, and reads no clock: callers pass `now_ms`. Removed
-//! values are dropped after the shard's lock is released.
+//! The store knows neither RESP, configuration nor sockets, and reads no clock: callers pass
+//! `now_ms`. Removed values are dropped after the shard's lock is released.
 //!
-//! A `Keyspace` has `Shard`s, and a shard has a `Db` for each database. `Db` reads and writes single keys, and its parts
-//! do not know it. Work over many keys has a type of its own, which borrows a database or some of its parts:
+//! A `Keyspace` has `Shard`s, and a shard has a `Db` for each database. `Db` reads and writes
+//! single keys, and its parts do not know it. Work over many keys has a type of its own, which
+//! borrows a database or some of its parts:
 //!
 //! ```text
 //! Evictor       eviction/victims.rs    ActiveExpiry  expiry/active.rs          Defragmenter  memory/defrag.rs

@@ -1,7 +1,8 @@
 //! The number of a slot within its shard.
 
-/// A slot's number within its shard. A shard's tables are indexed by it, and only `ShardMap` converts it from and
-/// to a `Slot`. As the end of a range or the position of a scan, it may lie behind the shard's last slot.
+/// A slot's number within its shard. A shard's tables are indexed by it, and only `ShardMap`
+/// converts it from and to a `Slot`. As the end of a range or the position of a scan, it may lie
+/// behind the shard's last slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LocalSlot(u32);
 

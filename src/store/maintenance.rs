@@ -1,9 +1,10 @@
 //! A worker's background cycle: active expiry, eviction above the limit and defragmentation.
 //!
-//! Work runs in slices of about 10 µs under one shard's lock. A tick is a sequence of slices of up to half a
-//! millisecond, which bounds the delay of the worker's clients. With urgent work, ticks follow each other, and the
-//! worker serves its clients in between. After `TICKS_PER_REST` ticks, a worker that spent more than a fifth of
-//! the time on clients pauses for a millisecond. Maintenance then takes at most about half of its time.
+//! Work runs in slices of about 10 µs under one shard's lock. A tick is a sequence of slices of up
+//! to half a millisecond, which bounds the delay of the worker's clients. With urgent work, ticks
+//! follow each other, and the worker serves its clients in between. After `TICKS_PER_REST` ticks, a
+//! worker that spent more than a fifth of the time on clients pauses for a millisecond. Maintenance
+//! then takes at most about half of its time.
 //!
 //! Housekeeping alone is not urgent: its ticks are a tenth as long, with a pause after each.
 //!
@@ -24,8 +25,8 @@ const REST_SERVED_NS: u64 = TICKS_PER_REST as u64 * TICK_NS / 5;
 /// The shortest pause while work remains.
 const REST_MS: u64 = 1;
 
-/// Runs one slice on each shard of `worker` among `workers`, until one has more work. Returns whether that happened. The
-/// worker's [`MaintenanceLoop`] must then run.
+/// Runs one slice on each shard of `worker` among `workers`, until one has more work. Returns
+/// whether that happened. The worker's [`MaintenanceLoop`] must then run.
 pub fn visit_shards(
     keyspace: &Keyspace,
     worker: usize,
@@ -41,9 +42,13 @@ pub fn visit_shards(
 pub fn next_expiry_ms(keyspace: &Keyspace) -> u64 {
     let mut next_ms = u64::MAX;
     for number in 0..keyspace.shards() {
-        let Some(shard) = keyspace.try_lock(number) else { return 0 };
+        let Some(shard) = keyspace.try_lock(number) else {
+            return 0;
+        };
         for (_, db) in shard.dbs() {
-            next_ms = next_ms.min(db.expiry.next_ms()).min(db.field_expiry.index.next_ms());
+            next_ms = next_ms
+                .min(db.expiry.next_ms())
+                .min(db.field_expiry.index.next_ms());
         }
     }
     next_ms
@@ -57,7 +62,8 @@ pub struct MaintenanceLoop {
     workers: usize,
     /// Shards without work that were visited in a row, also by several ticks.
     idle_shards: usize,
-    /// Since the last pause was considered: ticks, the time between them, and the end of the last tick.
+    /// Since the last pause was considered: ticks, the time between them, and the end of the last
+    /// tick.
     ticks: u32,
     served_ns: u64,
     ended_ns: u64,
@@ -66,13 +72,21 @@ pub struct MaintenanceLoop {
 impl MaintenanceLoop {
     /// The cycle of `worker` (from 0) among `workers`.
     pub fn new(worker: usize, workers: usize) -> Self {
-        Self { shard: worker, worker, workers, idle_shards: 0, ticks: 0, served_ns: 0, ended_ns: 0 }
+        Self {
+            shard: worker,
+            worker,
+            workers,
+            idle_shards: 0,
+            ticks: 0,
+            served_ns: 0,
+            ended_ns: 0,
+        }
     }
 
-    /// Runs one tick. Returns the milliseconds until the next one; 0 means as soon as waiting clients are served,
-    /// and `None` that no work remains.
-    /// `may_remove` is asked before each slice: while it returns false, nothing expires or is evicted. `mono_ns`
-    /// must be a monotonic clock.
+    /// Runs one tick. Returns the milliseconds until the next one; 0 means as soon as waiting
+    /// clients are served, and `None` that no work remains.
+    /// `may_remove` is asked before each slice: while it returns false, nothing expires or is
+    /// evicted. `mono_ns` must be a monotonic clock.
     pub fn tick(
         &mut self,
         keyspace: &Keyspace,
@@ -85,7 +99,10 @@ impl MaintenanceLoop {
         if self.ticks > 0 {
             self.served_ns += began_ns.saturating_sub(self.ended_ns);
         }
-        let own_shards = keyspace.shards().saturating_sub(self.worker).div_ceil(self.workers);
+        let own_shards = keyspace
+            .shards()
+            .saturating_sub(self.worker)
+            .div_ceil(self.workers);
         for _ in 0..SLICES_MAX {
             if self.idle_shards >= own_shards {
                 self.idle_shards = 0;
@@ -118,7 +135,11 @@ impl MaintenanceLoop {
             return Some(0);
         }
         self.ticks = 0;
-        Some(if std::mem::take(&mut self.served_ns) > REST_SERVED_NS { REST_MS } else { 0 })
+        Some(if std::mem::take(&mut self.served_ns) > REST_SERVED_NS {
+            REST_MS
+        } else {
+            0
+        })
     }
 }
 
@@ -140,8 +161,14 @@ mod tests {
         for number in 0..10_000u32 {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
-            let new = NewString { bytes: &[b'v'; 100], raw: false };
-            let stored = keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS - 1);
+            let new = NewString {
+                bytes: &[b'v'; 100],
+                raw: false,
+            };
+            let stored = keyspace
+                .lock(0)
+                .db(0)
+                .set_string(&key, None, new, expiry, NOW_MS - 1);
             stored.expect("room");
         }
         keyspace
@@ -155,8 +182,8 @@ mod tests {
         assert!(keyspace.removals_unless_busy().is_none());
     }
 
-    /// Number of ticks to expire all keys at one slice a tick, and of pauses among them. Clients take `served_ns`
-    /// between two ticks.
+    /// Number of ticks to expire all keys at one slice a tick, and of pauses among them. Clients
+    /// take `served_ns` between two ticks.
     fn rests(served_ns: u64) -> (u32, u32) {
         let keyspace = filled(ExpiryUpdate::At(NOW_MS));
         let clock_ns = Cell::new(0);
@@ -179,7 +206,10 @@ mod tests {
     #[test]
     fn a_worker_pauses_urgent_work_only_if_it_has_clients_to_serve() {
         let (ticks, idle_rests) = rests(0);
-        assert!(ticks > 2 * TICKS_PER_REST && idle_rests == 0, "{ticks} ticks, {idle_rests} rests");
+        assert!(
+            ticks > 2 * TICKS_PER_REST && idle_rests == 0,
+            "{ticks} ticks, {idle_rests} rests"
+        );
         let (ticks, busy_rests) = rests(TICK_NS);
         assert_eq!(busy_rests, ticks / TICKS_PER_REST);
     }
@@ -193,9 +223,19 @@ mod tests {
             clock_ns.set(clock_ns.get() + HOUSEKEEPING_NS);
             true
         };
-        let pauses: Vec<Option<u64>> =
-            (0..5).map(|_| maintenance.tick(&keyspace, NOW_MS, || clock_ns.get(), visit)).collect();
-        assert_eq!(pauses, [Some(REST_MS), Some(REST_MS), Some(REST_MS), Some(REST_MS), None]);
+        let pauses: Vec<Option<u64>> = (0..5)
+            .map(|_| maintenance.tick(&keyspace, NOW_MS, || clock_ns.get(), visit))
+            .collect();
+        assert_eq!(
+            pauses,
+            [
+                Some(REST_MS),
+                Some(REST_MS),
+                Some(REST_MS),
+                Some(REST_MS),
+                None
+            ]
+        );
     }
 
     #[test]
@@ -213,7 +253,10 @@ mod tests {
         let before = keyspace.reusable_bytes();
         let clock_ns = Cell::new(0);
         // Defragmentation waits while entries are removed in large numbers.
-        assert_eq!(maintenance.tick(&keyspace, NOW_MS + 1_000, || 0, || true), None);
+        assert_eq!(
+            maintenance.tick(&keyspace, NOW_MS + 1_000, || 0, || true),
+            None
+        );
         assert_eq!(keyspace.reusable_bytes(), before);
         let mut ticks = 0;
         loop {
@@ -230,7 +273,11 @@ mod tests {
             assert_eq!(rest_ms, Some(REST_MS));
             ticks += 1;
         }
-        assert!(keyspace.reusable_bytes() < before / 2, "{before}, then {}", keyspace.reusable_bytes());
+        assert!(
+            keyspace.reusable_bytes() < before / 2,
+            "{before}, then {}",
+            keyspace.reusable_bytes()
+        );
         assert!(ticks > 10, "{ticks} ticks");
     }
 }

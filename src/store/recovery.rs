@@ -1,8 +1,9 @@
 //! Recovery of a shard after a panic: all of its keys are removed before its lock is released.
 //!
-//! A command that panics under a shard's lock may leave index, queues and memory totals inconsistent, and later
-//! commands would work on damaged data. The store is a cache, so the shard starts over empty. The damaged
-//! databases are only dropped: reading them could panic again, and a second panic ends the process.
+//! A command that panics under a shard's lock may leave index, queues and memory totals
+//! inconsistent, and later commands would work on damaged data. The store is a cache, so the shard
+//! starts over empty. The damaged databases are only dropped: reading them could panic again, and a
+//! second panic ends the process.
 
 use std::sync::atomic::Ordering;
 
@@ -12,9 +13,9 @@ use super::shard::Shard;
 use crate::memory::stats::MemoryUsage;
 
 impl ShardGuard<'_> {
-    /// Empties the shard if any database was accessed mutably. Transactions, blocked clients, client-side caches
-    /// and migrations see a flush. Call it where a panic was caught under the lock. A lock that a panic releases
-    /// does this itself.
+    /// Empties the shard if any database was accessed mutably. Transactions, blocked clients,
+    /// client-side caches and migrations see a flush. Call it where a panic was caught under the
+    /// lock. A lock that a panic releases does this itself.
     #[cold]
     pub fn clear_after_panic(&mut self) {
         if self.touched_dbs == 0 && self.unpublished_usage == MemoryUsage::default() {
@@ -26,7 +27,8 @@ impl ShardGuard<'_> {
             reusable: shared.reusable.load(Ordering::Relaxed),
         };
         let damaged = self.replace_databases();
-        // The damaged databases may report wrong memory usage, so the published values are subtracted.
+        // The damaged databases may report wrong memory usage, so the published values are
+        // subtracted.
         self.unpublished_usage = MemoryUsage::default() - published;
         self.exact = true;
         for db in damaged {
@@ -41,11 +43,16 @@ impl ShardGuard<'_> {
 
 impl Shard {
     /// Replaces all databases with empty ones and returns the old ones.
-    #[expect(clippy::vec_box, reason = "the shard holds boxes, and a damaged database is not copied")]
+    #[expect(
+        clippy::vec_box,
+        reason = "the shard holds boxes, and a damaged database is not copied"
+    )]
     fn replace_databases(&mut self) -> Vec<Box<Db>> {
         let mut damaged = Vec::new();
         for number in 0..self.dbs.len() {
-            let Some(mut taken) = self.dbs[number].take() else { continue };
+            let Some(mut taken) = self.dbs[number].take() else {
+                continue;
+            };
             self.note_dropped(&taken);
             self.removals = self.removals + taken.removals;
             self.allocate_tables(number);
@@ -82,8 +89,14 @@ mod tests {
         let key = keyspace.shard_map().key(name);
         let mut shard = keyspace.lock(key.shard);
         let found = shard.db(db).find(&key, NOW_MS);
-        let value = NewString { bytes: b"value", raw: false };
-        shard.db(db).set_string(&key, found, value, ExpiryUpdate::At(NOW_MS + 1000), NOW_MS).expect("room");
+        let value = NewString {
+            bytes: b"value",
+            raw: false,
+        };
+        shard
+            .db(db)
+            .set_string(&key, found, value, ExpiryUpdate::At(NOW_MS + 1000), NOW_MS)
+            .expect("room");
     }
 
     fn filled() -> Keyspace {
@@ -108,8 +121,16 @@ mod tests {
         let shard = key.shard;
         let db = 17 % DBS;
         let flag = Arc::new(AtomicBool::new(false));
-        keyspace.lock(shard).db(db).observers_mut().watch(b"17", Arc::clone(&flag));
-        keyspace.lock(shard).db(db).observers_mut().add_blocked_client(b"17");
+        keyspace
+            .lock(shard)
+            .db(db)
+            .observers_mut()
+            .watch(b"17", Arc::clone(&flag));
+        keyspace
+            .lock(shard)
+            .db(db)
+            .observers_mut()
+            .add_blocked_client(b"17");
         let others = entries(&keyspace, 1 - shard);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let (_untouched, mut guard) = match shard {
@@ -121,8 +142,14 @@ mod tests {
             panic!("the entry is free, and still in the index");
         }));
         assert!(outcome.is_err() && flag.load(Ordering::Relaxed));
-        assert_eq!((entries(&keyspace, shard), entries(&keyspace, 1 - shard)), (0, others));
-        assert!(keyspace.take_modified_keys().is_overflowed(), "any key may have changed");
+        assert_eq!(
+            (entries(&keyspace, shard), entries(&keyspace, 1 - shard)),
+            (0, others)
+        );
+        assert!(
+            keyspace.take_modified_keys().is_overflowed(),
+            "any key may have changed"
+        );
         let mut changed = Vec::new();
         keyspace.lock(shard).take_ready_keys(&mut changed);
         assert_eq!(changed, [(db, Box::from(&b"17"[..]))]);
@@ -134,10 +161,16 @@ mod tests {
                 db.validate();
             }
             let used: usize = guard.dbs().map(|(_, db)| db.used_bytes()).sum();
-            assert_eq!(keyspace.shards[number].used.load(Ordering::Relaxed), used as i64);
+            assert_eq!(
+                keyspace.shards[number].used.load(Ordering::Relaxed),
+                used as i64
+            );
             guard.exact = true;
         }
-        assert_eq!(keyspace.counted_bytes(), keyspace.used_bytes() - keyspace.reusable_bytes());
+        assert_eq!(
+            keyspace.counted_bytes(),
+            keyspace.used_bytes() - keyspace.reusable_bytes()
+        );
     }
 
     #[test]
@@ -155,7 +188,8 @@ mod tests {
         assert_eq!(keyspace.shards[0].used.load(Ordering::Relaxed), used as i64);
     }
 
-    /// A connection dropped by an unwinding thread removes its watched keys, and must not clear the shard.
+    /// A connection dropped by an unwinding thread removes its watched keys, and must not clear the
+    /// shard.
     #[test]
     fn a_lock_taken_during_unwinding_clears_nothing() {
         struct SetsKey<'a>(&'a Keyspace);

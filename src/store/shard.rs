@@ -25,17 +25,19 @@ use larder_base::slot::Slot;
 
 /// Evictions in one slice, that is under one hold of a shard's lock.
 const EVICTIONS_PER_SLICE: usize = 64;
-/// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a little before
-/// they cease to count as available.
+/// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a
+/// little before they cease to count as available.
 const SPARSE_SHARE: usize = 72;
 /// Free cells of a shard that always count as available: fewer are not worth defragmenting.
 pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 
-/// One shard: the same hash slots of every logical database, or on a cluster node all of one database.
+/// One shard: the same hash slots of every logical database, or on a cluster node all of one
+/// database.
 ///
 /// The shard of a database has no other one, so every number names that database there.
 ///
-/// The first three fields share the cache line of the lock, so a command finds its database without another miss.
+/// The first three fields share the cache line of the lock, so a command finds its database without
+/// another miss.
 #[derive(Debug)]
 #[repr(C)]
 pub struct Shard {
@@ -52,11 +54,12 @@ pub struct Shard {
     pub(super) policy: Policy,
     pub(super) eras: Arc<Eras>,
     pub(super) rules: Option<Arc<RuleSet>>,
-    /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes); `None` until a rule pins
-    /// keys.
+    /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes);
+    /// `None` until a rule pins keys.
     pub(super) published_pinned_bytes: Option<i64>,
     pub(super) rng: Rng,
-    /// The amounts that eviction may still take from the small and from the main queues in their present rounds.
+    /// The amounts that eviction may still take from the small and from the main queues in their
+    /// present rounds.
     pub(super) quotas: [Quota; 2],
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::observe::events`]).
@@ -125,12 +128,18 @@ impl Shard {
         if self.dbs[index].is_none() {
             self.make_db(index);
         }
-        self.dbs[index].as_mut().expect("the database was just created")
+        self.dbs[index]
+            .as_mut()
+            .expect("the database was just created")
     }
 
     #[cold]
     fn make_db(&mut self, index: usize) {
-        let mut db = Box::new(Db::new(self.shard_map.clone(), self.policy, self.expiry_origin_ms));
+        let mut db = Box::new(Db::new(
+            self.shard_map.clone(),
+            self.policy,
+            self.expiry_origin_ms,
+        ));
         if self.events_enabled {
             db.observers.set_events_enabled(true);
         }
@@ -161,7 +170,12 @@ impl Shard {
     pub fn take_ready_keys(&mut self, into: &mut impl Extend<(usize, Box<[u8]>)>) {
         for (db, number) in self.dbs.iter_mut().zip(self.first_db..) {
             if let Some(db) = db {
-                into.extend(db.observers.take_ready_keys().into_iter().map(|key| (number, key)));
+                into.extend(
+                    db.observers
+                        .take_ready_keys()
+                        .into_iter()
+                        .map(|key| (number, key)),
+                );
             }
         }
     }
@@ -174,11 +188,14 @@ impl Shard {
 
     /// All existing databases with their numbers.
     pub fn dbs(&self) -> impl Iterator<Item = (usize, &Db)> {
-        self.dbs.iter().zip(self.first_db..).filter_map(|(db, number)| Some((number, db.as_deref()?)))
+        self.dbs
+            .iter()
+            .zip(self.first_db..)
+            .filter_map(|(db, number)| Some((number, db.as_deref()?)))
     }
 
-    /// Removes all entries of a database at once and returns them. O(1) except for watched keys. Migrations and
-    /// hidden slots stay.
+    /// Removes all entries of a database at once and returns them. O(1) except for watched keys.
+    /// Migrations and hidden slots stay.
     pub fn take_db(&mut self, number: usize) -> Option<Box<Db>> {
         self.note_dropped(self.existing_db(number)?);
         self.detach_db(number)
@@ -202,7 +219,8 @@ impl Shard {
     /// Reports the loss of the copies in a database that is dropped as a whole.
     pub(super) fn note_dropped(&self, db: &Db) {
         if db.observers.has_replica_slots() {
-            self.copy_losses.fetch_or(1 << self.first_db, Ordering::AcqRel);
+            self.copy_losses
+                .fetch_or(1 << self.first_db, Ordering::AcqRel);
         }
     }
 
@@ -213,8 +231,8 @@ impl Shard {
         db.table.index.allocate_tables();
     }
 
-    /// Swaps two databases (SWAPDB). Invalidates WATCH for keys that exist in either one. An expired key on one
-    /// side alone does not count.
+    /// Swaps two databases (SWAPDB). Invalidates WATCH for keys that exist in either one. An
+    /// expired key on one side alone does not count.
     pub fn swap_dbs(&mut self, a: usize, b: usize, now_ms: u64) {
         let observers_a = self.db(a).observers_mut().take();
         let observers_b = self.db(b).observers_mut().take();
@@ -223,7 +241,8 @@ impl Shard {
             self.pass_rules(number);
             if let Some(observers) = observers {
                 let aside = self.dbs[other].take();
-                self.db(number).adopt_observers(observers, aside.as_deref(), now_ms);
+                self.db(number)
+                    .adopt_observers(observers, aside.as_deref(), now_ms);
                 self.dbs[other] = aside;
             }
         }
@@ -231,7 +250,8 @@ impl Shard {
 
     /// Expired and evicted entries since the start.
     pub fn removals(&self) -> RemovalStats {
-        self.dbs().fold(self.removals, |sum, (_, db)| sum + db.removals)
+        self.dbs()
+            .fold(self.removals, |sum, (_, db)| sum + db.removals)
     }
 
     /// Whether a database changed or was removed since the lock was taken.
@@ -248,7 +268,8 @@ impl Shard {
         self.unpublished_usage != MemoryUsage::default()
     }
 
-    /// Returns the change of memory usage since the lock was taken, and moves values to be dropped into `garbage`.
+    /// Returns the change of memory usage since the lock was taken, and moves values to be dropped
+    /// into `garbage`.
     pub(super) fn take_deltas(&mut self, garbage: &mut Vec<Object>) -> MemoryUsage {
         let mut delta = std::mem::take(&mut self.unpublished_usage);
         // Only databases that were accessed mutably can have changed.
@@ -256,10 +277,14 @@ impl Shard {
         while touched != 0 {
             let number = touched.trailing_zeros() as usize;
             touched &= touched - 1;
-            let Some(Some(db)) = self.dbs.get_mut(number) else { continue };
+            let Some(Some(db)) = self.dbs.get_mut(number) else {
+                continue;
+            };
             if std::mem::take(&mut db.has_changed) {
-                let used =
-                    MemoryUsage { bytes: db.used_bytes() as i64, reusable: db.reusable_bytes() as i64 };
+                let used = MemoryUsage {
+                    bytes: db.used_bytes() as i64,
+                    reusable: db.reusable_bytes() as i64,
+                };
                 delta = delta + (used - std::mem::replace(&mut db.published_usage, used));
                 if !db.garbage.is_empty() {
                     garbage.append(&mut db.garbage);
@@ -269,7 +294,8 @@ impl Shard {
         delta
     }
 
-    /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the freed bytes.
+    /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the
+    /// freed bytes.
     #[inline]
     pub(super) fn evict_bytes(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
         if !self.eras.is_clearing() {
@@ -284,7 +310,9 @@ impl Shard {
         let mut freed = 0;
         while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE && slice.stop.is_none() {
             slice.wanted_bytes = (bytes - freed) as usize;
-            let Some(bytes) = self.evict(slice) else { break };
+            let Some(bytes) = self.evict(slice) else {
+                break;
+            };
             freed += bytes as i64;
         }
         freed
@@ -295,13 +323,18 @@ impl Shard {
     pub(super) fn clear_rank(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
         let rank = self.eras.lowest();
         slice.cleared_rank = Some(rank);
-        // A change of the policy may be on its way through the shards, and then has no order to keep.
+        // A change of the policy may be on its way through the shards, and then has no order to
+        // keep.
         if !self.policy.is_lru() {
             self.eras.cancel_clearing();
             return 0;
         }
         let freed = self.evict_victims(bytes, slice);
-        let next = self.dbs().map(|(_, db)| db.eviction.scan.lowest).min().unwrap_or(Rank::MAX);
+        let next = self
+            .dbs()
+            .map(|(_, db)| db.eviction.scan.lowest)
+            .min()
+            .unwrap_or(Rank::MAX);
         if next > rank {
             self.eras.report(ShardSet::of(self.number), rank, next);
         }
@@ -309,15 +342,15 @@ impl Shard {
         freed
     }
 
-    /// Evicts from the database that is largest without its pinned keys, or else from any. Returns the freed bytes, or
-    /// `None` if no entry may be evicted.
+    /// Evicts from the database that is largest without its pinned keys, or else from any. Returns
+    /// the freed bytes, or `None` if no entry may be evicted.
     fn evict(&mut self, slice: &mut EvictionSlice) -> Option<usize> {
         self.touched_dbs = u16::MAX;
         let Self { dbs, rng, .. } = self;
-        let fullest = dbs
-            .iter_mut()
-            .flatten()
-            .max_by_key(|db| db.used_bytes().saturating_sub(db.eviction.queues.pinned_bytes()))?;
+        let fullest = dbs.iter_mut().flatten().max_by_key(|db| {
+            db.used_bytes()
+                .saturating_sub(db.eviction.queues.pinned_bytes())
+        })?;
         let freed = Evictor::new(fullest).evict(rng, slice);
         if freed.is_some() || slice.stop.is_some() {
             return freed;

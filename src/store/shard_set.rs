@@ -38,9 +38,11 @@ impl ShardSet {
     }
 
     fn below(end: usize) -> Self {
-        Self(std::array::from_fn(|word| match end.saturating_sub(word * WORD_BITS) {
-            bits @ ..WORD_BITS => (1 << bits) - 1,
-            _ => u64::MAX,
+        Self(std::array::from_fn(|word| {
+            match end.saturating_sub(word * WORD_BITS) {
+                bits @ ..WORD_BITS => (1 << bits) - 1,
+                _ => u64::MAX,
+            }
         }))
     }
 
@@ -82,7 +84,10 @@ impl ShardSet {
 
     /// The first shard from `start` on, or else the first of all.
     pub(crate) fn next_from(self, start: usize) -> Option<usize> {
-        self.without(Self::below(start)).into_iter().next().or_else(|| self.into_iter().next())
+        self.without(Self::below(start))
+            .into_iter()
+            .next()
+            .or_else(|| self.into_iter().next())
     }
 }
 
@@ -127,7 +132,11 @@ impl IntoIterator for ShardSet {
 
     #[inline]
     fn into_iter(self) -> Shards {
-        Shards { set: self, word: 0, bits: self.0[0] }
+        Shards {
+            set: self,
+            word: 0,
+            bits: self.0[0],
+        }
     }
 }
 
@@ -155,14 +164,17 @@ impl Iterator for Shards {
     }
 }
 
-/// A set that threads share. Each shard enters and leaves it atomically, but a change of several is not seen as a whole.
+/// A set that threads share. Each shard enters and leaves it atomically, but a change of several is
+/// not seen as a whole.
 #[derive(Debug, Default)]
 pub struct AtomicShardSet([AtomicU64; WORDS]);
 
 impl AtomicShardSet {
     #[inline]
     pub fn load(&self) -> ShardSet {
-        ShardSet(std::array::from_fn(|word| self.0[word].load(Ordering::Relaxed)))
+        ShardSet(std::array::from_fn(|word| {
+            self.0[word].load(Ordering::Relaxed)
+        }))
     }
 
     #[inline]
@@ -171,7 +183,8 @@ impl AtomicShardSet {
         self.0[word].load(Ordering::Relaxed) & bit != 0
     }
 
-    /// Adds a shard, and returns whether it is new. It writes no memory otherwise, so other cores keep their cache line.
+    /// Adds a shard, and returns whether it is new. It writes no memory otherwise, so other cores
+    /// keep their cache line.
     #[inline]
     pub fn insert(&self, shard: usize) -> bool {
         let (word, bit) = place(shard);

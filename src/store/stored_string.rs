@@ -41,7 +41,10 @@ impl Deref for PlainString<'_> {
     }
 }
 
-#[expect(clippy::len_without_is_empty, reason = "no command treats an empty string differently")]
+#[expect(
+    clippy::len_without_is_empty,
+    reason = "no command treats an empty string differently"
+)]
 impl<'a> StoredString<'a> {
     /// The string of an entry; `None` if the value has another type.
     #[inline(always)]
@@ -91,7 +94,9 @@ impl<'a> StoredString<'a> {
             Self::Shared(bytes) => Some(Cow::Borrowed(bytes)),
             Self::Compressed(compressed) => {
                 let mut plain = Vec::new();
-                compressed.expand_into(&mut plain).then_some(Cow::Owned(plain))
+                compressed
+                    .expand_into(&mut plain)
+                    .then_some(Cow::Owned(plain))
             }
         }
     }
@@ -120,7 +125,8 @@ impl<'a> StoredString<'a> {
         }
     }
 
-    /// As [`Self::plain`], for use after the release of the lock. A long plain string is not copied.
+    /// As [`Self::plain`], for use after the release of the lock. A long plain string is not
+    /// copied.
     pub fn to_bytes(self) -> Option<Bytes> {
         match self {
             Self::Shared(bytes) => Some(bytes.clone()),

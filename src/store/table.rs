@@ -1,7 +1,8 @@
-//! The entries of one database in one shard: their cells and objects, and the index that finds them by key.
+//! The entries of one database in one shard: their cells and objects, and the index that finds them
+//! by key.
 //!
-//! The table only answers questions about entries, which it names by their [`Handle`]. Each change of a key also concerns
-//! the other parts of a [database](crate::db), and so goes through that.
+//! The table only answers questions about entries, which it names by their [`Handle`]. Each change
+//! of a key also concerns the other parts of a [database](crate::db), and so goes through that.
 
 use std::iter::successors;
 
@@ -28,7 +29,8 @@ pub const ACCESS_CLOCK_PERIOD_MS: u64 = 1000 << u16::BITS;
 pub(crate) const REMOVALS_MAX: usize = 64;
 /// Prefetched bytes of an entry for its header, its expiration and most keys.
 const KEY_PREFETCH_BYTES: usize = 64;
-/// Prefetched bytes of an entry that is read as a whole. The processor's own prefetcher continues with longer ones.
+/// Prefetched bytes of an entry that is read as a whole. The processor's own prefetcher continues
+/// with longer ones.
 const ENTRY_PREFETCH_BYTES: usize = 256;
 
 /// The entries of one database in one shard; see the module.
@@ -73,7 +75,11 @@ impl EntryTable {
     #[inline(always)]
     pub(crate) fn peek(&self, key: &Key<'_>) -> Option<Handle> {
         // A key has only one entry, and every used cell is in the index.
-        if self.arena.peek(key.probable_entry).is_some_and(|cell| entry::holds_key(cell, key.bytes)) {
+        if self
+            .arena
+            .peek(key.probable_entry)
+            .is_some_and(|cell| entry::holds_key(cell, key.bytes))
+        {
             return Some(key.probable_entry);
         }
         self.search(key)
@@ -82,19 +88,29 @@ impl EntryTable {
     /// As [`Self::peek`], without a look at the key's probable entry.
     #[inline(never)]
     pub(crate) fn search(&self, key: &Key<'_>) -> Option<Handle> {
-        self.index.find(key.hashed, |handle| self.key(handle) == key.bytes)
+        self.index
+            .find(key.hashed, |handle| self.key(handle) == key.bytes)
     }
 
     /// Finds the key's entry if it is fresh or stale, as a copy of the slot needs it.
     pub(crate) fn peek_unexpired(&self, key: &Key<'_>, now_ms: u64) -> Option<Handle> {
-        self.peek(key).filter(|&handle| self.freshness(handle, now_ms) != Freshness::Expired)
+        self.peek(key)
+            .filter(|&handle| self.freshness(handle, now_ms) != Freshness::Expired)
     }
 
     /// Adds a new cell to the index. If that fails, the cell is freed.
     #[inline]
     pub(crate) fn link(&mut self, hashed: KeyHash, handle: Handle) -> Result<(), ArenaFull> {
-        let Self { index, arena, objects, shard_map, .. } = self;
-        let linked = index.insert(hashed, handle, |other| shard_map.hash(key_in(arena, objects, other)));
+        let Self {
+            index,
+            arena,
+            objects,
+            shard_map,
+            ..
+        } = self;
+        let linked = index.insert(hashed, handle, |other| {
+            shard_map.hash(key_in(arena, objects, other))
+        });
         if linked.is_err() {
             arena.free(handle);
         }
@@ -113,24 +129,35 @@ impl EntryTable {
 
     #[inline]
     pub(crate) fn slot(&self, handle: Handle) -> LocalSlot {
-        self.shard_map.slot_in_shard(self.shard_map.slot_of(self.key(handle)))
+        self.shard_map
+            .slot_in_shard(self.shard_map.slot_of(self.key(handle)))
     }
 
     #[inline(always)]
     pub(crate) fn value_type(&self, handle: Handle) -> ValueType {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
-            EntryKind::Compressed if Head::decode(entry::payload(cell)).0.is_hash => ValueType::Hash,
+            EntryKind::Compressed if Head::decode(entry::payload(cell)).0.is_hash => {
+                ValueType::Hash
+            }
             EntryKind::Inline | EntryKind::Compressed => ValueType::String,
             EntryKind::Packed => entry::packed(cell).0.value_type(),
-            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.value_type(),
+            EntryKind::Object => self
+                .objects
+                .existing(entry::object_number(cell))
+                .value
+                .value_type(),
         }
     }
 
     /// An entry's string; `None` if the value has another type.
     #[inline(always)]
     pub(crate) fn string(&self, handle: Handle) -> Option<StoredString<'_>> {
-        StoredString::of(self.arena.cell(handle), &self.objects, &self.compressed_values)
+        StoredString::of(
+            self.arena.cell(handle),
+            &self.objects,
+            &self.compressed_values,
+        )
     }
 
     /// An entry's value if it is compressed.
@@ -140,7 +167,10 @@ impl EntryTable {
         if entry::kind(cell) != EntryKind::Compressed {
             return None;
         }
-        Some(self.compressed_values.get(entry::payload(cell), &self.objects))
+        Some(
+            self.compressed_values
+                .get(entry::payload(cell), &self.objects),
+        )
     }
 
     /// An entry's value if it is a compressed hash.
@@ -166,7 +196,8 @@ impl EntryTable {
         }
     }
 
-    /// An entry's value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
+    /// An entry's value of any type. A compressed one is expanded into `buffer`; `None` if it is
+    /// damaged.
     #[inline]
     pub(crate) fn plain_value<'a>(
         &'a self,
@@ -177,18 +208,23 @@ impl EntryTable {
             return string.plain_in(&mut buffer.string).map(ValueRef::Str);
         }
         match self.compressed_hash(handle) {
-            Some(compressed) => {
-                Some(ValueRef::Hash(Hash::as_ref(buffer.hash.insert(compressed.expand_hash()?))))
-            }
+            Some(compressed) => Some(ValueRef::Hash(Hash::as_ref(
+                buffer.hash.insert(compressed.expand_hash()?),
+            ))),
             None => self.collection(handle),
         }
     }
 
-    /// The number of an entry's object; `None` if the value is stored in the entry or is compressed.
+    /// The number of an entry's object; `None` if the value is stored in the entry or is
+    /// compressed.
     #[inline]
     pub(crate) fn object_number(&self, handle: Handle) -> Option<u32> {
         let cell = self.arena.cell(handle);
-        if entry::kind(cell) == EntryKind::Object { Some(entry::object_number(cell)) } else { None }
+        if entry::kind(cell) == EntryKind::Object {
+            Some(entry::object_number(cell))
+        } else {
+            None
+        }
     }
 
     /// All that an entry holds outside of its cell.
@@ -197,11 +233,17 @@ impl EntryTable {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => Belongings::default(),
-            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), compressed: None },
+            EntryKind::Object => Belongings {
+                object: Some(entry::object_number(cell)),
+                compressed: None,
+            },
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
                 let compressed = Some(self.compressed_values.get(payload, &self.objects).share());
-                Belongings { object: values::object_number(payload), compressed }
+                Belongings {
+                    object: values::object_number(payload),
+                    compressed,
+                }
             }
         }
     }
@@ -223,7 +265,9 @@ impl EntryTable {
 
     /// Memory of a key's value in bytes if that is an object, and otherwise 0.
     pub(crate) fn object_bytes(&self, key: &Key<'_>, now_ms: u64) -> usize {
-        let value = self.peek_unexpired(key, now_ms).and_then(|handle| self.object_value(handle));
+        let value = self
+            .peek_unexpired(key, now_ms)
+            .and_then(|handle| self.object_value(handle));
         value.map_or(0, Value::heap_bytes)
     }
 
@@ -251,7 +295,11 @@ impl EntryTable {
 
     #[inline(always)]
     pub(crate) fn freshness(&self, handle: Handle, now_ms: u64) -> Freshness {
-        Freshness::of(self.expires_at_ms(handle), || self.attributes(handle).stale_seconds(), now_ms)
+        Freshness::of(
+            self.expires_at_ms(handle),
+            || self.attributes(handle).stale_seconds(),
+            now_ms,
+        )
     }
 
     /// Whether an entry is neither stale nor expired.
@@ -278,7 +326,9 @@ impl EntryTable {
     /// Bytes of the object of an entry that is compressed or has one.
     #[inline(never)]
     fn heap_bytes(&self, cell: &[u8]) -> usize {
-        any_object_number(cell).and_then(|number| self.objects.get(number)).map_or(0, Object::heap_bytes)
+        any_object_number(cell)
+            .and_then(|number| self.objects.get(number))
+            .map_or(0, Object::heap_bytes)
     }
 
     /// The bytes that an entry's value would take in addition if it were plain.
@@ -286,9 +336,9 @@ impl EntryTable {
     pub(crate) fn saved_bytes(&self, handle: Handle) -> usize {
         match self.compressed_hash(handle) {
             Some(hash) => hash.plain_bytes().saturating_sub(hash.content().len()),
-            None => {
-                self.string(handle).map_or(0, |string| string.len().saturating_sub(string.stored_bytes()))
-            }
+            None => self.string(handle).map_or(0, |string| {
+                string.len().saturating_sub(string.stored_bytes())
+            }),
         }
     }
 
@@ -311,8 +361,9 @@ impl EntryTable {
         }
     }
 
-    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns the hashes of their keys. The
-    /// steps are the entries, the path to their index buckets, the tags there, and the handles.
+    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns the hashes
+    /// of their keys. The steps are the entries, the path to their index buckets, the tags there,
+    /// and the handles.
     #[inline]
     pub(crate) fn prepare_removals(
         &self,
@@ -321,13 +372,14 @@ impl EntryTable {
         for handle in handles.clone() {
             self.prefetch(handle, KEY_PREFETCH_BYTES);
         }
-        let hashes: SmallVec<[KeyHash; REMOVALS_MAX]> = handles.map(|handle| self.key_hash(handle)).collect();
+        let hashes: SmallVec<[KeyHash; REMOVALS_MAX]> =
+            handles.map(|handle| self.key_hash(handle)).collect();
         self.index.prefetch_removals(&hashes);
         hashes
     }
 
-    /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. Only slots that
-    /// `is_eligible` accepts count.
+    /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. Only
+    /// slots that `is_eligible` accepts count.
     pub(crate) fn random_handle(
         &self,
         rng: &mut Rng,
@@ -347,9 +399,14 @@ impl EntryTable {
         self.index.sample(chosen?, rng.next_u64())
     }
 
-    /// A random slot with entries, uniform if not only few slots are eligible. In a cluster, a node owns ranges of
-    /// slots, so the next slot after a random number would often be the first of a range.
-    fn random_slot(&self, rng: &mut Rng, is_eligible: &impl Fn(LocalSlot) -> bool) -> Option<LocalSlot> {
+    /// A random slot with entries, uniform if not only few slots are eligible. In a cluster, a node
+    /// owns ranges of slots, so the next slot after a random number would often be the first of a
+    /// range.
+    fn random_slot(
+        &self,
+        rng: &mut Rng,
+        is_eligible: &impl Fn(LocalSlot) -> bool,
+    ) -> Option<LocalSlot> {
         const DRAWS: usize = 64;
         let slots = self.shard_map.slots_per_shard() as u64;
         let mut drawn = LocalSlot::FIRST;
@@ -360,7 +417,9 @@ impl EntryTable {
             }
         }
         let next = |slot| self.index.next_occupied(slot);
-        let from = |slot| successors(next(slot), |&slot| next(slot.next())).find(|&slot| is_eligible(slot));
+        let from = |slot| {
+            successors(next(slot), |&slot| next(slot.next())).find(|&slot| is_eligible(slot))
+        };
         from(drawn).or_else(|| from(LocalSlot::FIRST))
     }
 }
@@ -376,13 +435,19 @@ pub(crate) fn access_clock(now_ms: u64) -> u16 {
 fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
     let cell = arena.cell(handle);
     let key = entry::key(cell);
-    if key.is_empty() { key_in_object(cell, objects) } else { key }
+    if key.is_empty() {
+        key_in_object(cell, objects)
+    } else {
+        key
+    }
 }
 
 /// An object has the key only if that is too long for the entry. Otherwise the key is really empty.
 #[inline(never)]
 fn key_in_object<'a>(cell: &[u8], objects: &'a ObjectTable) -> &'a [u8] {
-    any_object_number(cell).and_then(|number| objects.existing(number).key.as_deref()).unwrap_or(&[])
+    any_object_number(cell)
+        .and_then(|number| objects.existing(number).key.as_deref())
+        .unwrap_or(&[])
 }
 
 /// The number of an entry's object, whether its value is plain or compressed.

@@ -1,7 +1,8 @@
 //! Model test: random operations on a shard are compared with a hash map.
 //!
-//! Each run depends only on its seed, which the panicking thread's name contains. `Db::validate` runs every few
-//! operations, so a broken invariant is detected soon after its cause. Some seeds compress every string.
+//! Each run depends only on its seed, which the panicking thread's name contains. `Db::validate`
+//! runs every few operations, so a broken invariant is detected soon after its cause. Some seeds
+//! compress every string.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -43,19 +44,27 @@ type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 /// All of the seeds with `LARDER_TEST_FULL=1`, and otherwise their first half.
 pub(super) fn half_or_all(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let is_full = std::env::var_os("LARDER_TEST_FULL").is_some();
-    if is_full { seeds } else { seeds.start..seeds.start.midpoint(seeds.end) }
+    if is_full {
+        seeds
+    } else {
+        seeds.start..seeds.start.midpoint(seeds.end)
+    }
 }
 
 /// Runs `test` for each seed, in a thread named after it.
 pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
     for seed in seeds {
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
-        let joined = thread.spawn(move || test(seed)).expect("a thread starts").join();
+        let joined = thread
+            .spawn(move || test(seed))
+            .expect("a thread starts")
+            .join();
         assert!(joined.is_ok(), "seed {seed} failed");
     }
 }
 
-/// Whether a random test compresses every string: with one seed in three, or with all if `LARDER_TEST_COMPRESS` is set.
+/// Whether a random test compresses every string: with one seed in three, or with all if
+/// `LARDER_TEST_COMPRESS` is set.
 pub(super) fn is_compressed_seed(seed: u64) -> bool {
     seed % 3 == 2 || std::env::var_os("LARDER_TEST_COMPRESS").is_some()
 }
@@ -64,7 +73,10 @@ pub(super) fn is_compressed_seed(seed: u64) -> bool {
 pub(super) fn stir_compression(keyspace: &Keyspace, rng: &mut Rng) {
     match rng.below(100) {
         0 => keyspace.change_test_dictionary(),
-        1..20 => _ = keyspace.sweep_slice(&mut keyspace.lock(rng.below(keyspace.shards() as u64) as usize)),
+        1..20 => {
+            _ = keyspace
+                .sweep_slice(&mut keyspace.lock(rng.below(keyspace.shards() as u64) as usize))
+        }
         _ => {}
     }
 }
@@ -99,11 +111,16 @@ impl World {
         self.keyspace.lock(0)
     }
 
-    /// Most keys share one hash tag, so that one slot needs a directory. Some are longer than an entry can hold.
+    /// Most keys share one hash tag, so that one slot needs a directory. Some are longer than an
+    /// entry can hold.
     fn key(&mut self) -> Vec<u8> {
         let number = self.rng.below(self.keys);
         match number % 16 {
-            0 => format!("{{long}}{number}{}", "x".repeat(200 + number as usize % 300)).into_bytes(),
+            0 => format!(
+                "{{long}}{number}{}",
+                "x".repeat(200 + number as usize % 300)
+            )
+            .into_bytes(),
             1..=3 => format!("key:{number}").into_bytes(),
             4 => format!("{{other}}{number}").into_bytes(),
             _ => format!("{{big}}{number}").into_bytes(),
@@ -111,7 +128,11 @@ impl World {
     }
 
     fn value(&mut self) -> Vec<u8> {
-        let max = if self.rng.below(50) == 0 { VALUE_BYTES_MAX } else { self.value_max };
+        let max = if self.rng.below(50) == 0 {
+            VALUE_BYTES_MAX
+        } else {
+            self.value_max
+        };
         let length = self.rng.below(max + 1) as usize;
         let byte = self.rng.next_u64() as u8;
         (0..length).map(|at| byte.wrapping_add(at as u8)).collect()
@@ -129,8 +150,9 @@ impl World {
 
     fn forget_expired(&mut self, db: usize) {
         let now_ms = self.now_ms;
-        self.model[db]
-            .retain(|_, (_, expires_at_ms)| expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms));
+        self.model[db].retain(|_, (_, expires_at_ms)| {
+            expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+        });
     }
 
     fn step(&mut self) {
@@ -165,7 +187,9 @@ impl World {
         let keep = self.rng.below(4) == 0;
         let now_ms = self.now_ms;
         self.forget_expired(db);
-        let kept = self.model[db].get(key).and_then(|&(_, expires_at_ms)| expires_at_ms);
+        let kept = self.model[db]
+            .get(key)
+            .and_then(|&(_, expires_at_ms)| expires_at_ms);
         let expiry = if keep {
             ExpiryUpdate::Keep
         } else {
@@ -176,10 +200,17 @@ impl World {
         let held = guard.db(db);
         let found = held.find(&shard_map.key(key), now_ms);
         assert_eq!(found.is_some(), self.model[db].contains_key(key));
-        let new = NewString { bytes: &value, raw: false };
-        held.set_string(&shard_map.key(key), found, new, expiry, now_ms).expect("the arena is not full");
+        let new = NewString {
+            bytes: &value,
+            raw: false,
+        };
+        held.set_string(&shard_map.key(key), found, new, expiry, now_ms)
+            .expect("the arena is not full");
         drop(guard);
-        self.model[db].insert(key.to_vec(), (value, if keep { kept } else { expires_at_ms }));
+        self.model[db].insert(
+            key.to_vec(),
+            (value, if keep { kept } else { expires_at_ms }),
+        );
     }
 
     fn edit(&mut self, db: usize, key: &[u8]) {
@@ -213,8 +244,12 @@ impl World {
         let mut guard = self.keyspace.lock(0);
         let key_in = self.keyspace.shard_map().key(key);
         let held = guard.db(db);
-        let Some(found) = held.find(&key_in, now_ms) else { return };
-        let Some((value, _)) = self.model[db].get_mut(key) else { panic!("found what was never set") };
+        let Some(found) = held.find(&key_in, now_ms) else {
+            return;
+        };
+        let Some((value, _)) = self.model[db].get_mut(key) else {
+            panic!("found what was never set")
+        };
         for byte in value.iter_mut() {
             *byte ^= 0x55;
         }
@@ -237,8 +272,11 @@ impl World {
         let mut guard = self.keyspace.lock(0);
         let key_in = self.keyspace.shard_map().key(key);
         let held = guard.db(db);
-        let Some(found) = held.find(&key_in, now_ms) else { return };
-        held.set_expiry(&key_in, found, expires_at_ms).expect("the arena is not full");
+        let Some(found) = held.find(&key_in, now_ms) else {
+            return;
+        };
+        held.set_expiry(&key_in, found, expires_at_ms)
+            .expect("the arena is not full");
         drop(guard);
         self.model[db].get_mut(key).expect("found what was set").1 = expires_at_ms;
     }
@@ -264,7 +302,10 @@ impl World {
         let found = held.find(&self.keyspace.shard_map().key(key), now_ms);
         let read = found.map(|found| {
             held.touch(found, now_ms);
-            (held.plain_string(found).expect("a string").to_vec(), held.expires_at_ms(found))
+            (
+                held.plain_string(found).expect("a string").to_vec(),
+                held.expires_at_ms(found),
+            )
         });
         assert_eq!(read.as_ref(), self.model[db].get(key));
     }
@@ -289,7 +330,10 @@ impl World {
         let evicted = loop {
             let eras = &guard.eras.clone();
             let cleared_rank = eras.is_clearing().then(|| eras.lowest());
-            let mut slice = EvictionSlice { cleared_rank, ..EvictionSlice::default() };
+            let mut slice = EvictionSlice {
+                cleared_rank,
+                ..EvictionSlice::default()
+            };
             let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut slice);
             if evicted.is_some() || !eras.is_clearing() {
                 break evicted;
@@ -299,14 +343,21 @@ impl World {
                 eras.report(keyspace.all_shards(), eras.lowest(), next);
             }
         };
-        assert_eq!(before - guard.db(db).entries(), usize::from(evicted.is_some()));
+        assert_eq!(
+            before - guard.db(db).entries(),
+            usize::from(evicted.is_some())
+        );
         if policy == Policy::NoEviction {
             assert_eq!(evicted, None);
         }
         let held = guard.db(db);
         let rebuilding = held.eviction.queue_rebuild_slab.is_some();
         if !policy.is_volatile() && policy != Policy::NoEviction {
-            assert_eq!(evicted.is_some(), before > 0, "there was something to evict");
+            assert_eq!(
+                evicted.is_some(),
+                before > 0,
+                "there was something to evict"
+            );
         }
         self.model[db].retain(|key, (_, expires_at_ms)| {
             let found = held.peek(&keyspace.shard_map().key(key)).is_some();
@@ -325,7 +376,8 @@ impl World {
     }
 
     fn change_policy(&mut self) {
-        self.keyspace.set_policy(POLICIES[self.rng.below(8) as usize]);
+        self.keyspace
+            .set_policy(POLICIES[self.rng.below(8) as usize]);
         let mut guard = self.keyspace.lock(0);
         for db in 0..DBS as usize {
             // Sometimes the queue rebuild continues during the next operations.
@@ -345,8 +397,10 @@ impl World {
             guard.db(db).observers_mut().watch(key, Arc::clone(flag));
         }
         if self.rng.below(4) == 0 {
-            let had: Vec<bool> =
-                watched.iter().map(|key| guard.db(db).peek(&shard_map.key(key)).is_some()).collect();
+            let had: Vec<bool> = watched
+                .iter()
+                .map(|key| guard.db(db).peek(&shard_map.key(key)).is_some())
+                .collect();
             drop(guard.take_db(db));
             self.model[db].clear();
             for (flag, had) in flags.iter().zip(had) {
@@ -375,7 +429,10 @@ impl World {
                     continue;
                 };
                 assert_eq!(held.expires_at_ms(found), *expires_at_ms);
-                assert_eq!(&*held.plain_string(found).expect("a readable string"), &value[..]);
+                assert_eq!(
+                    &*held.plain_string(found).expect("a readable string"),
+                    &value[..]
+                );
             }
             assert_eq!(scan_all(held).len(), held.entries());
         }
@@ -385,7 +442,10 @@ impl World {
         let reusable: usize = guard.dbs().map(|(_, db)| db.reusable_bytes()).sum();
         assert_eq!(
             (self.keyspace.used_bytes(), self.keyspace.reusable_bytes()),
-            (used as u64 + self.keyspace.compression.bytes(), reusable as u64),
+            (
+                used as u64 + self.keyspace.compression.bytes(),
+                reusable as u64
+            ),
             "the published memory usage is wrong"
         );
     }
@@ -401,7 +461,10 @@ fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
             let mut handles = Vec::new();
             position = db.table.index.scan(number, from, 7, &mut handles);
             for handle in handles {
-                assert!(keys.insert(db.table.key(handle).to_vec()), "returned twice without a change");
+                assert!(
+                    keys.insert(db.table.key(handle).to_vec()),
+                    "returned twice without a change"
+                );
             }
         }
         slot = db.table.index.next_occupied(number.next());
@@ -431,24 +494,48 @@ fn random_operations_match_the_model() {
         for db in 0..DBS as usize {
             drop(world.guard().take_db(db));
         }
-        let empty = Keyspace::new(world.keyspace.shard_map().clone(), Policy::AllkeysLru, 0, seed, START_MS);
+        let empty = Keyspace::new(
+            world.keyspace.shard_map().clone(),
+            Policy::AllkeysLru,
+            0,
+            seed,
+            START_MS,
+        );
         assert_eq!(
             (world.keyspace.used_bytes(), world.keyspace.reusable_bytes()),
-            (DBS * empty.used_bytes() + world.keyspace.compression.bytes(), 0),
+            (
+                DBS * empty.used_bytes() + world.keyspace.compression.bytes(),
+                0
+            ),
             "an emptied database keeps only its tables"
         );
     });
 }
 
 /// Adds or removes a key of one slot.
-fn mutate(db: &mut Db, shard_map: &ShardMap, rng: &mut Rng, held: &mut BTreeMap<u64, Vec<u8>>, grow: bool) {
+fn mutate(
+    db: &mut Db,
+    shard_map: &ShardMap,
+    rng: &mut Rng,
+    held: &mut BTreeMap<u64, Vec<u8>>,
+    grow: bool,
+) {
     if grow {
         let number = rng.next_u64() >> 20;
         let key = format!("{{one}}{number}").into_bytes();
         let found = db.find(&shard_map.key(&key), START_MS);
-        let new = NewString { bytes: b"v", raw: false };
-        db.set_string(&shard_map.key(&key), found, new, ExpiryUpdate::Clear, START_MS)
-            .expect("the arena is not full");
+        let new = NewString {
+            bytes: b"v",
+            raw: false,
+        };
+        db.set_string(
+            &shard_map.key(&key),
+            found,
+            new,
+            ExpiryUpdate::Clear,
+            START_MS,
+        )
+        .expect("the arena is not full");
         held.insert(number, key);
     } else if let Some((&number, _)) = held.range(rng.next_u64() >> 20..).next() {
         let key = held.remove(&number).expect("it was just found");
@@ -495,7 +582,12 @@ fn a_scan_returns_every_key_that_exists_throughout() {
         }
         db.validate();
         let missed = always.difference(&seen).count();
-        assert_eq!(missed, 0, "of {} keys that existed throughout", always.len());
+        assert_eq!(
+            missed,
+            0,
+            "of {} keys that existed throughout",
+            always.len()
+        );
     });
 }
 
@@ -504,8 +596,12 @@ fn db_with_object(name: &[u8]) -> (Db, Found) {
     let shard_map = ShardMap::seeded(0, 1);
     let key = shard_map.key(name);
     let mut db = Db::new(shard_map, Policy::AllkeysLru, START_MS);
-    let new = NewString { bytes: &vec![7; 100_000], raw: false };
-    db.set_string(&key, None, new, ExpiryUpdate::Clear, START_MS).expect("room");
+    let new = NewString {
+        bytes: &vec![7; 100_000],
+        raw: false,
+    };
+    db.set_string(&key, None, new, ExpiryUpdate::Clear, START_MS)
+        .expect("room");
     let found = db.find(&key, START_MS).expect("it was set");
     (db, found)
 }
@@ -544,10 +640,22 @@ fn a_removed_value_is_dropped_after_the_lock_is_released() {
     let mut guard = keyspace.lock(0);
     let big = vec![7; 100_000];
     let db = guard.db(0);
-    db.set_string(&key, None, NewString { bytes: &big, raw: false }, ExpiryUpdate::Clear, START_MS)
-        .expect("room");
+    db.set_string(
+        &key,
+        None,
+        NewString {
+            bytes: &big,
+            raw: false,
+        },
+        ExpiryUpdate::Clear,
+        START_MS,
+    )
+    .expect("room");
     let found = db.find(&key, START_MS).expect("it was set");
-    assert_eq!(entry::kind(db.table.arena.cell(found.handle)), entry::EntryKind::Object);
+    assert_eq!(
+        entry::kind(db.table.arena.cell(found.handle)),
+        entry::EntryKind::Object
+    );
     db.remove(key.hashed, found);
     assert_eq!(db.garbage.len(), 1);
     drop(guard);
@@ -563,11 +671,20 @@ fn a_stale_entry_is_detected() {
     let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, START_MS);
     let first = shard_map.key(b"first");
     let second = shard_map.key(b"second");
-    let value = NewString { bytes: b"value", raw: false };
-    db.set_string(&first, None, value, ExpiryUpdate::Clear, START_MS).expect("room");
+    let value = NewString {
+        bytes: b"value",
+        raw: false,
+    };
+    db.set_string(&first, None, value, ExpiryUpdate::Clear, START_MS)
+        .expect("room");
     let found = db.find(&first, START_MS).expect("it was stored");
     db.touch(found, START_MS);
-    assert_eq!(&*db.plain_string(found).expect("a string"), b"value", "an access is no change");
-    db.set_string(&second, None, value, ExpiryUpdate::Clear, START_MS).expect("room");
+    assert_eq!(
+        &*db.plain_string(found).expect("a string"),
+        b"value",
+        "an access is no change"
+    );
+    db.set_string(&second, None, value, ExpiryUpdate::Clear, START_MS)
+        .expect("room");
     db.string(found);
 }

@@ -1,10 +1,13 @@
-//! The order of writes that have waited on their way to the owner of their keys (R22 in `src/cluster/README.md`).
+//! The order of writes that have waited on their way to the owner of their keys (R22 in
+//! `src/cluster/README.md`).
 //!
-//! Each write has an [`Arrival`]: the time at which it entered the cluster. Each shard of a cluster node remembers its latest
-//! writes in a [`WriteHistory`]. For a write that has waited, the history finds what [`Later`] arrivals have done to its key,
-//! and [`fate`] decides what becomes of it. `tests/cluster/model/late_writes.rs` explores this code.
+//! Each write has an [`Arrival`]: the time at which it entered the cluster. Each shard of a cluster
+//! node remembers its latest writes in a [`WriteHistory`]. For a write that has waited, the history
+//! finds what [`Later`] arrivals have done to its key, and [`fate`] decides what becomes of it.
+//! `tests/cluster/model/late_writes.rs` explores this code.
 //!
-//! Times are in ms on this node's monotonic clock. They are signed, because a write may be older than the process.
+//! Times are in ms on this node's monotonic clock. They are signed, because a write may be older
+//! than the process.
 
 use std::collections::VecDeque;
 
@@ -17,9 +20,11 @@ use crate::local_slot::LocalSlot;
 pub const REMEMBERED_WRITES: usize = 2048;
 /// Groups of keys for which a shard keeps the times of forgotten writes, in 16 bytes each.
 const HASH_GROUPS: usize = 256;
-/// Arrivals that are at most this far apart have no order. It allows one stamp for many writes, and for the latency of a link.
+/// Arrivals that are at most this far apart have no order. It allows one stamp for many writes, and
+/// for the latency of a link.
 pub const PRECISION_MS: i64 = 10;
-/// Time that a change may take to reach a replica. Without it, each write in flight at a crash would seem to be overtaken.
+/// Time that a change may take to reach a replica. Without it, each write in flight at a crash
+/// would seem to be overtaken.
 const REPLICATION_DELAY_MS: i64 = 500;
 
 /// The way in which a write has waited.
@@ -28,15 +33,18 @@ pub enum Wait {
     /// It runs like any other write.
     #[default]
     None,
-    /// It is sent again without a failure, as during a migration. All earlier requests of its client were done when it arrived.
+    /// It is sent again without a failure, as during a migration. All earlier requests of its
+    /// client were done when it arrived.
     Delayed,
     /// It was held during an outage. All earlier requests of its client were done when it arrived.
     Held,
-    /// It was held behind earlier requests of its client. It cannot be skipped, because that would place it before them.
+    /// It was held behind earlier requests of its client. It cannot be skipped, because that would
+    /// place it before them.
     Queued,
     /// It is an invalidation whose client has left.
     Abandoned,
-    /// It is a deletion in place of an abandoned invalidation that cannot run. So it may only evict its keys.
+    /// It is a deletion in place of an abandoned invalidation that cannot run. So it may only evict
+    /// its keys.
     Eviction,
 }
 
@@ -52,11 +60,12 @@ impl Wait {
 pub struct Arrival {
     /// Identifies that node; 0 for this one.
     pub gateway: u32,
-    /// By the clock of that node, wrapping. So no error of an estimate can reorder the writes of one connection.
+    /// By the clock of that node, wrapping. So no error of an estimate can reorder the writes of
+    /// one connection.
     pub gateway_ms: u32,
     pub estimated_ms: i64,
-    /// The write has arrived by this time. It allows for a stall of the gateway if the write is abandoned, and otherwise for
-    /// clocks that run at different rates.
+    /// The write has arrived by this time. It allows for a stall of the gateway if the write is
+    /// abandoned, and otherwise for clocks that run at different rates.
     pub latest_ms: i64,
     pub wait: Wait,
 }
@@ -67,9 +76,11 @@ pub enum Effect {
     /// It has replaced the value without looking at it.
     Overwritten,
     Deleted,
-    /// It was a deletion, and found no key. An application has invalidated a value that is being loaded.
+    /// It was a deletion, and found no key. An application has invalidated a value that is being
+    /// loaded.
     FoundMissing,
-    /// Nothing of an earlier value is left, but the write has depended on the state of the key, like `SET NX`.
+    /// Nothing of an earlier value is left, but the write has depended on the state of the key,
+    /// like `SET NX`.
     Created,
     /// It has changed a part of the value.
     Edited,
@@ -83,7 +94,8 @@ impl Effect {
     }
 }
 
-/// What has happened to a key through the writes that have arrived after some write, but have run before it.
+/// What has happened to a key through the writes that have arrived after some write, but have run
+/// before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Later {
     Nothing,
@@ -111,7 +123,8 @@ pub enum WriteKind {
     Other,
 }
 
-/// What becomes of a write of one key. Keys that the eviction policy or a rule protects are never evicted.
+/// What becomes of a write of one key. Keys that the eviction policy or a rule protects are never
+/// evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Run,
@@ -119,13 +132,15 @@ pub enum Fate {
     Skip,
     /// It does not run, and the key is evicted.
     Evict,
-    /// It runs, and then the key is evicted. It may be the fill that a later deletion was meant for.
+    /// It runs, and then the key is evicted. It may be the fill that a later deletion was meant
+    /// for.
     EvictAfterwards,
     /// The same, but only if it creates the key.
     EvictIfCreated,
 }
 
-/// The table. `is_cache` is true in database 0. In the other databases, a mere doubt costs no write whose client waits.
+/// The table. `is_cache` is true in database 0. In the other databases, a mere doubt costs no write
+/// whose client waits.
 pub fn fate(wait: Wait, kind: WriteKind, later: Later, is_cache: bool) -> Fate {
     use Effect::{Deleted, FoundMissing, Overwritten};
     use Later::{Forgotten, Mixed, Nothing, Purged, Replaced};
@@ -138,18 +153,19 @@ pub fn fate(wait: Wait, kind: WriteKind, later: Later, is_cache: bool) -> Fate {
             Nothing | Mixed { .. } | Purged | Forgotten { .. } => Fate::Evict,
         };
     }
-    // The client still waits, so any order is linearizable. But a fill must not outlive a later deletion.
+    // The client still waits, so any order is linearizable. But a fill must not outlive a later
+    // deletion.
     match (wait, kind, later) {
         (Delayed | Held, Overwrite, Replaced(Overwritten | Deleted | FoundMissing)) => Fate::Skip,
         (Queued, Overwrite, Replaced(Deleted | FoundMissing)) => Fate::EvictAfterwards,
         (Held | Queued, Overwrite, Purged) | (Held | Queued, Other, Replaced(FoundMissing)) => {
             Fate::EvictIfCreated
         }
-        (Held | Queued, Overwrite, Mixed { has_deletion: true } | Forgotten { has_deletion: true })
-            if is_cache =>
-        {
-            Fate::EvictAfterwards
-        }
+        (
+            Held | Queued,
+            Overwrite,
+            Mixed { has_deletion: true } | Forgotten { has_deletion: true },
+        ) if is_cache => Fate::EvictAfterwards,
         _ => Fate::Run,
     }
 }
@@ -176,19 +192,33 @@ impl Write {
     fn is_after(&self, other: &Arrival) -> Option<bool> {
         let has_same_gateway = self.gateway == other.gateway;
         let ahead_ms = if has_same_gateway {
-            self.gateway_ms.wrapping_sub(other.gateway_ms).cast_signed().into()
+            self.gateway_ms
+                .wrapping_sub(other.gateway_ms)
+                .cast_signed()
+                .into()
         } else {
             self.arrived_ms() - other.estimated_ms
         };
         if ahead_ms > PRECISION_MS {
-            // An abandoned write yields only to a later arrival. For one that will get OK, it is enough that the other was not
-            // complete before it began, and no error of an estimate can falsify that.
-            let time_ms = if other.wait.is_abandoned() { self.arrived_ms() } else { self.ran_ms };
+            // An abandoned write yields only to a later arrival. For one that will get OK, it is
+            // enough that the other was not complete before it began, and no error of an estimate
+            // can falsify that.
+            let time_ms = if other.wait.is_abandoned() {
+                self.arrived_ms()
+            } else {
+                self.ran_ms
+            };
             return (time_ms > other.latest_ms).then_some(true);
         }
-        // A client may write again right after it has left. But a gateway delivers its abandoned writes in order.
-        let may_be_successor = other.wait.is_abandoned() && !(self.is_abandoned && has_same_gateway);
-        if may_be_successor && ahead_ms >= -PRECISION_MS { None } else { Some(false) }
+        // A client may write again right after it has left. But a gateway delivers its abandoned
+        // writes in order.
+        let may_be_successor =
+            other.wait.is_abandoned() && !(self.is_abandoned && has_same_gateway);
+        if may_be_successor && ahead_ms >= -PRECISION_MS {
+            None
+        } else {
+            Some(false)
+        }
     }
 }
 
@@ -199,15 +229,19 @@ struct ForgottenTimes {
     deletion_ms: i64,
 }
 
-const NEVER: ForgottenTimes = ForgottenTimes { write_ms: i64::MIN, deletion_ms: i64::MIN };
+const NEVER: ForgottenTimes = ForgottenTimes {
+    write_ms: i64::MIN,
+    deletion_ms: i64::MIN,
+};
 
-/// The latest writes of a shard, in the order in which they have run. It allocates nothing before the first one.
+/// The latest writes of a shard, in the order in which they have run. It allocates nothing before
+/// the first one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriteHistory {
     writes: VecDeque<Write>,
     writes_max: usize,
-    /// A forgotten write leaves its time with its slot and with its hash. Each rules out most other keys where the other
-    /// does not: after a failover, and in a database.
+    /// A forgotten write leaves its time with its slot and with its hash. Each rules out most other
+    /// keys where the other does not: after a failover, and in a database.
     by_slot: Vec<ForgottenTimes>,
     by_hash: Vec<ForgottenTimes>,
     /// For each slot, the latest time at which another owner may have written it.
@@ -236,14 +270,27 @@ impl WriteHistory {
     /// The latest arrivals among the writes that may have been of this key, and are not remembered.
     fn forgotten(&self, key: KeyHash, wait: Wait) -> ForgottenTimes {
         let of_slot = self.by_slot.get(key.slot.index()).unwrap_or(&NEVER);
-        let of_hash = self.by_hash.get(key.hash as usize % HASH_GROUPS).unwrap_or(&NEVER);
-        // The client of an abandoned write may have written again at the last owner, just before the slot came here.
-        let delay_ms = if wait.is_abandoned() { 0 } else { REPLICATION_DELAY_MS };
-        let replicated_ms =
-            self.replicated_ms.get(key.slot.index()).map_or(i64::MIN, |at_ms| at_ms.saturating_sub(delay_ms));
+        let of_hash = self
+            .by_hash
+            .get(key.hash as usize % HASH_GROUPS)
+            .unwrap_or(&NEVER);
+        // The client of an abandoned write may have written again at the last owner, just before
+        // the slot came here.
+        let delay_ms = if wait.is_abandoned() {
+            0
+        } else {
+            REPLICATION_DELAY_MS
+        };
+        let replicated_ms = self
+            .replicated_ms
+            .get(key.slot.index())
+            .map_or(i64::MIN, |at_ms| at_ms.saturating_sub(delay_ms));
         ForgottenTimes {
             write_ms: of_slot.write_ms.min(of_hash.write_ms).max(replicated_ms),
-            deletion_ms: of_slot.deletion_ms.min(of_hash.deletion_ms).max(replicated_ms),
+            deletion_ms: of_slot
+                .deletion_ms
+                .min(of_hash.deletion_ms)
+                .max(replicated_ms),
         }
     }
 
@@ -274,9 +321,10 @@ impl WriteHistory {
             self.by_slot = vec![NEVER; self.slot_count];
             self.by_hash = vec![NEVER; HASH_GROUPS];
         }
-        for times in
-            [&mut self.by_slot[usize::from(write.slot)], &mut self.by_hash[write.hash as usize % HASH_GROUPS]]
-        {
+        for times in [
+            &mut self.by_slot[usize::from(write.slot)],
+            &mut self.by_hash[write.hash as usize % HASH_GROUPS],
+        ] {
             times.write_ms = times.write_ms.max(write.arrived_ms());
             if write.effect.is_deletion() {
                 times.deletion_ms = times.deletion_ms.max(write.arrived_ms());
@@ -284,7 +332,8 @@ impl WriteHistory {
         }
     }
 
-    /// Records that changes of a slot arrive from its primary. This node may become the next owner, without their history.
+    /// Records that changes of a slot arrive from its primary. This node may become the next owner,
+    /// without their history.
     #[inline]
     pub fn record_replicated(&mut self, slot: LocalSlot, now_ms: i64) {
         self.replicated_ms.resize(self.slot_count, i64::MIN);
@@ -296,7 +345,8 @@ impl WriteHistory {
         self.purged_ms = self.purged_ms.max(arrival.estimated_ms);
     }
 
-    /// The writes of a key that have run since a time, newest first. This visits all remembered writes of that period.
+    /// The writes of a key that have run since a time, newest first. This visits all remembered
+    /// writes of that period.
     fn writes_since(&self, key: KeyHash, time_ms: i64) -> impl Iterator<Item = &Write> {
         self.writes
             .iter()
@@ -310,7 +360,9 @@ impl WriteHistory {
         let after_ms = time_ms + PRECISION_MS;
         self.forgotten(key, Wait::None).write_ms.max(self.purged_ms) > after_ms
             || self.latest_ms > after_ms
-                && self.writes_since(key, after_ms).any(|write| write.arrived_ms() > after_ms)
+                && self
+                    .writes_since(key, after_ms)
+                    .any(|write| write.arrived_ms() > after_ms)
     }
 
     /// What the writes after an arrival have done to a key.
@@ -332,7 +384,9 @@ impl WriteHistory {
             };
             match write.is_after(arrival) {
                 Some(false) => has_earlier_part |= write.effect != Effect::FoundMissing,
-                Some(true) if replaces && !has_earlier_part => return Later::Replaced(write.effect),
+                Some(true) if replaces && !has_earlier_part => {
+                    return Later::Replaced(write.effect);
+                }
                 Some(true) | None => {
                     is_mixed = true;
                     has_deletion |= write.effect.is_deletion();
@@ -357,19 +411,37 @@ mod tests {
 
     #[test]
     fn an_abandoned_write_may_be_overtaken_just_before_a_hand_over() {
-        let key = KeyHash { slot: LocalSlot::FIRST, hash: 1 };
+        let key = KeyHash {
+            slot: LocalSlot::FIRST,
+            hash: 1,
+        };
         let mut history = WriteHistory::new(1, 1);
         history.record_replicated(key.slot, 100);
         let later = |wait| {
-            history.later(key, &Arrival { gateway: 0, gateway_ms: 0, estimated_ms: 0, latest_ms: 0, wait })
+            history.later(
+                key,
+                &Arrival {
+                    gateway: 0,
+                    gateway_ms: 0,
+                    estimated_ms: 0,
+                    latest_ms: 0,
+                    wait,
+                },
+            )
         };
-        assert_eq!(later(Wait::Abandoned), Later::Forgotten { has_deletion: true });
+        assert_eq!(
+            later(Wait::Abandoned),
+            Later::Forgotten { has_deletion: true }
+        );
         assert_eq!(later(Wait::Held), Later::Nothing);
     }
 
     #[test]
     fn a_forgotten_deletion_casts_doubt_only_on_keys_with_its_slot_and_hash() {
-        let key = |slot, hash| KeyHash { slot: LocalSlot::from_index(slot), hash };
+        let key = |slot, hash| KeyHash {
+            slot: LocalSlot::from_index(slot),
+            hash,
+        };
         let at = |time_ms: i64| Arrival {
             gateway: 0,
             gateway_ms: time_ms as u32,
@@ -382,7 +454,13 @@ mod tests {
             history.record(key(0, 1), Effect::Deleted, &at(100), 100);
         }
         let later = |key| history.later(key, &at(0));
-        assert_eq!(later(key(0, 1 + HASH_GROUPS as u64)), Later::Forgotten { has_deletion: true });
-        assert_eq!([later(key(0, 2)), later(key(1, 1 + HASH_GROUPS as u64))], [Later::Nothing; 2]);
+        assert_eq!(
+            later(key(0, 1 + HASH_GROUPS as u64)),
+            Later::Forgotten { has_deletion: true }
+        );
+        assert_eq!(
+            [later(key(0, 2)), later(key(1, 1 + HASH_GROUPS as u64))],
+            [Later::Nothing; 2]
+        );
     }
 }

@@ -1,10 +1,12 @@
-//! Times of cluster operations: bootstrap, failover, and rebalancing to a new node under load. Includes Redis
-//! Cluster if redis-server is installed.
+//! Times of cluster operations: bootstrap, failover, and rebalancing to a new node under load.
+//! Includes Redis Cluster if redis-server is installed.
 //!
-//! `cargo bench --bench cluster [-- form|fail|drain|cost|move|hold|large|redis] [-- --rounds N] [-- --keys N] [--
-//! --replicas N] [-- --nodes N] [-- --members N] [-- --blocked N] [-- --watching N] [-- --rate N]`
+//! `cargo bench --bench cluster [-- form|fail|drain|cost|move|hold|large|redis] [-- --rounds N] [--
+//! --keys N] [-- --replicas N] [-- --nodes N] [-- --members N] [-- --blocked N] [-- --watching N]
+//! [-- --rate N]`
 //!
-//! All processes run on loopback. The output shows medians and maxima, which depend on the other load of the machine.
+//! All processes run on loopback. The output shows medians and maxima, which depend on the other
+//! load of the machine.
 
 #[path = "cluster/hold.rs"]
 mod hold;
@@ -48,28 +50,51 @@ fn number(name: &str, default: usize) -> usize {
 /// Starts nodes with the product's node timeout and linger.
 fn start(nodes: usize, flags: &[&str]) -> Cluster {
     let replicas = number("--replicas", 1).to_string();
-    Cluster::start(nodes, &[SHORT_TIMEOUT, LINGER, &["--cluster-replicas", &replicas], flags].concat())
+    Cluster::start(
+        nodes,
+        &[
+            SHORT_TIMEOUT,
+            LINGER,
+            &["--cluster-replicas", &replicas],
+            flags,
+        ]
+        .concat(),
+    )
 }
 
 fn main() {
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
+    let words: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|word| word != "--bench")
+        .collect();
     let rounds = number("--rounds", 5);
     let only: Vec<&str> = words
         .iter()
         .map(String::as_str)
-        .filter(|word| ["form", "fail", "drain", "cost", "move", "hold", "large", "redis"].contains(word))
+        .filter(|word| {
+            [
+                "form", "fail", "drain", "cost", "move", "hold", "large", "redis",
+            ]
+            .contains(word)
+        })
         .collect();
     let wanted = |name: &str| only.is_empty() || only.contains(&name);
     if wanted("form") {
         for nodes in [3, 5] {
-            report(&format!("{nodes} nodes started at once form one cluster"), rounds, || form(nodes));
+            report(
+                &format!("{nodes} nodes started at once form one cluster"),
+                rounds,
+                || form(nodes),
+            );
         }
     }
     if wanted("fail") {
         for nodes in [3, 5] {
-            report(&format!("a node of {nodes} is killed: all slots serve writes"), rounds, || {
-                fail(nodes, false)
-            });
+            report(
+                &format!("a node of {nodes} is killed: all slots serve writes"),
+                rounds,
+                || fail(nodes, false),
+            );
             let what = format!("the leader's node of {nodes} is killed: all slots serve writes");
             report(&what, rounds, || fail(nodes, true));
         }
@@ -82,7 +107,9 @@ fn main() {
         );
     }
     if wanted("drain") {
-        report("a node of 4 gets SIGTERM: it has no slots", rounds, || drain(number("--keys", 1_000_000)));
+        report("a node of 4 gets SIGTERM: it has no slots", rounds, || {
+            drain(number("--keys", 1_000_000))
+        });
     }
     if wanted("cost") {
         replication::cost(rounds);
@@ -91,10 +118,18 @@ fn main() {
         grow(number("--keys", 1_000_000));
     }
     if wanted("hold") {
-        hold(rounds, number("--keys", 1_000_000), number("--rate", 20_000));
+        hold(
+            rounds,
+            number("--keys", 1_000_000),
+            number("--rate", 20_000),
+        );
     }
     if wanted("large") {
-        large(number("--members", 5_000_000), number("--blocked", 10_000), number("--watching", 1_000));
+        large(
+            number("--members", 5_000_000),
+            number("--blocked", 10_000),
+            number("--watching", 1_000),
+        );
     }
 }
 
@@ -104,7 +139,11 @@ fn report(what: &str, rounds: usize, run: impl Fn() -> Option<Duration>) {
     took.sort();
     match took.last() {
         Some(worst) => {
-            println!("{what}: median {:.2?}, worst {worst:.2?} of {}", took[took.len() / 2], took.len())
+            println!(
+                "{what}: median {:.2?}, worst {worst:.2?} of {}",
+                took[took.len() / 2],
+                took.len()
+            )
         }
         None => println!("{what}: not measured"),
     }
@@ -121,7 +160,8 @@ fn fail(nodes: usize, leader: bool) -> Option<Duration> {
     let mut client = cluster.client();
     write_probes(&mut client);
     let lead = cluster.info(0, "cluster_leader");
-    let is_leader = |number: &usize| cluster.connect(*number).cmd(&["CLUSTER", "MYID"]).text() == lead;
+    let is_leader =
+        |number: &usize| cluster.connect(*number).cmd(&["CLUSTER", "MYID"]).text() == lead;
     let victim = (0..nodes).find(|number| is_leader(number) == leader)?;
     cluster.kill(victim);
     let began = Instant::now();
@@ -159,7 +199,9 @@ fn drain(keys: usize) -> Option<Duration> {
     let _client = cluster.connect(3);
     let began = Instant::now();
     cluster.signal(3, "TERM");
-    cluster.wait("the node has no slots", || cluster.info(3, "cluster_slots_owned") == "0");
+    cluster.wait("the node has no slots", || {
+        cluster.info(3, "cluster_slots_owned") == "0"
+    });
     Some(began.elapsed())
 }
 
@@ -170,7 +212,10 @@ fn grow(keys: usize) {
     let value = "v".repeat(VALUE_BYTES);
     let began = Instant::now();
     fill(&cluster, keys, &value);
-    println!("{keys} keys of {VALUE_BYTES} B are in after {:.2?}", began.elapsed());
+    println!(
+        "{keys} keys of {VALUE_BYTES} B are in after {:.2?}",
+        began.elapsed()
+    );
     let stop = Arc::new(AtomicBool::new(false));
     let misses = Arc::new(AtomicU64::new(0));
     let load = {
@@ -220,11 +265,17 @@ fn grow(keys: usize) {
         ("afterwards", Some(ended), None),
     ] {
         let is_in = |at: Instant| from.is_none_or(|from| at > from) && to.is_none_or(|to| at <= to);
-        let mut part: Vec<Duration> =
-            took.iter().filter(|(at, _)| is_in(*at)).map(|(_, took)| *took).collect();
+        let mut part: Vec<Duration> = took
+            .iter()
+            .filter(|(at, _)| is_in(*at))
+            .map(|(_, took)| *took)
+            .collect();
         part.sort();
-        let quantile =
-            |share: f64| part.get(((part.len() - 1) as f64 * share) as usize).copied().unwrap_or_default();
+        let quantile = |share: f64| {
+            part.get(((part.len() - 1) as f64 * share) as usize)
+                .copied()
+                .unwrap_or_default()
+        };
         let micros = |share| quantile(share).as_micros();
         println!(
             "a client's requests {name}: {} of them, median {} µs, p99 {}, p99.9 {}, worst {}",
@@ -237,15 +288,20 @@ fn grow(keys: usize) {
     }
 }
 
-/// Migrates the slot with a string of half a gigabyte and a large sorted set, while others read it. Many
-/// clients are blocked, subscribed or caching in this slot.
+/// Migrates the slot with a string of half a gigabyte and a large sorted set, while others read it.
+/// Many clients are blocked, subscribed or caching in this slot.
 fn large(members: usize, blocked: usize, watching: usize) {
     let cluster = start(2, &["--maxmemory", "4gb", "--maxclients", "100000"]);
     cluster.wait_ok();
     let slot = larder::base::slot::slot_of(b"large").number().to_string();
     let mut client = cluster.client();
     client.cmd(&["SET", "{large}small", "value"]);
-    let source = (0..2).find(|number| !cluster.connect(*number).cmd(&["GET", "{large}small"]).is_error());
+    let source = (0..2).find(|number| {
+        !cluster
+            .connect(*number)
+            .cmd(&["GET", "{large}small"])
+            .is_error()
+    });
     let source = source.expect("one of them owns the slot");
     fill_large(cluster.connect(source), members);
     cluster.wait_ok();
@@ -253,12 +309,19 @@ fn large(members: usize, blocked: usize, watching: usize) {
     let mut watchers = Watchers::start(&cluster, source, watching);
     let all = format!("blocked_clients:{}\r\n", blocked + watching);
     cluster.wait("all clients are blocked", || {
-        cluster.connect(source).line("INFO clients").text().contains(&all)
+        cluster
+            .connect(source)
+            .line("INFO clients")
+            .text()
+            .contains(&all)
     });
     let before = [rss(&cluster, source), rss(&cluster, 1 - source)];
     let stop = Arc::new(AtomicBool::new(false));
     let readers = ["{large}small", "other"].map(|key| read_until(&stop, cluster.client(), key));
-    let peaks = [peak_until(&stop, cluster.pid(source)), peak_until(&stop, cluster.pid(1 - source))];
+    let peaks = [
+        peak_until(&stop, cluster.pid(source)),
+        peak_until(&stop, cluster.pid(1 - source)),
+    ];
     let began = Instant::now();
     cluster.connect(source).cmd(&["CLUSTER", "DRAIN"]);
     let told = waiting.told_moved();
@@ -266,12 +329,16 @@ fn large(members: usize, blocked: usize, watching: usize) {
     let watching = watchers.told();
     thread::sleep(Duration::from_secs(1));
     stop.store(true, Ordering::Relaxed);
-    let left = cluster.connect(1 - source).cmd(&["CLUSTER", "COUNTKEYSINSLOT", &slot]).integer();
+    let left = cluster
+        .connect(1 - source)
+        .cmd(&["CLUSTER", "COUNTKEYSINSLOT", &slot])
+        .integer();
     println!(
         "{left} keys of the slot and all others are over after {took:.2?}; {told} of {blocked} blocked clients got MOVED"
     );
     println!("{watching}");
-    let held = |field: &str| cluster.info(source, &format!("cluster_stats_migration_pauses{field}"));
+    let held =
+        |field: &str| cluster.info(source, &format!("cluster_stats_migration_pauses{field}"));
     println!(
         "slots were paused {} times, p99 {} us, {} us at most",
         held(""),
@@ -288,31 +355,50 @@ fn large(members: usize, blocked: usize, watching: usize) {
         source_peak.saturating_sub(before[0]) >> 20,
         target_peak.saturating_sub(rss(&cluster, 1 - source)) >> 20
     );
-    println!("{} leases expired", cluster.output().matches("its lease has expired").count());
+    println!(
+        "{} leases expired",
+        cluster.output().matches("its lease has expired").count()
+    );
 }
 
 /// Writes the long string and the sorted set. Prints their sizes.
 ///
 /// APPEND reallocates the string at a replica, and RENAME sends the whole sorted set there.
 fn fill_large(mut client: Client, members: usize) {
-    client.cmd(&["SETRANGE", "{large}string", &(LONG_BYTES - 1).to_string(), "x"]);
+    client.cmd(&[
+        "SETRANGE",
+        "{large}string",
+        &(LONG_BYTES - 1).to_string(),
+        "x",
+    ]);
     client.cmd(&["APPEND", "{large}string", "y"]);
     let mut added = 0;
     while added < members {
         let upto = members.min(added + MEMBERS_A_COMMAND);
-        let pairs = (added..upto).flat_map(|number| [number.to_string(), format!("member:{number:010}")]);
-        let words: Vec<String> =
-            ["ZADD".to_owned(), "{large}draft".to_owned()].into_iter().chain(pairs).collect();
+        let pairs =
+            (added..upto).flat_map(|number| [number.to_string(), format!("member:{number:010}")]);
+        let words: Vec<String> = ["ZADD".to_owned(), "{large}draft".to_owned()]
+            .into_iter()
+            .chain(pairs)
+            .collect();
         client.cmd(&words);
         added = upto;
     }
     client.cmd(&["RENAME", "{large}draft", "{large}ranks"]);
     let bytes = client.cmd(&["MEMORY", "USAGE", "{large}ranks"]).integer();
-    println!("a string of {} MB and a sorted set of {members} members, {} MB", LONG_BYTES >> 20, bytes >> 20);
+    println!(
+        "a string of {} MB and a sorted set of {members} members, {} MB",
+        LONG_BYTES >> 20,
+        bytes >> 20
+    );
 }
 
 /// Reads a key until `stop`. Returns the longest latency.
-fn read_until(stop: &Arc<AtomicBool>, mut client: ClusterClient, key: &'static str) -> JoinHandle<Duration> {
+fn read_until(
+    stop: &Arc<AtomicBool>,
+    mut client: ClusterClient,
+    key: &'static str,
+) -> JoinHandle<Duration> {
     let stop = Arc::clone(stop);
     thread::spawn(move || {
         let mut worst = Duration::ZERO;
@@ -346,7 +432,8 @@ fn rss(cluster: &Cluster, number: usize) -> u64 {
 fn rss_of(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok()).map_or(0, |kb| kb << 10)
+    line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok())
+        .map_or(0, |kb| kb << 10)
 }
 
 /// Writes `key:0` and so on.

@@ -1,10 +1,10 @@
 //! Miss ratios of the eviction policy within this process, compared with simulated ratios as goals.
 //!
-//! All entries have the same size, with keys of 16 bytes and values of 8. The capacity is a number of
-//! entries. For each trace and capacity the output shows the miss ratio, the goal and their quotient, which
-//! may be at most 1.02. It does so with one shard, and with sixteen that evict independently. Then it shows
-//! the cost of a hit, and of a miss with its insertion and eviction. The exit status is 1 if one shard misses
-//! a goal.
+//! All entries have the same size, with keys of 16 bytes and values of 8. The capacity is a number
+//! of entries. For each trace and capacity the output shows the miss ratio, the goal and their
+//! quotient, which may be at most 1.02. It does so with one shard, and with sixteen that evict
+//! independently. Then it shows the cost of a hit, and of a miss with its insertion and eviction.
+//! The exit status is 1 if one shard misses a goal.
 //!
 //! `cargo bench --bench policy [-- TRACE…]` runs only these traces.
 
@@ -40,7 +40,10 @@ const GOALS: [(&str, [f64; 4]); 6] = [
 /// Largest accepted quotient of a miss ratio and its goal.
 const ACCEPTED: f64 = 1.02;
 const NOW_MS: u64 = 1_800_000_000_000;
-const VALUE: NewString<'static> = NewString { bytes: b"8 bytes.", raw: false };
+const VALUE: NewString<'static> = NewString {
+    bytes: b"8 bytes.",
+    raw: false,
+};
 
 /// Shards with a fixed capacity in entries.
 struct Cache {
@@ -53,9 +56,15 @@ struct Cache {
 impl Cache {
     fn new(shard_bits: u32, capacity: usize) -> Self {
         let layout = ShardMap::seeded(shard_bits, 1);
-        let shards =
-            (0..layout.shards()).map(|_| Db::new(layout.clone(), Policy::AllkeysLru, NOW_MS)).collect();
-        Self { capacity: (capacity >> shard_bits).max(1), layout, shards, rng: Rng::seeded(1) }
+        let shards = (0..layout.shards())
+            .map(|_| Db::new(layout.clone(), Policy::AllkeysLru, NOW_MS))
+            .collect();
+        Self {
+            capacity: (capacity >> shard_bits).max(1),
+            layout,
+            shards,
+            rng: Rng::seeded(1),
+        }
     }
 
     /// A cache-aside read, which stores a missing key. Returns whether it was a hit.
@@ -72,7 +81,9 @@ impl Cache {
                 .evict(&mut self.rng, &mut EvictionSlice::default())
                 .expect("an entry can be evicted");
         }
-        shard.set_string(&key, None, VALUE, ExpiryUpdate::Clear, NOW_MS).expect("the arena is not full");
+        shard
+            .set_string(&key, None, VALUE, ExpiryUpdate::Clear, NOW_MS)
+            .expect("the arena is not full");
         false
     }
 }
@@ -92,13 +103,19 @@ fn key_bytes(number: u32) -> [u8; 16] {
 
 fn miss_percent(trace: &[u32], shard_bits: u32, capacity: usize) -> f64 {
     let mut cache = Cache::new(shard_bits, capacity);
-    let misses = trace.iter().filter(|&&number| !cache.request(number)).count();
+    let misses = trace
+        .iter()
+        .filter(|&&number| !cache.request(number))
+        .count();
     misses as f64 * 100.0 / trace.len() as f64
 }
 
 fn distinct(trace: &[u32]) -> usize {
     let mut seen = vec![false; trace.iter().max().map_or(0, |&max| max as usize + 1)];
-    trace.iter().filter(|&&number| !std::mem::replace(&mut seen[number as usize], true)).count()
+    trace
+        .iter()
+        .filter(|&&number| !std::mem::replace(&mut seen[number as usize], true))
+        .count()
 }
 
 /// Prints the results of a trace. Returns false if a goal is missed.
@@ -142,31 +159,58 @@ fn costs() {
     }
     let ns = |started: u64| (cpu_ns() - started) as f64 / f64::from(ROUNDS);
     let started = cpu_ns();
-    let hits = (0..ROUNDS).filter(|_| cache.request(rng.below(u64::from(CAPACITY)) as u32)).count();
+    let hits = (0..ROUNDS)
+        .filter(|_| cache.request(rng.below(u64::from(CAPACITY)) as u32))
+        .count();
     println!("hit: {:.0} ns ({hits} of {ROUNDS})", ns(started));
     let started = cpu_ns();
-    let hits = (0..ROUNDS).filter(|&number| cache.request(CAPACITY + number)).count();
-    println!("miss, insertion, eviction: {:.0} ns ({hits} hits)", ns(started));
+    let hits = (0..ROUNDS)
+        .filter(|&number| cache.request(CAPACITY + number))
+        .count();
+    println!(
+        "miss, insertion, eviction: {:.0} ns ({hits} hits)",
+        ns(started)
+    );
 }
 
 /// CPU time of this thread so far.
 fn cpu_ns() -> u64 {
     let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    schedstat.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0)
+    schedstat
+        .split(' ')
+        .next()
+        .and_then(|ns| ns.parse().ok())
+        .unwrap_or(0)
 }
 
 fn main() -> ExitCode {
-    let wanted: Vec<String> =
-        std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
+    let wanted: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|argument| !argument.starts_with("--"))
+        .collect();
     println!("trace        entries   share   miss %     goal   ratio    16 shards   ratio");
     let mut met = true;
     for (name, goals) in GOALS {
         if wanted.is_empty() || wanted.iter().any(|one| one == name) {
-            let spec = SPECS.iter().find(|spec| spec.name == name).expect("every goal has its trace");
+            let spec = SPECS
+                .iter()
+                .find(|spec| spec.name == name)
+                .expect("every goal has its trace");
             met &= run(spec, goals);
         }
     }
     costs();
-    println!("{}", if met { "every goal is met" } else { "a goal is missed" });
-    if met { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    println!(
+        "{}",
+        if met {
+            "every goal is met"
+        } else {
+            "a goal is missed"
+        }
+    );
+    if met {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

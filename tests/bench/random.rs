@@ -1,6 +1,7 @@
 //! Random numbers for benchmarks.
 
-/// A seeded generator (SplitMix64). Kept here so that a change of the server's own generator cannot change a trace.
+/// A seeded generator (SplitMix64). Kept here so that a change of the server's own generator cannot
+/// change a trace.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: u64,

@@ -1,8 +1,8 @@
 //! Request traces for benchmarks of miss ratios.
 //!
-//! A trace depends only on its seed, so that different programs and servers see the same requests. Ranks
-//! follow the exact inverse of the cumulative Zipf distribution over [`RANKS`] ranks, as in the measurements
-//! that these traces are compared with.
+//! A trace depends only on its seed, so that different programs and servers see the same requests.
+//! Ranks follow the exact inverse of the cumulative Zipf distribution over [`RANKS`] ranks, as in
+//! the measurements that these traces are compared with.
 
 #[path = "random.rs"]
 mod random;
@@ -46,12 +46,42 @@ pub struct Spec {
 
 /// The traces of the miss-ratio goals.
 pub const SPECS: [Spec; 6] = [
-    Spec { name: "zipf-0.7", skew: 0.7, pattern: Pattern::Pure, seed: 1 },
-    Spec { name: "zipf-0.99", skew: 0.99, pattern: Pattern::Pure, seed: 2 },
-    Spec { name: "zipf-1.1", skew: 1.1, pattern: Pattern::Pure, seed: 3 },
-    Spec { name: "scan", skew: 0.99, pattern: Pattern::Scan, seed: 4 },
-    Spec { name: "one-hit", skew: 0.99, pattern: Pattern::OneHit, seed: 5 },
-    Spec { name: "drifting", skew: 0.99, pattern: Pattern::Drifting, seed: 6 },
+    Spec {
+        name: "zipf-0.7",
+        skew: 0.7,
+        pattern: Pattern::Pure,
+        seed: 1,
+    },
+    Spec {
+        name: "zipf-0.99",
+        skew: 0.99,
+        pattern: Pattern::Pure,
+        seed: 2,
+    },
+    Spec {
+        name: "zipf-1.1",
+        skew: 1.1,
+        pattern: Pattern::Pure,
+        seed: 3,
+    },
+    Spec {
+        name: "scan",
+        skew: 0.99,
+        pattern: Pattern::Scan,
+        seed: 4,
+    },
+    Spec {
+        name: "one-hit",
+        skew: 0.99,
+        pattern: Pattern::OneHit,
+        seed: 5,
+    },
+    Spec {
+        name: "drifting",
+        skew: 0.99,
+        pattern: Pattern::Drifting,
+        seed: 6,
+    },
 ];
 
 /// Ranks by the exact inverse of the cumulative Zipf distribution.
@@ -78,7 +108,9 @@ impl Zipf {
         let mut rank = 0;
         let guide = (0..RANKS)
             .map(|step| {
-                while cumulative[rank as usize] <= f64::from(step) / f64::from(RANKS) && rank < RANKS - 1 {
+                while cumulative[rank as usize] <= f64::from(step) / f64::from(RANKS)
+                    && rank < RANKS - 1
+                {
                     rank += 1;
                 }
                 rank
@@ -133,8 +165,8 @@ impl Trace {
 impl Iterator for Trace {
     type Item = u32;
 
-    /// The number of the next key. Numbers below [`RANKS`], plus the shift of a drifting trace, may repeat.
-    /// Higher ones never do.
+    /// The number of the next key. Numbers below [`RANKS`], plus the shift of a drifting trace, may
+    /// repeat. Higher ones never do.
     fn next(&mut self) -> Option<u32> {
         if self.scan_left > 0 {
             self.scan_left -= 1;
@@ -155,6 +187,10 @@ impl Iterator for Trace {
         }
         let draw = self.random.unit();
         let rank = self.zipf.rank(draw);
-        Some(if self.pattern == Pattern::Drifting { rank + self.shift } else { rank })
+        Some(if self.pattern == Pattern::Drifting {
+            rank + self.shift
+        } else {
+            rank
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! Replies that wait for the replicas of a slot. A list holds the writes that do not wait, so that a new one needs a
-//! decision.
+//! Replies that wait for the replicas of a slot. A list holds the writes that do not wait, so that
+//! a new one needs a decision.
 
 use larder::cluster::id::{NODE_ID_BYTES, NodeId};
 use larder::command::core::spec::rules::AckRule;
@@ -12,7 +12,9 @@ use support::embedded::EmbeddedServer;
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 
 /// Writes that only store a value, at least without options, or change only a fill lease.
-const STORING: [&str; 7] = ["getlease", "mset", "msetex", "psetex", "set", "setex", "unlease"];
+const STORING: [&str; 7] = [
+    "getlease", "mset", "msetex", "psetex", "set", "setex", "unlease",
+];
 
 #[test]
 fn only_writes_that_store_a_value_do_not_wait() {
@@ -39,21 +41,29 @@ fn some_replies_wait_only_with_certain_options() {
         ("msetex 1 k v nx", true),
     ] {
         let args = OwnedArgs::from_slices(&request.split(' ').collect::<Vec<_>>());
-        let entry = families::table().resolve(args.as_args()).expect("a valid request");
+        let entry = families::table()
+            .resolve(args.as_args())
+            .expect("a valid request");
         assert_eq!(entry.spec.acks.waits(args.as_args()), waits, "{request}");
     }
 }
 
 /// A server whose slots all have a replica, which has applied nothing since.
 fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
-    let server = EmbeddedServer::with_manual_clock(Config { cluster_write_acks: mode, ..Config::default() });
+    let server = EmbeddedServer::with_manual_clock(Config {
+        cluster_write_acks: mode,
+        ..Config::default()
+    });
     let keyspace = &server.hub.keyspace;
     let replication = &server.hub.replication;
     replication.set_active(true);
     for shard in 0..keyspace.shards() {
         let slots: Vec<_> = keyspace.shard_map().local_slots().collect();
         let first_changeset = keyspace.lock(shard).log_slots(&slots);
-        for slot in slots.iter().filter_map(|&slot| keyspace.shard_map().slot_at(shard, slot)) {
+        for slot in slots
+            .iter()
+            .filter_map(|&slot| keyspace.shard_map().slot_at(shard, slot))
+        {
             replication.set_replicas(slot, &[REPLICA]);
         }
         replication.record_applied(REPLICA, shard as u8, first_changeset - 1);
@@ -67,7 +77,11 @@ fn waits(server: &mut EmbeddedServer, row: &str) -> bool {
     for command in row.split("; ") {
         let request = OwnedArgs::from_slices(&command.split(' ').collect::<Vec<_>>());
         assert!(!server.run(&request), "{command} failed");
-        let writes = server.session.replicated_writes.as_mut().and_then(|writes| writes.take_awaited());
+        let writes = server
+            .session
+            .replicated_writes
+            .as_mut()
+            .and_then(|writes| writes.take_awaited());
         awaited = writes.map(|awaited| awaited.writes).unwrap_or_default();
         server.hub.replication.drop_applied(&mut awaited);
     }
@@ -87,7 +101,11 @@ fn replies_wait_by_command_and_mode() {
         ("MULTI; SET f v; EXEC", true, true),
         ("SET g v; MULTI; GET g; EXEC", false, true),
         ("EVAL return(redis.call('SET',KEYS[1],'v')) 1 h", true, true),
-        ("SET i v; EVAL return(redis.call('GET',KEYS[1])) 1 i", false, true),
+        (
+            "SET i v; EVAL return(redis.call('GET',KEYS[1])) 1 i",
+            false,
+            true,
+        ),
         ("FLUSHALL", true, true),
         ("SET q v; PURGE PREFIX q", true, true),
         ("SET j v; DEL j", true, true),
@@ -102,8 +120,16 @@ fn replies_wait_by_command_and_mode() {
         ("DEL p; GET p", false, true),
         ("PING", false, false),
     ] {
-        for (mode, expected) in [(WriteAcks::Auto, auto), (WriteAcks::All, all), (WriteAcks::None, false)] {
-            assert_eq!(waits(&mut replicated_server(mode), row), expected, "{row} with {mode:?}");
+        for (mode, expected) in [
+            (WriteAcks::Auto, auto),
+            (WriteAcks::All, all),
+            (WriteAcks::None, false),
+        ] {
+            assert_eq!(
+                waits(&mut replicated_server(mode), row),
+                expected,
+                "{row} with {mode:?}"
+            );
         }
     }
 }
@@ -113,9 +139,15 @@ fn an_applied_write_is_not_awaited() {
     let mut server = replicated_server(WriteAcks::Auto);
     assert!(waits(&mut server, "INCR k"));
     for shard in 0..server.hub.keyspace.shards() {
-        server.hub.replication.record_applied(REPLICA, shard as u8, u64::MAX);
+        server
+            .hub
+            .replication
+            .record_applied(REPLICA, shard as u8, u64::MAX);
     }
-    assert!(!waits(&mut server, "SET k v NX"), "the replica has the last change of the slot");
+    assert!(
+        !waits(&mut server, "SET k v NX"),
+        "the replica has the last change of the slot"
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Frequent cache commands allocate no memory once buffers and slabs exist.
 //!
-//! The test executes commands on its own thread, without sockets, and reads the allocator's count of bytes
-//! for that thread. It does not depend on time.
+//! The test executes commands on its own thread, without sockets, and reads the allocator's count
+//! of bytes for that thread. It does not depend on time.
 
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
@@ -43,11 +43,15 @@ fn frequent_commands_do_not_allocate() {
     // On a busy machine any command may be slow enough for an entry of the slow log.
     let no_slow_log = ["CONFIG", "SET", "slowlog-log-slower-than", "-1"];
     assert!(!server.run(&OwnedArgs::from_slices(&no_slow_log)));
-    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
+    let allocated =
+        tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
     let before = allocated.get();
     server.run(&OwnedArgs::from_slices(&["SET", "large", &large]));
     let took = allocated.get() - before;
-    assert!(took >= large.len() as u64, "a large value took only {took} bytes: the count is wrong");
+    assert!(
+        took >= large.len() as u64,
+        "a large value took only {took} bytes: the count is wrong"
+    );
     for request in requests {
         let request = OwnedArgs::from_slices(request);
         // The first runs fill reusable buffers.
@@ -58,21 +62,27 @@ fn frequent_commands_do_not_allocate() {
         for _ in 0..RUNS {
             assert!(!server.run(&request), "{request:?} failed");
         }
-        assert_eq!(allocated.get() - before, 0, "bytes allocated by {RUNS} times {request:?}");
+        assert_eq!(
+            allocated.get() - before,
+            0,
+            "bytes allocated by {RUNS} times {request:?}"
+        );
     }
 }
 
 /// On ARM64 the store assumes the large pages of the published builds.
 #[test]
 fn a_long_string_counts_as_the_memory_that_jemalloc_takes_for_it() {
-    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
+    let allocated =
+        tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
     for length in (1_000..2_000_000).step_by(7_001) {
         let before = allocated.get();
         drop(std::hint::black_box(Vec::<u8>::with_capacity(length)));
         let taken_bytes = (allocated.get() - before) as usize;
         let counted_bytes = allocated_bytes(length);
         assert!(
-            counted_bytes == taken_bytes || cfg!(target_arch = "aarch64") && counted_bytes > taken_bytes,
+            counted_bytes == taken_bytes
+                || cfg!(target_arch = "aarch64") && counted_bytes > taken_bytes,
             "{length} bytes take {taken_bytes}, and count as {counted_bytes}"
         );
     }
@@ -82,10 +92,12 @@ fn a_long_string_counts_as_the_memory_that_jemalloc_takes_for_it() {
 #[test]
 fn changes_of_a_library_do_not_cost_more_beside_many_others() {
     let mut server = EmbeddedServer::new(compression::with(Config::default(), compression::NEVER));
-    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
+    let allocated =
+        tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
     let mut round = |number: usize| {
         let function = format!("f{number}");
-        let source = format!("#!lua name=l{number}\nredis.register_function('{function}', function() end)");
+        let source =
+            format!("#!lua name=l{number}\nredis.register_function('{function}', function() end)");
         let requests: [&[&str]; 6] = [
             &["FUNCTION", "LOAD", &source],
             &["FUNCTION", "DELETE", &format!("l{number}")],
@@ -96,7 +108,10 @@ fn changes_of_a_library_do_not_cost_more_beside_many_others() {
         ];
         let before = allocated.get();
         for request in requests {
-            assert!(!server.run(&OwnedArgs::from_slices(request)), "{request:?} failed");
+            assert!(
+                !server.run(&OwnedArgs::from_slices(request)),
+                "{request:?} failed"
+            );
         }
         allocated.get() - before
     };
@@ -104,5 +119,8 @@ fn changes_of_a_library_do_not_cost_more_beside_many_others() {
     // The least of some rounds leaves out those in which a table grows.
     let early = bytes[..20].iter().min().expect("rounds");
     let late = bytes[480..].iter().min().expect("rounds");
-    assert!(*late < 2 * early, "{early} bytes at first, and {late} bytes at last");
+    assert!(
+        *late < 2 * early,
+        "{early} bytes at first, and {late} bytes at last"
+    );
 }

@@ -60,7 +60,11 @@ fn setbit_and_getbit() {
 #[test]
 fn setbit_and_getbit_on_long_values() {
     both_protocols(&[], |_, client| {
-        for (first, bytes) in [(100_000, 12_501), (1_000_000, 125_001), (8_000_000, 1_000_001)] {
+        for (first, bytes) in [
+            (100_000, 12_501),
+            (1_000_000, 125_001),
+            (8_000_000, 1_000_001),
+        ] {
             client.line("DEL k");
             client.check(&format!("SETBIT k {first} 1"), "0");
             client.check("STRLEN k", &bytes.to_string());
@@ -71,7 +75,10 @@ fn setbit_and_getbit_on_long_values() {
             client.check("BITPOS k 1", "77");
             client.check("BITPOS k 1 10", &first.to_string());
             client.check("SETBIT k 77 0", "1");
-            client.check(&format!("BITFIELD k SET u8 {first} 255 GET u8 {first}"), "[128, 255]");
+            client.check(
+                &format!("BITFIELD k SET u8 {first} 255 GET u8 {first}"),
+                "[128, 255]",
+            );
             client.check("STRLEN k", &bytes.to_string());
         }
     });
@@ -265,7 +272,10 @@ fn offsets_are_limited_by_the_longest_string() {
         client.check("BITFIELD k GET u8 #1048576", error);
     });
     both_protocols(&["--maxmemory", "32mb"], |_, client| {
-        client.check("SETBIT k 800000000 1", "-OOM command not allowed when used memory > 'maxmemory'.");
+        client.check(
+            "SETBIT k 800000000 1",
+            "-OOM command not allowed when used memory > 'maxmemory'.",
+        );
         client.check("EXISTS k", "0");
     });
 }
@@ -311,7 +321,11 @@ fn only_changes_are_counted() {
         let before = counts(&mut client);
         client.line(line);
         let after = counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }

@@ -7,7 +7,9 @@ use support::server::{Server, wait_until};
 #[track_caller]
 pub fn wait_for_blocked(client: &mut Client, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
-    wait_until(&format!("{count} clients wait"), || client.line("INFO clients").text().contains(&wanted));
+    wait_until(&format!("{count} clients wait"), || {
+        client.line("INFO clients").text().contains(&wanted)
+    });
 }
 
 /// Clients that sent these lines, in this order, and are blocked.
@@ -27,8 +29,11 @@ pub fn waiting(server: &Server, control: &mut Client, lines: &[&str]) -> Vec<Cli
 fn clients_are_served_in_order_before_the_push_returns() {
     let server = Server::start(&[]);
     let mut control = server.connect();
-    let mut clients =
-        waiting(&server, &mut control, &["BLPOP a b 0", "BRPOP b a 0", "BLMOVE a out LEFT RIGHT 0"]);
+    let mut clients = waiting(
+        &server,
+        &mut control,
+        &["BLPOP a b 0", "BRPOP b a 0", "BLMOVE a out LEFT RIGHT 0"],
+    );
     control.check_all(
         r#"
         RPUSH b 1                   => 1
@@ -93,7 +98,11 @@ fn a_key_of_another_type_serves_no_client() {
 fn chained_moves_complete_at_once() {
     let server = Server::start(&[]);
     let mut control = server.connect();
-    let lines = ["BLMOVE a b LEFT LEFT 0", "BLMOVE b c LEFT LEFT 0", "BLPOP c 0"];
+    let lines = [
+        "BLMOVE a b LEFT LEFT 0",
+        "BLMOVE b c LEFT LEFT 0",
+        "BLPOP c 0",
+    ];
     let mut clients = waiting(&server, &mut control, &lines);
     control.check_all(
         r#"
@@ -119,13 +128,29 @@ fn blocking_ends_on_timeout_unblock_and_disconnect() {
         CLIENT UNBLOCK 100          => 0
         "#,
     );
-    let mut clients = waiting(&server, &mut control, &["BLPOP k 0", "BLPOP k 0", "BLPOP k 100"]);
+    let mut clients = waiting(
+        &server,
+        &mut control,
+        &["BLPOP k 0", "BLPOP k 0", "BLPOP k 100"],
+    );
     let mut ids = Vec::new();
-    for line in control.line("CLIENT LIST").text().lines().filter(|line| line.contains("flags=b")) {
-        ids.extend(line.split(' ').find_map(|word| word.strip_prefix("id=")).map(str::to_owned));
+    for line in control
+        .line("CLIENT LIST")
+        .text()
+        .lines()
+        .filter(|line| line.contains("flags=b"))
+    {
+        ids.extend(
+            line.split(' ')
+                .find_map(|word| word.strip_prefix("id="))
+                .map(str::to_owned),
+        );
     }
     assert_eq!(ids.len(), 3);
-    control.check_all(&format!("CLIENT UNBLOCK {} => 1\nCLIENT UNBLOCK {} ERROR => 1", ids[0], ids[1]));
+    control.check_all(&format!(
+        "CLIENT UNBLOCK {} => 1\nCLIENT UNBLOCK {} ERROR => 1",
+        ids[0], ids[1]
+    ));
     clients[0].expect("nil");
     clients[1].expect("-UNBLOCKED client unblocked via CLIENT UNBLOCK");
     wait_for_blocked(&mut control, 1);
@@ -168,9 +193,15 @@ fn monitors_see_a_blocking_command_once() {
     clients[0].expect(r#"["k", "e"]"#);
     control.check("ECHO end", "\"end\"");
     let mut shown = Vec::new();
-    while !shown.last().is_some_and(|line: &String| line.contains("\"end\"")) {
+    while !shown
+        .last()
+        .is_some_and(|line: &String| line.contains("\"end\""))
+    {
         let line = monitor.reply().text();
-        if ["BLPOP", "RPUSH", "end"].iter().any(|word| line.contains(word)) {
+        if ["BLPOP", "RPUSH", "end"]
+            .iter()
+            .any(|word| line.contains(word))
+        {
             shown.push(line);
         }
     }
@@ -186,10 +217,20 @@ fn a_blocked_command_that_loses_its_permission_counts_as_rejected() {
     admin.check("ACL SETUSER ann on nopass ~* +@all", "OK");
     blocked.check("AUTH ann any", "OK");
     blocked.send_line("BLPOP list 0");
-    wait_until("the client is blocked", || admin.line("INFO clients").text().contains("blocked_clients:1"));
+    wait_until("the client is blocked", || {
+        admin
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1")
+    });
     admin.check_all("ACL SETUSER ann resetkeys => OK\nRPUSH list a => 1");
     assert!(blocked.reply().to_string().starts_with("-NOPERM"));
     let stats = admin.line("INFO commandstats").text();
-    let line = stats.lines().find(|line| line.starts_with("cmdstat_blpop:"));
-    assert!(line.is_some_and(|line| line.contains("rejected_calls=1,")), "{stats}");
+    let line = stats
+        .lines()
+        .find(|line| line.starts_with("cmdstat_blpop:"));
+    assert!(
+        line.is_some_and(|line| line.contains("rejected_calls=1,")),
+        "{stats}"
+    );
 }

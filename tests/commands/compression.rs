@@ -1,4 +1,5 @@
-//! Commands give the same replies for compressed strings as for plain ones, and clients do not notice a sweep.
+//! Commands give the same replies for compressed strings as for plain ones, and clients do not
+//! notice a sweep.
 
 use support::client::Client;
 use support::compression::{ALWAYS, NEVER};
@@ -60,7 +61,10 @@ const CASES: &str = r#"
 
 /// Orders, one after the other, of exactly this length.
 fn text_of(length: usize) -> Vec<u8> {
-    (0..).flat_map(|number| Kind::Order.value(number).into_bytes()).take(length).collect()
+    (0..)
+        .flat_map(|number| Kind::Order.value(number).into_bytes())
+        .take(length)
+        .collect()
 }
 
 /// Texts of all lengths, numbers, the empty string, and a sparse and a dense HyperLogLog.
@@ -70,7 +74,9 @@ fn values(plain: &mut Client) -> Vec<Vec<u8>> {
     for elements in [100, 3_000] {
         let elements: Vec<String> = (0..elements).map(|number| number.to_string()).collect();
         plain.check(&format!("PFADD counter {}", elements.join(" ")), "1");
-        let Frame::Bulk(bytes) = plain.line("GET counter") else { panic!("no HyperLogLog") };
+        let Frame::Bulk(bytes) = plain.line("GET counter") else {
+            panic!("no HyperLogLog")
+        };
         values.push(bytes);
     }
     values
@@ -87,7 +93,10 @@ fn compare_with_plain(client: &mut Client) {
             );
             for text in lines.split(';') {
                 let mut command = line::split(text);
-                for word in command.iter_mut().filter(|word| word.as_slice() == b"$value") {
+                for word in command
+                    .iter_mut()
+                    .filter(|word| word.as_slice() == b"$value")
+                {
                     word.clone_from(&value);
                 }
                 let expected = plain.cmd(&command);
@@ -111,9 +120,16 @@ fn replies_are_the_same_with_a_trained_dictionary() {
     Kind::Order.write(&mut client, 0..FEW);
     wait_until_compressed(&mut client, FEW);
     for length in LENGTHS {
-        assert_eq!(client.cmd(&[&b"SET"[..], b"k", &text_of(length)]).text(), "OK");
+        assert_eq!(
+            client.cmd(&[&b"SET"[..], b"k", &text_of(length)]).text(),
+            "OK"
+        );
         let bytes = client.line("MEMORY USAGE k").integer() as usize;
-        assert_eq!(bytes < length, length < 128 << 10, "{length} bytes take {bytes}");
+        assert_eq!(
+            bytes < length,
+            length < 128 << 10,
+            "{length} bytes take {bytes}"
+        );
     }
     compare_with_plain(&mut client);
 }
@@ -149,6 +165,9 @@ fn a_sweep_is_no_change_for_watch_tracking_and_notifications() {
         ",
     );
     // A message about the sweep would precede those about the deletion.
-    assert_eq!(tracker.receive().to_string(), r#">["invalidate", ["order:7"]]"#);
+    assert_eq!(
+        tracker.receive().to_string(),
+        r#">["invalidate", ["order:7"]]"#
+    );
     subscriber.expect(r#"["pmessage", "__keyevent*", "__keyevent@0__:del", "order:7"]"#);
 }

@@ -1,5 +1,5 @@
-//! Commands about the client's own connection: HELLO, AUTH, PING, ECHO, SELECT, RESET, QUIT and CLIENT.
-//! Expected replies are those of Redis 7.4.
+//! Commands about the client's own connection: HELLO, AUTH, PING, ECHO, SELECT, RESET, QUIT and
+//! CLIENT. Expected replies are those of Redis 7.4.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -13,7 +13,9 @@ fn check(script: &str) {
 /// The value of `field` in a line of CLIENT LIST.
 fn field(line: &str, field: &str) -> Option<String> {
     let prefix = format!("{field}=");
-    line.split_whitespace().find_map(|word| word.strip_prefix(&prefix)).map(str::to_owned)
+    line.split_whitespace()
+        .find_map(|word| word.strip_prefix(&prefix))
+        .map(str::to_owned)
 }
 
 fn id_of(client: &mut Client) -> i64 {
@@ -41,8 +43,12 @@ fn hello_describes_the_server_and_switches_the_protocol() {
     let mut client = server.connect();
     for (line, proto) in [("HELLO", 2), ("HELLO 3", 3), ("HELLO", 3), ("HELLO 2", 2)] {
         let pairs = client.line(line).pairs();
-        let value =
-            |name: &str| pairs.iter().find(|(key, _)| key.text() == name).map(|(_, value)| value.to_string());
+        let value = |name: &str| {
+            pairs
+                .iter()
+                .find(|(key, _)| key.text() == name)
+                .map(|(_, value)| value.to_string())
+        };
         assert_eq!(value("server").as_deref(), Some("\"redis\""), "{line}");
         assert_eq!(value("proto"), Some(proto.to_string()), "{line}");
         assert_eq!(value("mode").as_deref(), Some("\"standalone\""));
@@ -94,13 +100,19 @@ fn commands_need_authentication() {
     );
     let mut other = server.connect();
     assert!(
-        other.line("HELLO 3").to_string().starts_with("-NOAUTH HELLO must be called with the client already")
+        other
+            .line("HELLO 3")
+            .to_string()
+            .starts_with("-NOAUTH HELLO must be called with the client already")
     );
     other.check(
         "HELLO 3 AUTH default wrong",
         "-WRONGPASS invalid username-password pair or user is disabled.",
     );
-    assert!(matches!(other.line("HELLO 3 AUTH default secret"), Frame::Map(_)));
+    assert!(matches!(
+        other.line("HELLO 3 AUTH default secret"),
+        Frame::Map(_)
+    ));
     other.check("PING", "PONG");
 }
 
@@ -108,7 +120,10 @@ fn commands_need_authentication() {
 fn auth_without_a_password_fails() {
     both_protocols(&[], |_, client| {
         let reply = client.line("AUTH anything").to_string();
-        assert!(reply.starts_with("-ERR AUTH <password> called without any password configured"), "{reply}");
+        assert!(
+            reply.starts_with("-ERR AUTH <password> called without any password configured"),
+            "{reply}"
+        );
         client.check("AUTH default anything", "OK");
     });
 }
@@ -165,11 +180,23 @@ fn client_list_filters_clients() {
         other.check("CLIENT SETNAME other", "OK");
         let id = id_of(&mut other);
         let listed = client.line("CLIENT LIST").text();
-        let line = listed.lines().find(|line| field(line, "id") == Some(id.to_string()));
-        assert_eq!(line.and_then(|line| field(line, "name")).as_deref(), Some("other"));
+        let line = listed
+            .lines()
+            .find(|line| field(line, "id") == Some(id.to_string()));
+        assert_eq!(
+            line.and_then(|line| field(line, "name")).as_deref(),
+            Some("other")
+        );
         let picked = client.line(&format!("CLIENT LIST ID {id} 999999")).text();
         assert_eq!(picked.lines().count(), 1);
-        assert!(client.line("CLIENT LIST TYPE normal").text().lines().count() >= 2);
+        assert!(
+            client
+                .line("CLIENT LIST TYPE normal")
+                .text()
+                .lines()
+                .count()
+                >= 2
+        );
         assert_eq!(client.line("CLIENT LIST TYPE pubsub").text(), "");
         assert_eq!(client.line("CLIENT LIST TYPE primary").text(), "");
         client.check("CLIENT KILL TYPE PRIMARY", "0");
@@ -241,7 +268,11 @@ fn client_reply_suppresses_replies() {
     client.check("CLIENT REPLY ON", "OK");
     client.check("PING", "PONG");
     // A second SKIP is itself skipped, and skips the next reply.
-    for command in [&["CLIENT", "REPLY", "SKIP"][..], &["CLIENT", "REPLY", "SKIP"], &["ECHO", "left out"]] {
+    for command in [
+        &["CLIENT", "REPLY", "SKIP"][..],
+        &["CLIENT", "REPLY", "SKIP"],
+        &["ECHO", "left out"],
+    ] {
         client.send(command);
     }
     client.check("ECHO told", "\"told\"");
@@ -270,9 +301,15 @@ fn client_pause_delays_writes() {
     admin.check("CLIENT UNPAUSE", "OK");
     assert_eq!(writer.reply().to_string(), "OK");
     admin.check("GET k", "\"v\"");
-    admin.check("CLIENT PAUSE x", "-ERR timeout is not an integer or out of range");
+    admin.check(
+        "CLIENT PAUSE x",
+        "-ERR timeout is not an integer or out of range",
+    );
     admin.check("CLIENT PAUSE -1", "-ERR timeout is negative");
-    admin.check("CLIENT PAUSE 1 JUNK", "-ERR CLIENT PAUSE mode must be WRITE or ALL");
+    admin.check(
+        "CLIENT PAUSE 1 JUNK",
+        "-ERR CLIENT PAUSE mode must be WRITE or ALL",
+    );
 }
 
 #[test]
@@ -281,7 +318,9 @@ fn monitors_see_commands_of_other_clients() {
     let mut monitor = server.connect();
     let mut client = server.connect();
     monitor.check("MONITOR", "OK");
-    wait_until("the monitor is listed", || client.line("CLIENT LIST").text().contains("cmd=monitor"));
+    wait_until("the monitor is listed", || {
+        client.line("CLIENT LIST").text().contains("cmd=monitor")
+    });
     client.check("SET k \"a \\\" b\"", "OK");
     let seen = next_about(&mut monitor, "SET");
     assert!(seen.ends_with(r#""SET" "k" "a \" b""#), "{seen}");
@@ -311,6 +350,16 @@ fn next_about(monitor: &mut Client, name: &str) -> String {
 fn hello_and_info_name_the_availability_zone() {
     let server = Server::start(&["--availability-zone", "west-1"]);
     let mut client = server.connect();
-    assert!(client.line("HELLO 3").to_string().ends_with(r#""availability_zone": "west-1"}"#));
-    assert!(client.line("INFO server").text().contains("\r\navailability_zone:west-1\r\n"));
+    assert!(
+        client
+            .line("HELLO 3")
+            .to_string()
+            .ends_with(r#""availability_zone": "west-1"}"#)
+    );
+    assert!(
+        client
+            .line("INFO server")
+            .text()
+            .contains("\r\navailability_zone:west-1\r\n")
+    );
 }

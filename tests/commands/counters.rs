@@ -46,7 +46,17 @@ fn incr_and_decr() {
         "#,
     );
     both_protocols(&[], |_, client| {
-        for text in ["", "x", " 1", "1 ", "01", "+1", "-0", "1.0", "9223372036854775808"] {
+        for text in [
+            "",
+            "x",
+            " 1",
+            "1 ",
+            "01",
+            "+1",
+            "-0",
+            "1.0",
+            "9223372036854775808",
+        ] {
             client.cmd(&["SET", "k", text]);
             client.check("INCR k", "-ERR value is not an integer or out of range");
             assert_eq!(client.line("GET k"), Frame::Bulk(text.as_bytes().to_vec()));

@@ -17,7 +17,9 @@ const WITHOUT_CHECKS: &[&str] = &[
 
 #[test]
 fn every_command_has_a_test() {
-    let tests = files("tests", ".rs").into_iter().filter(|file| checks_replies(file));
+    let tests = files("tests", ".rs")
+        .into_iter()
+        .filter(|file| checks_replies(file));
     let lines: BTreeSet<String> = tests.flat_map(|file| command_lines(&read(&file))).collect();
     let found: Vec<String> = families::table()
         .all()
@@ -31,7 +33,8 @@ fn every_command_has_a_test() {
 
 #[test]
 fn violations_are_found() {
-    let sends = |text: &str, name: &str| has_command(&command_lines(text).into_iter().collect(), name);
+    let sends =
+        |text: &str, name: &str| has_command(&command_lines(text).into_iter().collect(), name);
     assert!(sends("client.check(\"SET k v\", \"OK\");", "SET"));
     assert!(sends("client.cmd(&[\"CLIENT\", \"ID\"]);", "CLIENT ID"));
     assert!(sends("&[\n    \"CLIENT\",\n    \"ID\",\n]", "CLIENT ID"));
@@ -43,7 +46,8 @@ fn checks_replies(file: &str) -> bool {
     !WITHOUT_CHECKS.iter().any(|other| file.starts_with(other))
 }
 
-/// All that may be a command line in `text`, in upper case: the rest of a line after a quote, and each line of a script.
+/// All that may be a command line in `text`, in upper case: the rest of a line after a quote, and
+/// each line of a script.
 fn command_lines(text: &str) -> Vec<String> {
     // The words of an array are on one line, or each on its own.
     let lines: Vec<&str> = text.lines().map(str::trim_start).collect();
@@ -54,7 +58,10 @@ fn command_lines(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in one_line.lines().chain(own_lines.lines()) {
         let line = line.to_ascii_uppercase();
-        found.extend(line.match_indices('"').map(|(at, _)| line[at + 1..].to_owned()));
+        found.extend(
+            line.match_indices('"')
+                .map(|(at, _)| line[at + 1..].to_owned()),
+        );
         found.push(line);
     }
     found
@@ -63,6 +70,8 @@ fn command_lines(text: &str) -> Vec<String> {
 /// Whether one of the `lines` begins with the command `name`.
 fn has_command(lines: &BTreeSet<String>, name: &str) -> bool {
     let continues_name = |next: char| next.is_ascii_alphanumeric() || matches!(next, '_' | '|');
-    let mut rests = lines.range(name.to_owned()..).map_while(|line| line.strip_prefix(name));
+    let mut rests = lines
+        .range(name.to_owned()..)
+        .map_while(|line| line.strip_prefix(name));
     rests.any(|rest| !rest.starts_with(continues_name))
 }

@@ -16,10 +16,16 @@ fn dump(client: &mut Client, key: &str) -> Vec<u8> {
 }
 
 fn restore(client: &mut Client, key: &str, ttl: &str, payload: &[u8], options: &str) -> Frame {
-    let mut request: Vec<Vec<u8>> =
-        ["RESTORE", key, ttl].iter().map(|word| word.as_bytes().to_vec()).collect();
+    let mut request: Vec<Vec<u8>> = ["RESTORE", key, ttl]
+        .iter()
+        .map(|word| word.as_bytes().to_vec())
+        .collect();
     request.push(payload.to_vec());
-    request.extend(options.split_whitespace().map(|word| word.as_bytes().to_vec()));
+    request.extend(
+        options
+            .split_whitespace()
+            .map(|word| word.as_bytes().to_vec()),
+    );
     client.cmd(&request)
 }
 
@@ -44,20 +50,44 @@ fn options_and_errors() {
         run("k", "1", "ABSTTL REPLACE", "OK");
         run("d", "x", "", "-ERR value is not an integer or out of range");
         run("d", "-1", "", "-ERR Invalid TTL value, must be >= 0");
-        run("d", "0", "IDLETIME -1", "-ERR Invalid IDLETIME value, must be >= 0");
-        run("d", "0", "IDLETIME x", "-ERR value is not an integer or out of range");
-        run("d", "0", "FREQ 256", "-ERR Invalid FREQ value, must be >= 0 and <= 255");
+        run(
+            "d",
+            "0",
+            "IDLETIME -1",
+            "-ERR Invalid IDLETIME value, must be >= 0",
+        );
+        run(
+            "d",
+            "0",
+            "IDLETIME x",
+            "-ERR value is not an integer or out of range",
+        );
+        run(
+            "d",
+            "0",
+            "FREQ 256",
+            "-ERR Invalid FREQ value, must be >= 0 and <= 255",
+        );
         run("d", "0", "FREQ 1 IDLETIME 1", "-ERR syntax error");
         run("d", "0", "IDLETIME", "-ERR syntax error");
         run("k", "0", "junk", "-ERR syntax error");
         let idle = client.line("OBJECT IDLETIME b").integer();
         assert!((100..200).contains(&idle), "{idle}");
-        client.check("MGET k a b c d past", "[nil, \"bar\", \"bar\", \"bar\", nil, nil]");
+        client.check(
+            "MGET k a b c d past",
+            "[nil, \"bar\", \"bar\", \"bar\", nil, nil]",
+        );
         client.check("PEXPIRETIME a", "9000000000000");
         assert!((400_000..=500_000).contains(&client.line("PTTL b").integer()));
         client.check("TTL c", "-1");
-        client.check("RESTORE d 0", "-ERR wrong number of arguments for 'restore' command");
-        client.check("RESTORE-ASKING d 0", "-ERR wrong number of arguments for 'restore-asking' command");
+        client.check(
+            "RESTORE d 0",
+            "-ERR wrong number of arguments for 'restore' command",
+        );
+        client.check(
+            "RESTORE-ASKING d 0",
+            "-ERR wrong number of arguments for 'restore-asking' command",
+        );
         client.check("EXISTS d", "0");
     });
 }
@@ -72,7 +102,10 @@ fn damaged_payloads_are_rejected() {
             let mut damaged = payload.clone();
             damaged[at] ^= 0x10;
             assert_eq!(restore(client, "x", "0", &damaged, "").to_string(), footer);
-            assert_eq!(restore(client, "x", "0", &payload[..at], "").to_string(), footer);
+            assert_eq!(
+                restore(client, "x", "0", &payload[..at], "").to_string(),
+                footer
+            );
         }
         let mut seal = |body: &[u8], version: u16| {
             let mut whole = body.to_vec();
@@ -84,7 +117,14 @@ fn damaged_payloads_are_rejected() {
         assert_eq!(seal(b"\x00\x01a", 10), "OK");
         assert_eq!(seal(b"\x00\x01a", 1), "OK");
         assert_eq!(seal(b"\x00\x01a", 15), footer);
-        for body in [&b""[..], b"\x00", b"\x00\x05a", b"\x02\x00", b"\x02\x02\x01a\x01a", b"\x63\x01a"] {
+        for body in [
+            &b""[..],
+            b"\x00",
+            b"\x00\x05a",
+            b"\x02\x00",
+            b"\x02\x02\x01a\x01a",
+            b"\x63\x01a",
+        ] {
             assert_eq!(seal(body, 10), "-ERR Bad data format", "{body:x?}");
         }
         client.check("GET x", "\"a\"");
@@ -107,17 +147,29 @@ fn only_changes_are_counted() {
         let before = counts(&mut client);
         restore(&mut client, key, ttl, &payload, options);
         let after = counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{key} {ttl} {options}");
     }
     let before = counts(&mut client);
     client.line("DUMP k");
     client.line("DUMP none");
     let after = counts(&mut client);
-    assert_eq!([after[0] - before[0], after[1] - before[1], after[2] - before[2]], [1, 1, 0]);
+    assert_eq!(
+        [
+            after[0] - before[0],
+            after[1] - before[1],
+            after[2] - before[2]
+        ],
+        [1, 1, 0]
+    );
 }
 
-/// Commands that create values of every type and size, each with a command that returns the whole value.
+/// Commands that create values of every type and size, each with a command that returns the whole
+/// value.
 fn values() -> Vec<(Vec<String>, &'static str)> {
     let numbers = |count: usize, each: &dyn Fn(usize) -> String| -> String {
         (0..count).map(each).collect::<Vec<_>>().join(" ")
@@ -125,23 +177,50 @@ fn values() -> Vec<(Vec<String>, &'static str)> {
     let long = "x".repeat(20_000);
     let mut all = Vec::new();
     let mut add = |command: String, shows: &'static str| all.push((vec![command], shows));
-    for text in ["a", "-12", "300", "70000", "12345678901", "-9223372036854775808", "007", &long] {
+    for text in [
+        "a",
+        "-12",
+        "300",
+        "70000",
+        "12345678901",
+        "-9223372036854775808",
+        "007",
+        &long,
+    ] {
         add(format!("SET k {text}"), "GET k");
     }
     for count in [1, 5, 100, 200, 3000] {
-        add(format!("RPUSH k {}", numbers(count, &|n| format!("{n} text{n}"))), "LRANGE k 0 -1");
-        add(format!("SADD k {}", numbers(count, &|n| n.to_string())), "SORT k ALPHA");
-        add(format!("SADD k {}", numbers(count, &|n| format!("member{n}"))), "SORT k ALPHA");
-        add(format!("HSET k {}", numbers(count, &|n| format!("field{n} {n}"))), "HGETALL k");
+        add(
+            format!("RPUSH k {}", numbers(count, &|n| format!("{n} text{n}"))),
+            "LRANGE k 0 -1",
+        );
+        add(
+            format!("SADD k {}", numbers(count, &|n| n.to_string())),
+            "SORT k ALPHA",
+        );
+        add(
+            format!("SADD k {}", numbers(count, &|n| format!("member{n}"))),
+            "SORT k ALPHA",
+        );
+        add(
+            format!("HSET k {}", numbers(count, &|n| format!("field{n} {n}"))),
+            "HGETALL k",
+        );
     }
     add(format!("RPUSH k a {long} {long} b {long}"), "LRANGE k 0 -1");
     add(format!("SADD k {long} b"), "SORT k ALPHA");
     add(format!("HSET k f {long}"), "HGETALL k");
-    let mut stream: Vec<String> = (1..300).map(|n| format!("XADD k {n}-{n} f {n} g text{n}")).collect();
+    let mut stream: Vec<String> = (1..300)
+        .map(|n| format!("XADD k {n}-{n} f {n} g text{n}"))
+        .collect();
     all.push((stream.clone(), "XRANGE k - +"));
     stream.extend(
-        ["XDEL k 5-5 7-7", "XGROUP CREATE k g 0", "XREADGROUP GROUP g c COUNT 5 STREAMS k >"]
-            .map(str::to_owned),
+        [
+            "XDEL k 5-5 7-7",
+            "XGROUP CREATE k g 0",
+            "XREADGROUP GROUP g c COUNT 5 STREAMS k >",
+        ]
+        .map(str::to_owned),
     );
     all.push((stream.clone(), "XRANGE k - +"));
     all.push((stream, "XPENDING k g - + 10 c"));
@@ -153,21 +232,28 @@ fn settled(reply: &Frame, shows: &str) -> String {
     if !shows.starts_with("HGETALL") {
         return reply.to_string();
     }
-    let mut pairs: Vec<String> =
-        reply.items().chunks(2).map(|pair| format!("{} {}", pair[0], pair[1])).collect();
+    let mut pairs: Vec<String> = reply
+        .items()
+        .chunks(2)
+        .map(|pair| format!("{} {}", pair[0], pair[1]))
+        .collect();
     pairs.sort();
     pairs.join(" ")
 }
 
 #[test]
 fn values_are_exchanged_with_redis() {
-    let Some(theirs) = Server::start_redis(&[]) else { return };
+    let Some(theirs) = Server::start_redis(&[]) else {
+        return;
+    };
     exchange_values(&theirs);
 }
 
 #[test]
 fn values_are_exchanged_with_valkey() {
-    let Some(theirs) = Server::start_valkey(&[]) else { return };
+    let Some(theirs) = Server::start_valkey(&[]) else {
+        return;
+    };
     exchange_values(&theirs);
 }
 
@@ -185,7 +271,11 @@ fn exchange_values(theirs: &Server) {
         let show = |client: &mut Client| {
             let reply = client.line(shows);
             if shows.starts_with("XPENDING") {
-                return reply.items().iter().map(|entry| entry.items()[0].to_string()).collect();
+                return reply
+                    .items()
+                    .iter()
+                    .map(|entry| entry.items()[0].to_string())
+                    .collect();
             }
             settled(&reply, shows)
         };
@@ -193,8 +283,16 @@ fn exchange_values(theirs: &Server) {
         assert_eq!(show(&mut our), expected, "{name}");
         let from_us = dump(&mut our, "k");
         let from_them = dump(&mut their, "k");
-        assert_eq!(restore(&mut their, "k", "0", &from_us, "REPLACE").to_string(), "OK", "{name}");
-        assert_eq!(restore(&mut our, "k", "0", &from_them, "REPLACE").to_string(), "OK", "{name}");
+        assert_eq!(
+            restore(&mut their, "k", "0", &from_us, "REPLACE").to_string(),
+            "OK",
+            "{name}"
+        );
+        assert_eq!(
+            restore(&mut our, "k", "0", &from_them, "REPLACE").to_string(),
+            "OK",
+            "{name}"
+        );
         assert_eq!(show(&mut our), expected, "{name}");
         assert_eq!(show(&mut their), expected, "{name}");
         our.line("DEL k");
@@ -206,7 +304,8 @@ fn exchange_values(theirs: &Server) {
 #[test]
 fn migrate_moves_keys_from_redis_cluster() {
     let bus = reserve_port().to_string();
-    let Some(theirs) = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus]) else {
+    let Some(theirs) = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus])
+    else {
         return;
     };
     let ours = Server::start(&["--requirepass", "secret"]);
@@ -214,16 +313,27 @@ fn migrate_moves_keys_from_redis_cluster() {
     let mut their = theirs.connect();
     our.check("AUTH secret", "OK");
     their.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");
-    wait_until("Redis serves its slots", || their.line("CLUSTER INFO").text().contains("cluster_state:ok"));
+    wait_until("Redis serves its slots", || {
+        their
+            .line("CLUSTER INFO")
+            .text()
+            .contains("cluster_state:ok")
+    });
     their.check("MSET {t}a 1 {t}b 2", "OK");
     let busy = "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
     for (options, expected) in [
         ("{t}a 0 5000 COPY AUTH secret", "OK"),
         ("{t}a 0 5000 COPY AUTH secret", busy),
-        ("\"\" 0 5000 REPLACE AUTH2 default secret KEYS {t}a {t}b", "OK"),
+        (
+            "\"\" 0 5000 REPLACE AUTH2 default secret KEYS {t}a {t}b",
+            "OK",
+        ),
         ("{t}a 0 5000 AUTH secret", "NOKEY"),
     ] {
-        their.check(&format!("MIGRATE 127.0.0.1 {} {options}", ours.port()), expected);
+        their.check(
+            &format!("MIGRATE 127.0.0.1 {} {options}", ours.port()),
+            expected,
+        );
     }
     our.check("MGET {t}a {t}b", "[\"1\", \"2\"]");
 }
@@ -237,8 +347,14 @@ fn hash_fields_keep_their_expiration() {
             }
             client.check("HPEXPIREAT k 9000000000000 FIELDS 2 f0 f2", "[1, 1]");
             let payload = dump(client, "k");
-            assert_eq!(restore(client, "j", "0", &payload, "REPLACE").to_string(), "OK");
-            client.check("HPEXPIRETIME j FIELDS 3 f0 f1 f2", "[9000000000000, -1, 9000000000000]");
+            assert_eq!(
+                restore(client, "j", "0", &payload, "REPLACE").to_string(),
+                "OK"
+            );
+            client.check(
+                "HPEXPIRETIME j FIELDS 3 f0 f1 f2",
+                "[9000000000000, -1, 9000000000000]",
+            );
             client.check("HLEN j", &fields.to_string());
             client.check("DEL k", "1");
         }

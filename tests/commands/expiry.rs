@@ -1,6 +1,8 @@
-//! Expiration of keys: EXPIRE, TTL, PERSIST and related commands. Expected replies are those of Redis 7.4.
+//! Expiration of keys: EXPIRE, TTL, PERSIST and related commands. Expected replies are those of
+//! Redis 7.4.
 //!
-//! Most expiration times are far ahead or in the past. The tests that need a key to expire poll until it has.
+//! Most expiration times are far ahead or in the past. The tests that need a key to expire poll
+//! until it has.
 
 use support::server::{both_protocols, wait_until};
 
@@ -81,7 +83,13 @@ fn options_compare_with_the_current_expiration() {
 
 #[test]
 fn an_expiration_in_the_past_deletes_the_key() {
-    for line in ["EXPIRE k 0", "EXPIRE k -1", "PEXPIRE k -100", "EXPIREAT k 1", "PEXPIREAT k 1000"] {
+    for line in [
+        "EXPIRE k 0",
+        "EXPIRE k -1",
+        "PEXPIRE k -100",
+        "EXPIREAT k 1",
+        "PEXPIREAT k 1000",
+    ] {
         both_protocols(&[], |_, client| {
             client.check("SET k v", "OK");
             client.check(line, "1");
@@ -143,7 +151,9 @@ fn expired_keys_are_removed_in_the_background() {
             client.check(&format!("SET key:{index} v PX 1"), "OK");
         }
         client.advance_clock(2);
-        wait_until("all keys are removed", || client.line("DBSIZE").integer() == 0);
+        wait_until("all keys are removed", || {
+            client.line("DBSIZE").integer() == 0
+        });
     });
 }
 

@@ -8,15 +8,23 @@ use support::server::{Server, both_protocols, wait_until};
 /// The token in a reply of GETLEASE that starts with this state and value.
 #[track_caller]
 fn token_in(reply: Frame, start: &str) -> String {
-    assert!(reply.to_string().starts_with(&format!("[{start}, \"")), "{reply} is not {start} with a token");
-    let Frame::Array(elements) = reply else { panic!("no array: {reply}") };
+    assert!(
+        reply.to_string().starts_with(&format!("[{start}, \"")),
+        "{reply} is not {start} with a token"
+    );
+    let Frame::Array(elements) = reply else {
+        panic!("no array: {reply}")
+    };
     elements[2].text()
 }
 
 /// Takes the fill lease of a missing key.
 #[track_caller]
 fn take_fill_lease(client: &mut Client, key_and_options: &str) -> String {
-    token_in(client.line(&format!("GETLEASE {key_and_options}")), r#""miss", nil"#)
+    token_in(
+        client.line(&format!("GETLEASE {key_and_options}")),
+        r#""miss", nil"#,
+    )
 }
 
 #[test]
@@ -62,7 +70,10 @@ fn invalid_requests_are_rejected() {
         "#,
     );
     let long = format!("GETLEASE {}", "k".repeat(16_385));
-    client.check(&long, "-ERR a key with a fill lease can have at most 16384 bytes");
+    client.check(
+        &long,
+        "-ERR a key with a fill lease can have at most 16384 bytes",
+    );
     client.check("AUTH reader any", "OK");
     assert!(client.line("GETLEASE k").to_string().starts_with("-NOPERM"));
 }
@@ -101,7 +112,11 @@ fn any_other_write_or_deletion_revokes_the_fill_lease() {
         client.check_all("FLUSHALL => OK\nSET source s => OK");
         let token = take_fill_lease(&mut client, "k");
         client.line(write);
-        assert_eq!(client.line(&format!("SET k old LEASE {token}")).to_string(), "nil", "after {write}");
+        assert_eq!(
+            client.line(&format!("SET k old LEASE {token}")).to_string(),
+            "nil",
+            "after {write}"
+        );
     }
 }
 
@@ -124,13 +139,20 @@ fn a_rule_counts_fills_waits_and_refusals() {
     let mut client = server.connect();
     let token = take_fill_lease(&mut client, "k LEASE 600000");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000", "GET k"]);
-    client.check_all(&format!("SET k v LEASE junk => nil\nSET k v PX 800 LEASE {token} => OK"));
+    client.check_all(&format!(
+        "SET k v LEASE junk => nil\nSET k v PX 800 LEASE {token} => OK"
+    ));
     waiters[0].expect(r#"["hit", "v", nil]"#);
     waiters[1].expect(r#""v""#);
     client.advance_clock(799);
     client.check("GET k", "nil");
     let stats = client.line("PREFIX STATS").to_string();
-    for count in [r#""fills", 1,"#, r#""waits", 2,"#, r#""early_refreshes", 1,"#, r#""refused_fills", 1,"#] {
+    for count in [
+        r#""fills", 1,"#,
+        r#""waits", 2,"#,
+        r#""early_refreshes", 1,"#,
+        r#""refused_fills", 1,"#,
+    ] {
         assert!(stats.contains(count), "no {count} in {stats}");
     }
 }
@@ -182,7 +204,11 @@ fn waiters_get_the_value_or_one_after_the_other_the_fill_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
     let first = take_fill_lease(&mut client, "k LEASE 600000");
-    let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000 LEASE 600000"; 4]);
+    let mut waiters = waiting(
+        &server,
+        &mut client,
+        &["GETLEASE k WAIT 600000 LEASE 600000"; 4],
+    );
     client.check(&format!("UNLEASE k {first}"), "1");
     token_in(waiters[0].reply(), r#""miss", nil"#);
     client.check("DEL k", "0");
@@ -235,18 +261,27 @@ fn a_flood_of_misses_costs_bounded_memory_for_a_while() {
     let mut client = server.connect();
     let used_bytes = |client: &mut Client| {
         let info = client.line("INFO memory").text();
-        let bytes = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse::<usize>().ok());
+        let bytes = info
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory:")?.parse::<usize>().ok());
         bytes.expect("used_memory")
     };
     let before = used_bytes(&mut client);
     let key = |number: usize| format!("{number:010000}");
-    let tokens: Vec<String> = (0..KEYS).map(|number| take_fill_lease(&mut client, &key(number))).collect();
+    let tokens: Vec<String> = (0..KEYS)
+        .map(|number| take_fill_lease(&mut client, &key(number)))
+        .collect();
     let added = used_bytes(&mut client) - before;
     assert!((3 << 20..6 << 20).contains(&added), "{added} bytes");
     client.check(&format!("UNLEASE {} {}", key(0), tokens[0]), "0");
-    client.check(&format!("UNLEASE {} {}", key(KEYS - 1), tokens[KEYS - 1]), "1");
+    client.check(
+        &format!("UNLEASE {} {}", key(KEYS - 1), tokens[KEYS - 1]),
+        "1",
+    );
     client.advance_clock(5_000);
-    wait_until("the fill leases are forgotten", || used_bytes(&mut client) < before + (1 << 20));
+    wait_until("the fill leases are forgotten", || {
+        used_bytes(&mut client) < before + (1 << 20)
+    });
 }
 
 #[test]
@@ -254,22 +289,33 @@ fn a_flood_ends_no_fill_lease_of_another_user_or_connection() {
     let server = Server::start_with_stopped_clock(&["--maxmemory", "64mb", "--guard", "yes"]);
     let mut client = server.connect();
     client.check("ACL SETUSER guest on nopass +@all ~public:*", "OK");
-    for (user, read) in [("guest", "GET"), ("guest", "GETLEASE"), ("default", "GET"), ("default", "GETLEASE")]
-    {
+    for (user, read) in [
+        ("guest", "GET"),
+        ("guest", "GETLEASE"),
+        ("default", "GET"),
+        ("default", "GETLEASE"),
+    ] {
         client.check("FLUSHALL", "OK");
-        let mut tokens: Vec<String> =
-            (0..20).map(|number| take_fill_lease(&mut client, &format!("price:{number}"))).collect();
+        let mut tokens: Vec<String> = (0..20)
+            .map(|number| take_fill_lease(&mut client, &format!("price:{number}")))
+            .collect();
         client.check("GET page", "nil");
         let mut flooder = server.connect();
         flooder.check(&format!("AUTH {user} any"), "OK");
         for number in 0..400 {
-            assert!(!flooder.line(&format!("{read} public:{number:016000}")).is_error());
+            assert!(
+                !flooder
+                    .line(&format!("{read} public:{number:016000}"))
+                    .is_error()
+            );
         }
         let mut readers = waiting(&server, &mut client, &["GET page"]);
         client.check("SET page v", "OK");
         readers[0].expect(r#""v""#);
         if user == "guest" {
-            tokens.extend((20..40).map(|number| take_fill_lease(&mut client, &format!("price:{number}"))));
+            tokens.extend(
+                (20..40).map(|number| take_fill_lease(&mut client, &format!("price:{number}"))),
+            );
         }
         for (number, token) in tokens.iter().enumerate() {
             client.check(&format!("SET price:{number} v LEASE {token}"), "OK");

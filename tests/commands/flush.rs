@@ -1,5 +1,5 @@
-//! FLUSHDB, FLUSHALL and SWAPDB, also within transactions and with watched keys. Expected replies are those
-//! of Redis 7.4.
+//! FLUSHDB, FLUSHALL and SWAPDB, also within transactions and with watched keys. Expected replies
+//! are those of Redis 7.4.
 
 use support::client::Client;
 use support::server::both_protocols;
@@ -12,8 +12,12 @@ fn check(script: &str) {
 #[track_caller]
 fn used_memory(client: &mut Client) -> u64 {
     let text = client.line("INFO memory").text();
-    let value = text.lines().find_map(|line| line.strip_prefix("used_memory:"));
-    value.and_then(|bytes| bytes.parse().ok()).unwrap_or_else(|| panic!("no used_memory in\n{text}"))
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"));
+    value
+        .and_then(|bytes| bytes.parse().ok())
+        .unwrap_or_else(|| panic!("no used_memory in\n{text}"))
 }
 
 #[test]
@@ -86,8 +90,8 @@ fn swapdb_keeps_all_keys() {
     );
 }
 
-/// Each case has a first state, a command of another connection, and whether the transaction that watches `k`
-/// runs.
+/// Each case has a first state, a command of another connection, and whether the transaction that
+/// watches `k` runs.
 #[test]
 fn flushes_abort_transactions_only_if_a_watched_key_changes() {
     let cases: &[(&[&str], &str, &str)] = &[

@@ -1,5 +1,5 @@
-//! FUNCTION and FCALL: loading libraries, their restrictions, and calls on every worker. The module `oracle`
-//! compares the error texts with redis-server.
+//! FUNCTION and FCALL: loading libraries, their restrictions, and calls on every worker. The module
+//! `oracle` compares the error texts with redis-server.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -9,14 +9,18 @@ use support::server::{Server, both_protocols};
 #[track_caller]
 fn load(client: &mut Client, name: &str, functions: &[(&str, &str)]) {
     let source = source(name, functions);
-    let reply = client.cmd(&["FUNCTION", "LOAD", "REPLACE", &source]).to_string();
+    let reply = client
+        .cmd(&["FUNCTION", "LOAD", "REPLACE", &source])
+        .to_string();
     assert_eq!(reply, format!("{name:?}"), "{source}");
 }
 
 fn source(name: &str, functions: &[(&str, &str)]) -> String {
     let mut source = format!("#!lua name={name}\n");
     for (name, body) in functions {
-        source.push_str(&format!("redis.register_function('{name}', function(keys, args) {body} end)\n"));
+        source.push_str(&format!(
+            "redis.register_function('{name}', function(keys, args) {body} end)\n"
+        ));
     }
     source
 }
@@ -53,8 +57,7 @@ fn fcall_passes_keys_and_arguments() {
             callback=function(keys) return redis.call('set', keys[1], '1') end}";
         client.cmd(&["FUNCTION", "LOAD", source]);
         client.check("FCALL_RO read 1 k", "\"v\"");
-        let refused =
-            "-ERR Write commands are not allowed from read-only scripts. script: wrong, on @user_function:3.";
+        let refused = "-ERR Write commands are not allowed from read-only scripts. script: wrong, on @user_function:3.";
         client.check("FCALL wrong 1 k", refused);
     });
 }
@@ -86,7 +89,15 @@ fn libraries_have_separate_state() {
             "LOAD",
             "#!lua name=a\nlocal n = 0\nredis.register_function('count', function() n = n + 1 return n end)",
         ]);
-        load(client, "b", &[("peek", "return n"), ("leave", "redis.n = 5"), ("other", "math.n = 5")]);
+        load(
+            client,
+            "b",
+            &[
+                ("peek", "return n"),
+                ("leave", "redis.n = 5"),
+                ("other", "math.n = 5"),
+            ],
+        );
         client.check_all(
             r#"
             FCALL count 0               => 1
@@ -140,8 +151,13 @@ fn a_library_that_fails_to_load_changes_nothing() {
             ),
             ("#!js name=lib\n", "ERR Engine 'js' not found"),
         ] {
-            let reply = client.cmd(&["FUNCTION", "LOAD", "REPLACE", source]).to_string();
-            assert!(reply.starts_with(&format!("-{expected}")), "{source}\n{reply}");
+            let reply = client
+                .cmd(&["FUNCTION", "LOAD", "REPLACE", source])
+                .to_string();
+            assert!(
+                reply.starts_with(&format!("-{expected}")),
+                "{source}\n{reply}"
+            );
             client.check("FCALL f 0", "1");
         }
         let again = source("lib", &[("g", "return 2")]);
@@ -151,7 +167,8 @@ fn a_library_that_fails_to_load_changes_nothing() {
         );
         let stats = client.line("FUNCTION STATS").to_string();
         assert!(
-            stats.contains("\"libraries_count\"") && stats.ends_with("1]]]") || stats.contains("1}"),
+            stats.contains("\"libraries_count\"") && stats.ends_with("1]]]")
+                || stats.contains("1}"),
             "{stats}"
         );
     });
@@ -162,7 +179,11 @@ fn libraries_are_listed_deleted_and_counted() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     load(&mut client, "beta", &[("b", "return 2")]);
-    load(&mut client, "alpha", &[("a", "return 1"), ("c", "return 3")]);
+    load(
+        &mut client,
+        "alpha",
+        &[("a", "return 1"), ("c", "return 3")],
+    );
     client.check_all(
         r#"
         FUNCTION LIST LIBRARYNAME AL* => [["library_name", "alpha", "engine", "LUA", "functions", [["name", "a", "description", nil, "flags", []], ["name", "c", "description", nil, "flags", []]]]]
@@ -178,7 +199,11 @@ fn libraries_are_listed_deleted_and_counted() {
     let help = client.line("FUNCTION HELP");
     assert!(help.items().len() > 10, "{help}");
     let info = client.line("INFO memory").text();
-    for field in ["number_of_functions:1\r", "number_of_libraries:1\r", "used_memory_functions:"] {
+    for field in [
+        "number_of_functions:1\r",
+        "number_of_libraries:1\r",
+        "used_memory_functions:",
+    ] {
         assert!(info.contains(field), "{field} in {info}");
     }
 }
@@ -189,7 +214,9 @@ fn function_restore_follows_its_policy() {
     let mut client = server.connect();
     load(&mut client, "one", &[("f", "return 1")]);
     load(&mut client, "two", &[("g", "return 2")]);
-    let Frame::Bulk(payload) = client.cmd(&["FUNCTION", "DUMP"]) else { panic!("no payload") };
+    let Frame::Bulk(payload) = client.cmd(&["FUNCTION", "DUMP"]) else {
+        panic!("no payload")
+    };
     let restore = |words: &[&str]| {
         let mut command = vec![b"FUNCTION".to_vec(), b"RESTORE".to_vec(), payload.clone()];
         command.extend(words.iter().map(|word| word.as_bytes().to_vec()));
@@ -198,7 +225,10 @@ fn function_restore_follows_its_policy() {
     let ordinary = restore(&[]);
     let replace = restore(&["REPLACE"]);
     let flush = restore(&["FLUSH"]);
-    assert_eq!(client.cmd(&ordinary).to_string(), "-ERR Library one already exists");
+    assert_eq!(
+        client.cmd(&ordinary).to_string(),
+        "-ERR Library one already exists"
+    );
     load(&mut client, "one", &[("f", "return 10")]);
     load(&mut client, "three", &[("h", "return 3")]);
     assert_eq!(client.cmd(&replace).to_string(), "OK");
@@ -208,10 +238,20 @@ fn function_restore_follows_its_policy() {
     client.check("FUNCTION DELETE one", "OK");
     load(&mut client, "four", &[("F", "return 4")]);
     client.check("FUNCTION DELETE two", "OK");
-    assert_eq!(client.cmd(&ordinary).to_string(), "-ERR Function f already exists");
+    assert_eq!(
+        client.cmd(&ordinary).to_string(),
+        "-ERR Function f already exists"
+    );
     client.check_all("FCALL f 0 => 4\nFCALL g 0 => -ERR Function not found");
-    let cut = [b"FUNCTION".as_slice(), b"RESTORE", &payload[..payload.len() - 1]];
-    assert_eq!(client.cmd(&cut).to_string(), "-ERR DUMP payload version or checksum are wrong");
+    let cut = [
+        b"FUNCTION".as_slice(),
+        b"RESTORE",
+        &payload[..payload.len() - 1],
+    ];
+    assert_eq!(
+        client.cmd(&cut).to_string(),
+        "-ERR DUMP payload version or checksum are wrong"
+    );
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! Geospatial commands, with every option and error. Expected replies are those of redis-server 7.0.
+//! Geospatial commands, with every option and error. Expected replies are those of redis-server
+//! 7.0.
 
 use support::server::both_protocols;
 
-/// Runs a script over both protocols, each time on an empty server. A bar separates the replies of RESP2 and
-/// RESP3 where they differ.
+/// Runs a script over both protocols, each time on an empty server. A bar separates the replies of
+/// RESP2 and RESP3 where they differ.
 #[track_caller]
 fn check(script: &str) {
     both_protocols(&[], |_, client| {
@@ -11,7 +12,9 @@ fn check(script: &str) {
         let chosen = |line: &str| match line.split_once(" | ") {
             Some((resp2, _)) if !is_resp3 => resp2.to_owned(),
             Some((resp2, resp3)) => {
-                let command = resp2.split_once(" => ").map_or(resp2, |(command, _)| command);
+                let command = resp2
+                    .split_once(" => ")
+                    .map_or(resp2, |(command, _)| command);
                 format!("{command} => {resp3}")
             }
             None => line.to_owned(),

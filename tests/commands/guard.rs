@@ -1,4 +1,5 @@
-//! GUARD makes readers wait for a fill, and changes no reply. Under REFRESH, filled values are also refreshed early.
+//! GUARD makes readers wait for a fill, and changes no reply. Under REFRESH, filled values are also
+//! refreshed early.
 //!
 //! The clock stands still, so a reader that waits does so until the test ends its wait.
 
@@ -30,11 +31,17 @@ fn load(client: &mut Client, cost_ms: u64, write: &str) {
 fn later_readers_wait_for_the_fill() {
     let (server, mut loader, mut other) = start(GUARD);
     other.check("SET present p", "OK");
-    for (miss, fill) in
-        [("GET k", "SETEX k 60 v"), ("MGET k", "SET k v NX PX 60000"), ("GETEX k", "MSET k v")]
-    {
+    for (miss, fill) in [
+        ("GET k", "SETEX k 60 v"),
+        ("MGET k", "SET k v NX PX 60000"),
+        ("GETEX k", "MSET k v"),
+    ] {
         loader.line(miss);
-        let mut readers = waiting(&server, &mut other, &["GET k", "GETEX k EX 60", "MGET present k missing"]);
+        let mut readers = waiting(
+            &server,
+            &mut other,
+            &["GET k", "GETEX k EX 60", "MGET present k missing"],
+        );
         loader.check("GET k", "nil");
         other.check(fill, "OK");
         readers[0].expect(r#""v""#);
@@ -121,7 +128,8 @@ fn one_reader_refreshes_a_filled_value_early() {
     other.check("EVAL return(redis.call('GET',KEYS[1])) 1 k", r#""old""#);
     loader.check("GET k", "nil");
     other.check_all("GET k => \"old\"\nMGET k => [\"old\"]\nEXISTS k => 0");
-    loader.check_all("SET k new NX EX 10 => OK\nSETNX k newer => 0\nEXISTS k => 1\nGET k => \"new\"");
+    loader
+        .check_all("SET k new NX EX 10 => OK\nSETNX k newer => 0\nEXISTS k => 1\nGET k => \"new\"");
 }
 
 #[test]
@@ -158,7 +166,11 @@ fn only_an_unconditional_fill_is_refreshed_early() {
             assert!(!loader.line(write).is_error(), "{write}");
         }
         other.advance_clock(9_999);
-        assert_eq!(other.line("GET k").to_string(), r#""v""#, "after {writes:?}");
+        assert_eq!(
+            other.line("GET k").to_string(),
+            r#""v""#,
+            "after {writes:?}"
+        );
         other.check("SET k taken NX", "nil");
         other.advance_clock(20_000);
     }
@@ -203,7 +215,14 @@ fn no_key_is_missing_early_without_refresh() {
 fn a_write_after_a_deletion_keeps_its_ttl() {
     for rule in [GUARD, REFRESH] {
         let (_server, mut first, mut second) = start(rule);
-        for deletion in ["DEL k", "GETDEL k", "EXPIRE k -1", "PURGE PREFIX k", "PURGE TAG t", "FLUSHDB"] {
+        for deletion in [
+            "DEL k",
+            "GETDEL k",
+            "EXPIRE k -1",
+            "PURGE PREFIX k",
+            "PURGE TAG t",
+            "FLUSHDB",
+        ] {
             first.check("GET k", "nil");
             first.line(deletion);
             second.check_all("SET k v EX 1440 TAGS 1 t => OK\nTTL k => 1440\nDEL k => 1");
@@ -215,8 +234,13 @@ fn a_write_after_a_deletion_keeps_its_ttl() {
 fn run_histories(rule: [&str; 2]) -> Result<usize, String> {
     let server = Server::start_with_stopped_clock(&rule);
     let advance_clock = |ms| server.connect().advance_clock(ms);
-    let target = Target { connect: &|| server.connect(), advance_clock: Some(&advance_clock) };
-    (0..40).map(|number| guard_histories::run(&target, nightly::seed() + number)).sum()
+    let target = Target {
+        connect: &|| server.connect(),
+        advance_clock: Some(&advance_clock),
+    };
+    (0..40)
+        .map(|number| guard_histories::run(&target, nightly::seed() + number))
+        .sum()
 }
 
 #[test]
@@ -232,8 +256,13 @@ fn the_histories_notice_an_early_refresh() {
 
 #[test]
 fn redis_agrees_with_the_model_of_the_histories() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
-    let target = Target { connect: &|| redis.connect(), advance_clock: None };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
+    let target = Target {
+        connect: &|| redis.connect(),
+        advance_clock: None,
+    };
     for seed in 0..10 {
         assert_eq!(guard_histories::run(&target, seed), Ok(0));
     }

@@ -1,5 +1,5 @@
-//! Hash commands, with every option and error. Expected replies are those of Redis 7.4, and of Redis 8.0 for
-//! HGETEX, HSETEX and HGETDEL.
+//! Hash commands, with every option and error. Expected replies are those of Redis 7.4, and of
+//! Redis 8.0 for HGETEX, HSETEX and HGETDEL.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,9 @@ use support::server::{both_protocols, wait_until};
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]
 fn check(script: &str) {
-    both_protocols(&[], |_, client| client.check_all(&in_protocol(client, script)));
+    both_protocols(&[], |_, client| {
+        client.check_all(&in_protocol(client, script))
+    });
 }
 
 /// A script or an expected reply, with the maps of HGETALL in the form of the protocol.
@@ -173,10 +175,16 @@ fn other_types_are_refused() {
     both_protocols(&[], |_, client| {
         client.check("SET s v", "OK");
         for command in commands {
-            client.check(command, "-WRONGTYPE Operation against a key holding the wrong kind of value");
+            client.check(
+                command,
+                "-WRONGTYPE Operation against a key holding the wrong kind of value",
+            );
         }
         client.check("HSET h a 1", "1");
-        client.check("GET h", "-WRONGTYPE Operation against a key holding the wrong kind of value");
+        client.check(
+            "GET h",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value",
+        );
         client.check("SET h v", "OK");
         client.check("TYPE h", "string");
     });
@@ -227,16 +235,25 @@ fn hrandfield_returns_random_fields() {
         client.check("HRANDFIELD h 0", "[]");
         client.check("HRANDFIELD h 5", "[\"a\"]");
         client.check("HRANDFIELD h -3", "[\"a\", \"a\", \"a\"]");
-        let pair = if client.is_resp3() { "[[\"a\", \"1\"]]" } else { "[\"a\", \"1\"]" };
+        let pair = if client.is_resp3() {
+            "[[\"a\", \"1\"]]"
+        } else {
+            "[\"a\", \"1\"]"
+        };
         client.check("HRANDFIELD h 2 withvalues", pair);
         client.check("HRANDFIELD h -1 WITHVALUES", pair);
-        client.check("HRANDFIELD h x", "-ERR value is not an integer or out of range");
+        client.check(
+            "HRANDFIELD h x",
+            "-ERR value is not an integer or out of range",
+        );
         client.check("HRANDFIELD h 1 x", "-ERR syntax error");
         client.check("HRANDFIELD h 1 WITHVALUES x", "-ERR syntax error");
-        let between =
-            "-ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
+        let between = "-ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
         client.check("HRANDFIELD h -9223372036854775808", between);
-        client.check("HRANDFIELD h -9223372036854770000 WITHVALUES", "-ERR value is out of range");
+        client.check(
+            "HRANDFIELD h -9223372036854770000 WITHVALUES",
+            "-ERR value is out of range",
+        );
         for fields in [4, 5, 40] {
             client.line("DEL h");
             for number in 0..fields {
@@ -244,9 +261,13 @@ fn hrandfield_returns_random_fields() {
             }
             for count in [1, 2, fields - 1] {
                 let frame = client.line(&format!("HRANDFIELD h {count}"));
-                let seen: BTreeSet<String> = frame.items().iter().map(|field| field.text()).collect();
+                let seen: BTreeSet<String> =
+                    frame.items().iter().map(|field| field.text()).collect();
                 assert_eq!(seen.len(), count);
-                assert_eq!(client.line(&format!("HRANDFIELD h -{count}")).items().len(), count);
+                assert_eq!(
+                    client.line(&format!("HRANDFIELD h -{count}")).items().len(),
+                    count
+                );
             }
         }
     });
@@ -259,11 +280,20 @@ fn hscan_returns_all_fields() {
         client.check("HSCAN none 0 x", "[\"0\", []]");
         client.check("HSCAN none x", "-ERR invalid cursor");
         client.check("HSET h a 1 b 2 ab 3", "3");
-        client.check("HSCAN h 0", "[\"0\", [\"a\", \"1\", \"b\", \"2\", \"ab\", \"3\"]]");
-        client.check("HSCAN h 0 COUNT 1 MATCH a*", "[\"0\", [\"a\", \"1\", \"ab\", \"3\"]]");
+        client.check(
+            "HSCAN h 0",
+            "[\"0\", [\"a\", \"1\", \"b\", \"2\", \"ab\", \"3\"]]",
+        );
+        client.check(
+            "HSCAN h 0 COUNT 1 MATCH a*",
+            "[\"0\", [\"a\", \"1\", \"ab\", \"3\"]]",
+        );
         client.check("HSCAN h 0 NOVALUES", "[\"0\", [\"a\", \"b\", \"ab\"]]");
         client.check("HSCAN h 0 COUNT 0", "-ERR syntax error");
-        client.check("HSCAN h 0 COUNT x", "-ERR value is not an integer or out of range");
+        client.check(
+            "HSCAN h 0 COUNT x",
+            "-ERR value is not an integer or out of range",
+        );
         client.check("HSCAN h 0 MATCH", "-ERR syntax error");
         client.check("HSCAN h 0 TYPE hash", "-ERR syntax error");
         for number in 0..2000 {
@@ -494,14 +524,18 @@ fn expired_fields_are_removed() {
         }
         client.check("HPEXPIRE emptied 1 FIELDS 3 a b c", "[1, 1, 1]");
         client.advance_clock(2);
-        wait_until("fields have expired", || client.line("HLEN table").integer() == 3);
+        wait_until("fields have expired", || {
+            client.line("HLEN table").integer() == 3
+        });
         client.check("HGET table a", "nil");
         client.check("HMGET packed a b c", "[nil, nil, \"3\"]");
         client.check("HGETALL packed", &in_protocol(client, "{\"c\": \"3\"}"));
         client.check("HSETNX packed a new", "1");
         client.check("HTTL packed FIELDS 2 a b", "[-1, -2]");
         client.check("HLEN packed", "2");
-        wait_until("the key is removed", || client.line("EXISTS emptied").integer() == 0);
+        wait_until("the key is removed", || {
+            client.line("EXISTS emptied").integer() == 0
+        });
         client.check("HGETDEL table FIELDS 3 a c d", "[nil, \"3\", \"4\"]");
         client.check("HGETALL table", &in_protocol(client, "{\"e\": \"5\"}"));
         client.check("DBSIZE", "2");

@@ -53,20 +53,33 @@ fn lookups() -> impl Iterator<Item = (&'static str, [i64; 2])> {
 /// Hits and misses in a reply to INFO.
 fn of_info(info: &Frame) -> [i64; 2] {
     let text = info.text();
-    ["keyspace_hits:", "keyspace_misses:"]
-        .map(|name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect("a count"))
+    ["keyspace_hits:", "keyspace_misses:"].map(|name| {
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.parse().ok())
+            .expect("a count")
+    })
 }
 
 /// Hits and misses of a row in a reply to PREFIX STATS.
 fn of_prefix(stats: &Frame, prefix: &str) -> [i64; 2] {
     let mut rows = stats.items().iter().map(Frame::pairs);
-    let Some(row) = rows.find(|row| row[0].1.text() == prefix) else { return [0, 0] };
-    ["hits", "misses"].map(|name| row.iter().find(|(known, _)| known.text() == name).expect(name).1.integer())
+    let Some(row) = rows.find(|row| row[0].1.text() == prefix) else {
+        return [0, 0];
+    };
+    ["hits", "misses"].map(|name| {
+        row.iter()
+            .find(|(known, _)| known.text() == name)
+            .expect(name)
+            .1
+            .integer()
+    })
 }
 
 #[test]
 fn the_table_has_the_counts_of_redis() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     let mut client = redis.connect();
     let mut wrong = Vec::new();
     for (request, expected) in lookups() {
@@ -92,11 +105,18 @@ fn info_rules_and_sampled_prefixes_agree() {
     run("PREFIX SET k");
     let mut wrong = Vec::new();
     for (request, expected) in lookups() {
-        for line in KEYS.into_iter().chain(["CONFIG RESETSTAT", "PREFIX RESETSTAT", request]) {
+        for line in KEYS
+            .into_iter()
+            .chain(["CONFIG RESETSTAT", "PREFIX RESETSTAT", request])
+        {
             run(line);
         }
         let stats = run("PREFIX STATS");
-        let counts = [of_info(&run("INFO stats")), of_prefix(&stats, "k"), of_prefix(&stats, "k:")];
+        let counts = [
+            of_info(&run("INFO stats")),
+            of_prefix(&stats, "k"),
+            of_prefix(&stats, "k:"),
+        ];
         if counts != [expected; 3] {
             wrong.push((request, counts));
         }
@@ -109,7 +129,10 @@ fn a_read_that_waits_for_a_fill_counts_once() {
     let server = Server::start_with_stopped_clock(&["--guard", "yes"]);
     let mut loader = server.connect();
     let counts = |client: &mut Client| {
-        [of_info(&client.line("INFO stats")), of_prefix(&client.line("PREFIX STATS"), "")]
+        [
+            of_info(&client.line("INFO stats")),
+            of_prefix(&client.line("PREFIX STATS"), ""),
+        ]
     };
     loader.check("SET k:present v", "OK");
     loader.line("GETLEASE k:1 LEASE 60000");

@@ -1,4 +1,5 @@
-//! Reads of hot keys share the lock of their shard, and still see and record all that other reads do.
+//! Reads of hot keys share the lock of their shard, and still see and record all that other reads
+//! do.
 
 use std::sync::mpsc::channel;
 use std::thread;
@@ -14,8 +15,14 @@ use support::server::Server;
 
 /// Reads after which a key is hot: three raise its frequency, and the fourth changes nothing.
 const WARMING_READS: usize = 4;
-const WRITES: [&str; 6] =
-    ["SET string v", "SET other w", "HSET hash f v", "SADD set m", "RPUSH list e", "ZADD zset 1 m"];
+const WRITES: [&str; 6] = [
+    "SET string v",
+    "SET other w",
+    "HSET hash f v",
+    "SADD set m",
+    "RPUSH list e",
+    "ZADD zset 1 m",
+];
 const READS: [&str; 16] = [
     "GET string",
     "STRLEN string",
@@ -42,7 +49,8 @@ fn warm(server: &mut EmbeddedServer, read: &str) -> Frame {
     server.line(read)
 }
 
-/// Each server hashes keys differently. In one of 256, two given keys replace each other among a worker's hot keys.
+/// Each server hashes keys differently. In one of 256, two given keys replace each other among a
+/// worker's hot keys.
 fn server_that_remembers(keys: &[&str]) -> EmbeddedServer {
     loop {
         let server = EmbeddedServer::with_manual_clock(Config::default());
@@ -63,7 +71,9 @@ fn read_beside_another_reader(server: &mut EmbeddedServer, read: &str) -> Frame 
     let (locked, has_locked) = channel();
     let (ended, has_ended) = channel();
     let reader = thread::spawn(move || {
-        let guards: Vec<_> = (0..keyspace.shards()).map(|shard| keyspace.lock_shared(shard)).collect();
+        let guards: Vec<_> = (0..keyspace.shards())
+            .map(|shard| keyspace.lock_shared(shard))
+            .collect();
         locked.send(()).expect("the test waits");
         let outcome = has_ended.recv_timeout(Duration::from_secs(30));
         drop(guards);
@@ -73,7 +83,11 @@ fn read_beside_another_reader(server: &mut EmbeddedServer, read: &str) -> Frame 
     let reply = server.line(read);
     // The reader is gone if the read has waited for it.
     let _ = ended.send(());
-    assert_eq!(reader.join().expect("the reader ends"), Ok(()), "{read} has waited for another reader");
+    assert_eq!(
+        reader.join().expect("the reader ends"),
+        Ok(()),
+        "{read} has waited for another reader"
+    );
     reply
 }
 
@@ -86,13 +100,19 @@ fn reads_of_hot_keys_do_not_wait_for_other_readers() {
         }
         for read in READS.into_iter().chain(["GET hash", "HGET string f"]) {
             let expected = warm(&mut server, read);
-            assert_eq!(read_beside_another_reader(&mut server, read), expected, "{read}");
+            assert_eq!(
+                read_beside_another_reader(&mut server, read),
+                expected,
+                "{read}"
+            );
         }
     }
     let specs = registry::table().all().iter().map(|command| command.spec);
     for spec in specs.filter(|spec| spec.shares_locks) {
         assert!(
-            READS.iter().any(|read| read.starts_with(&format!("{} ", spec.name.to_uppercase()))),
+            READS
+                .iter()
+                .any(|read| read.starts_with(&format!("{} ", spec.name.to_uppercase()))),
             "{}",
             spec.name
         );
@@ -127,7 +147,12 @@ fn readers_of_hot_keys_see_each_write_as_a_whole() {
     // The keys lie in shards on both sides of the first 64.
     let server = Server::start(&["--threads", "3", "--shards", "256"]);
     let keys = ["a", "b", "c", "d", "e", "f"];
-    let write = |number: usize| format!("MSET {}", keys.map(|key| format!("{key} {number}")).join(" "));
+    let write = |number: usize| {
+        format!(
+            "MSET {}",
+            keys.map(|key| format!("{key} {number}")).join(" ")
+        )
+    };
     let mut writer = server.connect();
     writer.check(&write(0), "OK");
     let read = || {
@@ -135,9 +160,15 @@ fn readers_of_hot_keys_see_each_write_as_a_whole() {
         let mut last = 0;
         while last < WRITES_COUNT {
             let reply = client.line(&format!("MGET {}", keys.join(" ")));
-            let seen: Vec<usize> =
-                reply.items().iter().map(|item| item.text().parse().expect("a number")).collect();
-            assert!(seen[0] >= last && seen.iter().all(|number| *number == seen[0]), "{seen:?} after {last}");
+            let seen: Vec<usize> = reply
+                .items()
+                .iter()
+                .map(|item| item.text().parse().expect("a number"))
+                .collect();
+            assert!(
+                seen[0] >= last && seen.iter().all(|number| *number == seen[0]),
+                "{seen:?} after {last}"
+            );
             last = seen[0];
         }
     };

@@ -1,4 +1,5 @@
-//! HyperLogLog commands: counting, merging and invalid values. Expected replies are those of Redis 7.4.
+//! HyperLogLog commands: counting, merging and invalid values. Expected replies are those of Redis
+//! 7.4.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -53,7 +54,11 @@ fn pfadd_and_pfcount_ignore_duplicates() {
     both_protocols(&[], |_, client| {
         client.check("PFADD k a", "1");
         let registers = client.line("PFDEBUG GETREG k");
-        let raised = registers.items().iter().filter(|register| **register != Frame::Integer(0)).count();
+        let raised = registers
+            .items()
+            .iter()
+            .filter(|register| **register != Frame::Integer(0))
+            .count();
         assert_eq!((registers.items().len(), raised), (16384, 1));
     });
 }
@@ -152,7 +157,9 @@ fn the_count_is_cached_until_the_value_changes() {
 
 #[test]
 fn values_equal_those_of_redis() {
-    let Some(theirs) = Server::start_redis(&[]) else { return };
+    let Some(theirs) = Server::start_redis(&[]) else {
+        return;
+    };
     let ours = Server::start(&[]);
     let mut our = ours.connect();
     let mut their = theirs.connect();
@@ -164,8 +171,14 @@ fn values_equal_those_of_redis() {
     let words = |line: String| -> Vec<String> { line.split(' ').map(str::to_owned).collect() };
     for step in 0..400 {
         let key = ["a{t}", "b{t}", "c{t}"][step % 3];
-        let elements: Vec<String> = (0..step % 20).map(|at| (step * 7 + at * at).to_string()).collect();
-        both(&words(format!("PFADD {key} {}", elements.join(" ")).trim_end().to_owned()));
+        let elements: Vec<String> = (0..step % 20)
+            .map(|at| (step * 7 + at * at).to_string())
+            .collect();
+        both(&words(
+            format!("PFADD {key} {}", elements.join(" "))
+                .trim_end()
+                .to_owned(),
+        ));
         if step % 10 == 0 {
             both(&words("PFMERGE d{t} a{t} b{t}".to_owned()));
             both(&words("PFCOUNT a{t} b{t} c{t}".to_owned()));

@@ -1,5 +1,5 @@
-//! Introspection: INFO, SLOWLOG, LATENCY, MEMORY, ACL, MODULE, DEBUG and similar commands, and commands that
-//! are not supported.
+//! Introspection: INFO, SLOWLOG, LATENCY, MEMORY, ACL, MODULE, DEBUG and similar commands, and
+//! commands that are not supported.
 //!
 //! DEBUG SLEEP serves as a slow command, because it takes at least the given time on any machine.
 
@@ -17,14 +17,21 @@ fn check(script: &str) {
 #[track_caller]
 fn info(client: &mut Client, section: &str, field: &str) -> String {
     let text = client.cmd(&["INFO", section]).text();
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("no {field} in\n{text}")).to_owned()
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value
+        .unwrap_or_else(|| panic!("no {field} in\n{text}"))
+        .to_owned()
 }
 
 /// The value of `name` in a map reply. Panics if it is missing.
 #[track_caller]
 fn value(reply: &Frame, name: &str) -> Frame {
-    let found = reply.pairs().into_iter().find(|(key, _)| key.text() == name);
+    let found = reply
+        .pairs()
+        .into_iter()
+        .find(|(key, _)| key.text() == name);
     found.unwrap_or_else(|| panic!("no {name} in {reply}")).1
 }
 
@@ -32,7 +39,10 @@ fn value(reply: &Frame, name: &str) -> Frame {
 fn slowlog_keeps_the_newest_commands_in_short_form() {
     both_protocols(&[], |_, client| {
         client.check("SLOWLOG RESET", "OK");
-        client.check("CONFIG SET slowlog-log-slower-than 100000 slowlog-max-len 2", "OK");
+        client.check(
+            "CONFIG SET slowlog-log-slower-than 100000 slowlog-max-len 2",
+            "OK",
+        );
         client.check("CLIENT SETNAME sleeper", "OK");
         for seconds in ["0.11", "0.12", "0.13"] {
             client.check(&format!("DEBUG SLEEP {seconds}"), "OK");
@@ -41,15 +51,38 @@ fn slowlog_keeps_the_newest_commands_in_short_form() {
         client.check("SLOWLOG LEN", "2");
         let entries = client.line("SLOWLOG GET");
         let newest = entries.items()[0].items();
-        assert_eq!(newest[3].items().iter().map(Frame::text).collect::<Vec<_>>(), ["DEBUG", "SLEEP", "0.13"]);
-        // Durations come from the processor's counter, whose rate each process estimates at its start.
-        assert!(newest[2].integer() >= 129_000 && newest[1].integer() > 1_700_000_000, "{entries}");
-        assert!(newest[4].text().starts_with("127.0.0.1:") && newest[5].text() == "sleeper", "{entries}");
-        assert_eq!(newest[0].integer(), entries.items()[1].items()[0].integer() + 1);
+        assert_eq!(
+            newest[3]
+                .items()
+                .iter()
+                .map(Frame::text)
+                .collect::<Vec<_>>(),
+            ["DEBUG", "SLEEP", "0.13"]
+        );
+        // Durations come from the processor's counter, whose rate each process estimates at its
+        // start.
+        assert!(
+            newest[2].integer() >= 129_000 && newest[1].integer() > 1_700_000_000,
+            "{entries}"
+        );
+        assert!(
+            newest[4].text().starts_with("127.0.0.1:") && newest[5].text() == "sleeper",
+            "{entries}"
+        );
+        assert_eq!(
+            newest[0].integer(),
+            entries.items()[1].items()[0].integer() + 1
+        );
         assert_eq!(client.line("SLOWLOG GET 1").items().len(), 1);
         assert_eq!(client.line("SLOWLOG GET -1").items().len(), 2);
-        client.check("SLOWLOG GET -2", "-ERR count should be greater than or equal to -1");
-        client.check("SLOWLOG GET x", "-ERR count should be greater than or equal to -1");
+        client.check(
+            "SLOWLOG GET -2",
+            "-ERR count should be greater than or equal to -1",
+        );
+        client.check(
+            "SLOWLOG GET x",
+            "-ERR count should be greater than or equal to -1",
+        );
         client.check(
             "SLOWLOG GET 1 2",
             "-ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
@@ -65,14 +98,23 @@ fn slowlog_keeps_the_newest_commands_in_short_form() {
         client.cmd(&words);
         let args = client.line("SLOWLOG GET 1").items()[0].items()[3].clone();
         assert_eq!(args.items().len(), 32);
-        assert_eq!(args.items()[1].text(), format!("{}... (72 more bytes)", &long[..128]));
+        assert_eq!(
+            args.items()[1].text(),
+            format!("{}... (72 more bytes)", &long[..128])
+        );
         assert_eq!(args.items()[31].text(), "... (9 more arguments)");
         client.line("AUTH pa55word");
         client.line("HELLO 9 AUTH me pa55word");
         client.line("CONFIG SET slowlog-max-len 20 requirepass pa55word requirepass pa55word");
         let shown = client.line("SLOWLOG GET").to_string();
-        assert!(shown.contains("(redacted)") && !shown.contains("pa55word"), "{shown}");
-        client.check("CONFIG SET slowlog-log-slower-than 10000 slowlog-max-len 128", "OK");
+        assert!(
+            shown.contains("(redacted)") && !shown.contains("pa55word"),
+            "{shown}"
+        );
+        client.check(
+            "CONFIG SET slowlog-log-slower-than 10000 slowlog-max-len 128",
+            "OK",
+        );
         assert!(client.line("SLOWLOG HELP").items().len() > 4);
     });
 }
@@ -85,18 +127,37 @@ fn latency_events_are_recorded_above_the_threshold() {
         client.check("DEBUG SLEEP 0.11", "OK");
         client.check("LATENCY LATEST", "[]");
         client.check("LATENCY HISTORY command", "[]");
-        client.check("LATENCY GRAPH command", "-ERR No samples available for event 'command'");
-        assert!(client.line("LATENCY DOCTOR").text().contains("latency-monitor-threshold"));
+        client.check(
+            "LATENCY GRAPH command",
+            "-ERR No samples available for event 'command'",
+        );
+        assert!(
+            client
+                .line("LATENCY DOCTOR")
+                .text()
+                .contains("latency-monitor-threshold")
+        );
         client.check("CONFIG SET latency-monitor-threshold 100", "OK");
         client.check("DEBUG SLEEP 0.11", "OK");
         // No further event is recorded, however slow the machine is.
         client.check("CONFIG SET latency-monitor-threshold 0", "OK");
         let latest = client.line("LATENCY LATEST");
-        let event = latest.items().iter().map(Frame::items).find(|event| event[0].text() == "command");
+        let event = latest
+            .items()
+            .iter()
+            .map(Frame::items)
+            .find(|event| event[0].text() == "command");
         let event = event.unwrap_or_else(|| panic!("{latest}"));
-        assert!(event[2].integer() >= 110 && event[3].integer() >= event[2].integer(), "{latest}");
+        assert!(
+            event[2].integer() >= 110 && event[3].integer() >= event[2].integer(),
+            "{latest}"
+        );
         let history = client.line("LATENCY HISTORY command");
-        assert_eq!(history.items().last().map(Frame::items), Some(&event[1..3]), "{history}");
+        assert_eq!(
+            history.items().last().map(Frame::items),
+            Some(&event[1..3]),
+            "{history}"
+        );
         assert!(client.line("LATENCY GRAPH command").text().contains('#'));
         assert!(client.line("LATENCY DOCTOR").text().contains("SLOWLOG GET"));
         client.check("LATENCY RESET nosuch", "0");
@@ -118,19 +179,35 @@ fn eviction_is_a_latency_event() {
     client.check("CONFIG SET latency-monitor-threshold 1", "OK");
     client.check(&format!("SET large {}", "x".repeat(8 << 20)), "OK");
     let history = client.line("LATENCY HISTORY eviction-cycle");
-    assert!(!history.items().is_empty(), "some 60,000 keys went in less than a millisecond");
-    assert!(client.line("LATENCY DOCTOR").text().contains("eviction-cycle"));
+    assert!(
+        !history.items().is_empty(),
+        "some 60,000 keys went in less than a millisecond"
+    );
+    assert!(
+        client
+            .line("LATENCY DOCTOR")
+            .text()
+            .contains("eviction-cycle")
+    );
 }
 
 #[test]
 fn histograms_count_up_to_powers_of_two() {
     both_protocols(&[], |_, client| {
         client.check("CONFIG RESETSTAT", "OK");
-        assert!(client.line("LATENCY HISTOGRAM get nosuch").pairs().is_empty());
+        assert!(
+            client
+                .line("LATENCY HISTOGRAM get nosuch")
+                .pairs()
+                .is_empty()
+        );
         for _ in 0..10 {
             client.check("GET k", "nil");
         }
-        client.check("CONFIG GET nosuch", if client.is_resp3() { "{}" } else { "[]" });
+        client.check(
+            "CONFIG GET nosuch",
+            if client.is_resp3() { "{}" } else { "[]" },
+        );
         let all = client.line("LATENCY HISTOGRAM");
         for reply in [client.line("LATENCY HISTOGRAM get"), all] {
             let get = value(&reply, "get");
@@ -139,10 +216,15 @@ fn histograms_count_up_to_powers_of_two() {
             assert_eq!(buckets[buckets.len() - 1].1.integer(), 10);
             for pair in buckets.windows(2) {
                 assert!(
-                    pair[0].0.integer() < pair[1].0.integer() && pair[0].1.integer() < pair[1].1.integer()
+                    pair[0].0.integer() < pair[1].0.integer()
+                        && pair[0].1.integer() < pair[1].1.integer()
                 );
             }
-            assert!(buckets.iter().all(|(bound, _)| (bound.integer() as u64).is_power_of_two()));
+            assert!(
+                buckets
+                    .iter()
+                    .all(|(bound, _)| (bound.integer() as u64).is_power_of_two())
+            );
         }
         // A command with subcommands has one histogram for all of them.
         let config = client.line("LATENCY HISTOGRAM config");
@@ -177,12 +259,28 @@ fn memory_usage_and_stats_return_bytes() {
         assert!(value(&stats, "allocator.resident").integer() > 100_000);
         assert!(value(&value(&stats, "db.0"), "overhead.hashtable.main").integer() > 0);
         let fragmentation = value(&stats, "fragmentation").to_string();
-        for ratio in [info(client, "memory", "mem_fragmentation_ratio"), fragmentation] {
+        for ratio in [
+            info(client, "memory", "mem_fragmentation_ratio"),
+            fragmentation,
+        ] {
             let ratio: f64 = ratio.trim_matches([',', '"']).parse().expect("a number");
-            assert!((0.1..1.5).contains(&ratio), "{ratio} on an almost empty server");
+            assert!(
+                (0.1..1.5).contains(&ratio),
+                "{ratio} on an almost empty server"
+            );
         }
-        assert!(client.line("MEMORY DOCTOR").text().contains("too little data"));
-        assert!(client.line("MEMORY MALLOC-STATS").text().contains("jemalloc"));
+        assert!(
+            client
+                .line("MEMORY DOCTOR")
+                .text()
+                .contains("too little data")
+        );
+        assert!(
+            client
+                .line("MEMORY MALLOC-STATS")
+                .text()
+                .contains("jemalloc")
+        );
         assert!(client.line("MEMORY HELP").items().len() > 4);
     });
 }
@@ -206,12 +304,28 @@ fn time_role_lolwut_and_similar_commands() {
     );
     both_protocols(&[], |_, client| {
         let time = client.line("TIME");
-        let [seconds, microseconds] = time.items() else { panic!("{time}") };
+        let [seconds, microseconds] = time.items() else {
+            panic!("{time}")
+        };
         let seconds: i64 = seconds.text().parse().expect("seconds");
-        assert!(microseconds.text().parse::<u32>().is_ok_and(|us| us < 1_000_000), "{time}");
+        assert!(
+            microseconds
+                .text()
+                .parse::<u32>()
+                .is_ok_and(|us| us < 1_000_000),
+            "{time}"
+        );
         let saved = client.line("LASTSAVE").integer();
-        assert!((seconds - 600..=seconds).contains(&saved), "{saved} {seconds}");
-        assert!(client.line("LOLWUT VERSION 5").text().contains("Larder ver. "));
+        assert!(
+            (seconds - 600..=seconds).contains(&saved),
+            "{saved} {seconds}"
+        );
+        assert!(
+            client
+                .line("LOLWUT VERSION 5")
+                .text()
+                .contains("Larder ver. ")
+        );
         assert!(client.line("MODULE HELP").items().len() > 4);
     });
 }
@@ -232,13 +346,19 @@ fn acl_shows_the_default_user() {
     );
     both_protocols(&[], |_, client| {
         let user = client.line("ACL GETUSER default");
-        let flags: Vec<String> = value(&user, "flags").items().iter().map(Frame::text).collect();
+        let flags: Vec<String> = value(&user, "flags")
+            .items()
+            .iter()
+            .map(Frame::text)
+            .collect();
         assert_eq!(flags, ["on", "nopass", "sanitize-payload"]);
         assert_eq!(value(&user, "commands").text(), "+@all");
         let names = |reply: Frame| reply.items().iter().map(Frame::text).collect::<Vec<_>>();
         assert!(names(client.line("ACL CAT")).contains(&"scripting".to_owned()));
         let dangerous = names(client.line("ACL CAT DANGEROUS"));
-        assert!(dangerous.contains(&"config|set".to_owned()) && !dangerous.contains(&"get".to_owned()));
+        assert!(
+            dangerous.contains(&"config|set".to_owned()) && !dangerous.contains(&"get".to_owned())
+        );
         assert!(client.line("ACL HELP").items().len() > 4);
     });
     let server = Server::start(&["--requirepass", "secret"]);
@@ -273,9 +393,15 @@ fn unsupported_commands_fail_with_an_explanation() {
             client.check(line, "-ERR This instance has cluster support disabled");
         }
         // As in Redis, an unknown subcommand is the first error.
-        client.check("CLUSTER nosuch", "-ERR unknown subcommand 'nosuch'. Try CLUSTER HELP.");
+        client.check(
+            "CLUSTER nosuch",
+            "-ERR unknown subcommand 'nosuch'. Try CLUSTER HELP.",
+        );
         client.check("COMMAND GETKEYS MIGRATE h 1 k 0 9 COPY", r#"["k"]"#);
-        client.check(r#"COMMAND GETKEYS MIGRATE h 1 "" 0 9 AUTH keys KEYS a b"#, r#"["a", "b"]"#);
+        client.check(
+            r#"COMMAND GETKEYS MIGRATE h 1 "" 0 9 AUTH keys KEYS a b"#,
+            r#"["a", "b"]"#,
+        );
         client.check(
             "COMMAND GETKEYS MIGRATE h 1 k 0 9 KEYS a",
             "-ERR Invalid arguments specified for command",
@@ -329,18 +455,37 @@ fn debug_supports_the_subcommands_used_by_tests() {
     client.check("DEBUG STRINGMATCH-LEN 1000 a*", "0");
     for (kind, resp2, resp3) in [
         ("double", r#""3.141""#, ",3.141"),
-        ("bignum", r#""1234567999999999999999999999999999999""#, "(1234567999999999999999999999999999999"),
+        (
+            "bignum",
+            r#""1234567999999999999999999999999999999""#,
+            "(1234567999999999999999999999999999999",
+        ),
         ("set", "[0, 1, 2]", "~[0, 1, 2]"),
         ("map", "[0, 0, 1, 1, 2, 0]", "{0: #f, 1: #t, 2: #f}"),
-        ("verbatim", r#""This is a verbatim\nstring""#, r#"=txt:"This is a verbatim\nstring""#),
+        (
+            "verbatim",
+            r#""This is a verbatim\nstring""#,
+            r#"=txt:"This is a verbatim\nstring""#,
+        ),
         ("true", "1", "#t"),
         ("false", "0", "#f"),
     ] {
-        server.connect().check(&format!("DEBUG PROTOCOL {kind}"), resp2);
-        server.connect().hello3().check(&format!("DEBUG PROTOCOL {kind}"), resp3);
+        server
+            .connect()
+            .check(&format!("DEBUG PROTOCOL {kind}"), resp2);
+        server
+            .connect()
+            .hello3()
+            .check(&format!("DEBUG PROTOCOL {kind}"), resp3);
     }
-    client.check("DEBUG PROTOCOL push", "-ERR RESP2 is not supported by this command");
-    client.check("DEBUG PROTOCOL attrib", r#""Some real reply following the attribute""#);
+    client.check(
+        "DEBUG PROTOCOL push",
+        "-ERR RESP2 is not supported by this command",
+    );
+    client.check(
+        "DEBUG PROTOCOL attrib",
+        r#""Some real reply following the attribute""#,
+    );
     assert!(client.line("DEBUG HELP").items().len() > 4);
 }
 
@@ -359,9 +504,16 @@ fn equal_data_has_equal_digests() {
     assert_eq!(client.line("DEBUG DIGEST").text(), full);
     client.check("MSET a same b same c else", "OK");
     let values = client.line("DEBUG DIGEST-VALUE a b c nosuch");
-    let [a, b, c, nosuch] = values.items() else { panic!("{values}") };
+    let [a, b, c, nosuch] = values.items() else {
+        panic!("{values}")
+    };
     assert!(a == b && a != c && nosuch.text() == empty, "{values}");
-    assert!(client.line("DEBUG OBJECT a").text().contains(" encoding:embstr serializedlength:5 "));
+    assert!(
+        client
+            .line("DEBUG OBJECT a")
+            .text()
+            .contains(" encoding:embstr serializedlength:5 ")
+    );
 }
 
 #[test]
@@ -369,26 +521,57 @@ fn info_returns_the_requested_sections() {
     both_protocols(&[], |_, client| {
         client.check("SET k v", "OK");
         let titles = |text: String| -> Vec<String> {
-            text.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect()
+            text.lines()
+                .filter_map(|line| line.strip_prefix("# "))
+                .map(str::to_owned)
+                .collect()
         };
         let default = titles(client.line("INFO").text());
         assert_eq!(titles(client.line("INFO default").text()), default);
-        assert!(!default.contains(&"Commandstats".to_owned()) && !default.contains(&"Larder".to_owned()));
+        assert!(
+            !default.contains(&"Commandstats".to_owned())
+                && !default.contains(&"Larder".to_owned())
+        );
         let all = titles(client.line("INFO ALL").text());
         assert!(all.contains(&"Commandstats".to_owned()) && !all.contains(&"Larder".to_owned()));
         assert!(titles(client.line("INFO everything").text()).contains(&"Larder".to_owned()));
-        assert_eq!(titles(client.line("INFO keyspace nosuch server").text()), ["Server", "Keyspace"]);
-        client.check("INFO nosuch", if client.is_resp3() { r#"=txt:"""# } else { r#""""# });
+        assert_eq!(
+            titles(client.line("INFO keyspace nosuch server").text()),
+            ["Server", "Keyspace"]
+        );
+        client.check(
+            "INFO nosuch",
+            if client.is_resp3() {
+                r#"=txt:"""#
+            } else {
+                r#""""#
+            },
+        );
         client.check("DEBUG SLEEP 0.01", "OK");
-        let longest: u64 = info(client, "larder", "max_command_usec_debug|sleep").parse().expect("a number");
+        let longest: u64 = info(client, "larder", "max_command_usec_debug|sleep")
+            .parse()
+            .expect("a number");
         assert!(longest >= 10_000, "{longest}");
         assert!(info(client, "larder", "worker0").contains("commands="));
         assert!(info(client, "larder", "shard0").contains("ghost_bytes="));
         client.check("CONFIG SET latency-tracking-info-percentiles 100", "OK");
-        let exact = info(client, "latencystats", "latency_percentiles_usec_debug|sleep");
-        let exact: f64 = exact.strip_prefix("p100=").and_then(|us| us.parse().ok()).expect("a number");
-        assert!(exact >= 10_000.0 && exact <= longest as f64, "{exact} {longest}");
-        client.check("CONFIG SET latency-tracking-info-percentiles \"50 99 99.9\"", "OK");
+        let exact = info(
+            client,
+            "latencystats",
+            "latency_percentiles_usec_debug|sleep",
+        );
+        let exact: f64 = exact
+            .strip_prefix("p100=")
+            .and_then(|us| us.parse().ok())
+            .expect("a number");
+        assert!(
+            exact >= 10_000.0 && exact <= longest as f64,
+            "{exact} {longest}"
+        );
+        client.check(
+            "CONFIG SET latency-tracking-info-percentiles \"50 99 99.9\"",
+            "OK",
+        );
     });
 }
 
@@ -436,11 +619,19 @@ fn info_estimates_the_average_ttl() {
     let mut client = server.connect();
     for key in 0..500 {
         client.check(&format!("SET forever:{key} v"), "OK");
-        client.check(&format!("SET {key} v EX {}", if key % 2 == 0 { 1_000 } else { 3_000 }), "OK");
+        client.check(
+            &format!(
+                "SET {key} v EX {}",
+                if key % 2 == 0 { 1_000 } else { 3_000 }
+            ),
+            "OK",
+        );
     }
     let row = info(&mut client, "keyspace", "db0");
     assert!(row.starts_with("keys=1000,expires=500,avg_ttl="), "{row}");
-    let mean = row.split(',').find_map(|field| field.strip_prefix("avg_ttl="));
+    let mean = row
+        .split(',')
+        .find_map(|field| field.strip_prefix("avg_ttl="));
     let mean_ms: u64 = mean.and_then(|mean| mean.parse().ok()).expect("a number");
     assert!((1_300_000..2_700_000).contains(&mean_ms), "{mean_ms}");
 }
@@ -471,9 +662,16 @@ fn info_fields_precede_text_that_contains_their_names() {
         let at = text.find(field).unwrap_or_else(|| panic!("no {field}"));
         let behind = text.as_bytes()[at + field.len()];
         let starts = text[..at].ends_with('\n');
-        assert!(starts && b":=".contains(&behind), "{field}: {:?}", &text[at.saturating_sub(30)..at + 30]);
+        assert!(
+            starts && b":=".contains(&behind),
+            "{field}: {:?}",
+            &text[at.saturating_sub(30)..at + 30]
+        );
     }
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")) {
+    for line in text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("# "))
+    {
         assert!(line.contains(':'), "{line}");
     }
     assert_eq!(text.matches("\r\n").count(), text.matches('\n').count());
@@ -502,6 +700,9 @@ fn introspection_within_a_transaction_does_not_deadlock() {
     }
     let replies = client.line("EXEC");
     assert_eq!(replies.items().len(), queued.len());
-    assert!(replies.items().iter().all(|reply| !reply.is_error()), "{replies}");
+    assert!(
+        replies.items().iter().all(|reply| !reply.is_error()),
+        "{replies}"
+    );
     assert_eq!(replies.items()[queued.len() - 1].text(), "v");
 }

@@ -1,4 +1,5 @@
-//! HOTKEYS and PREFIX STATS. Most tests have fixed random numbers and a manual clock, so their samples are always the same.
+//! HOTKEYS and PREFIX STATS. Most tests have fixed random numbers and a manual clock, so their
+//! samples are always the same.
 
 use larder::base::rng::Rng;
 use larder::config::Config;
@@ -11,14 +12,20 @@ use support::server::both_protocols;
 
 #[track_caller]
 fn field(row: &Frame, name: &str) -> Frame {
-    let pair = row.pairs().into_iter().find(|(known, _)| known.text() == name);
+    let pair = row
+        .pairs()
+        .into_iter()
+        .find(|(known, _)| known.text() == name);
     pair.unwrap_or_else(|| panic!("no {name} in {row}")).1
 }
 
 /// One field of all rows.
 #[track_caller]
 fn column(rows: &Frame, name: &str) -> Vec<String> {
-    rows.items().iter().map(|row| field(row, name).text()).collect()
+    rows.items()
+        .iter()
+        .map(|row| field(row, name).text())
+        .collect()
 }
 
 #[track_caller]
@@ -42,7 +49,11 @@ fn a_key_with_one_percent_of_the_requests_is_found_among_a_million() {
     let mut rng = Rng::seeded(3);
     // The sample has more different keys than the table.
     for _ in 0..400_000 {
-        let number = if rng.below(100) == 0 { 7 } else { rng.below(1_000_000) };
+        let number = if rng.below(100) == 0 {
+            7
+        } else {
+            rng.below(1_000_000)
+        };
         repeat(&mut server, 1, &["GET", &format!("key:{number}")]);
     }
     server.hub.clock.advance_ms(4_000);
@@ -93,9 +104,11 @@ fn users_see_only_keys_that_they_may_read() {
 fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     let exporter = Exporter::new(&server.hub);
-    for line in
-        ["PREFIX SET page:", "MSET page:1 v page:2 a-longer-value other v", "MGET page:1 page:2 page:3"]
-    {
+    for line in [
+        "PREFIX SET page:",
+        "MSET page:1 v page:2 a-longer-value other v",
+        "MGET page:1 page:2 page:3",
+    ] {
         assert!(!server.line(line).is_error(), "{line}");
     }
     for cost_ms in [3, 3, 200] {
@@ -116,7 +129,8 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     server.line("GET page:1");
     let stats = server.line("PREFIX STATS");
     assert_eq!(column(&stats, "prefix"), ["page:"]);
-    let counts = ["hits", "misses", "load_p50_ms"].map(|name| field(&stats.items()[0], name).to_string());
+    let counts =
+        ["hits", "misses", "load_p50_ms"].map(|name| field(&stats.items()[0], name).to_string());
     assert_eq!(counts, ["1", "0", "nil"]);
     let text = exporter.render();
     for line in [
@@ -125,7 +139,10 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
         r#"larder_prefix_load_duration_seconds_bucket{prefix="page:",db="all",le="0.004"} 2"#,
         r#"larder_prefix_load_duration_seconds_sum{prefix="page:",db="all"} 0.206"#,
     ] {
-        assert!(text.lines().any(|known| known == line), "{line} not in\n{text}");
+        assert!(
+            text.lines().any(|known| known == line),
+            "{line} not in\n{text}"
+        );
     }
     server.line("PREFIX DEL page:");
     assert!(!exporter.render().contains("larder_prefix_"));
@@ -138,11 +155,20 @@ fn only_a_reader_of_all_keys_sees_stored_sizes_and_the_ratio() {
         client.check(&format!("SET page:1 {}", "v".repeat(5000)), "OK");
         let row = client.line("PREFIX STATS page:").items()[0].clone();
         assert!(field(&row, "bytes").integer() < 1000, "{row}");
-        assert!(field(&row, "compression_ratio").text().parse().is_ok_and(|ratio: f64| ratio > 5.0), "{row}");
+        assert!(
+            field(&row, "compression_ratio")
+                .text()
+                .parse()
+                .is_ok_and(|ratio: f64| ratio > 5.0),
+            "{row}"
+        );
         client.check("AUTH ann secret", "OK");
         let row = client.line("PREFIX STATS page:").items()[0].clone();
         assert!(field(&row, "bytes").integer() > 5000, "{row}");
-        assert_eq!(field(&row, "largest_keys").pairs()[0].1, field(&row, "bytes"));
+        assert_eq!(
+            field(&row, "largest_keys").pairs()[0].1,
+            field(&row, "bytes")
+        );
         assert_eq!(field(&row, "compression_ratio"), Frame::Null);
         client.check("AUTH default any", "OK");
     });
@@ -152,17 +178,28 @@ fn only_a_reader_of_all_keys_sees_stored_sizes_and_the_ratio() {
 fn prefixes_without_a_rule_have_estimates() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     for number in 0..10_000 {
-        repeat(&mut server, 1, &["SET", &format!("user:{number}:cart"), "v"]);
+        repeat(
+            &mut server,
+            1,
+            &["SET", &format!("user:{number}:cart"), "v"],
+        );
         repeat(&mut server, 1, &["SET", &format!("{{jobs}}:{number}"), "v"]);
     }
     repeat(&mut server, 1, &["SET", "user:0:cart", &"v".repeat(10_000)]);
-    repeat(&mut server, 30_000, &["MGET", "user:0:cart", "user:0:none", "user:1:none"]);
+    repeat(
+        &mut server,
+        30_000,
+        &["MGET", "user:0:cart", "user:0:none", "user:1:none"],
+    );
     let stats = server.line("PREFIX STATS");
     assert_eq!(column(&stats, "prefix"), ["user:*:", "{jobs}:"]);
     let users = &stats.items()[0];
     assert_near(field(users, "hits"), 30_000, 15);
     assert_near(field(users, "misses"), 60_000, 15);
-    assert_eq!(field(users, "largest_keys").items()[0].text(), "user:0:cart");
+    assert_eq!(
+        field(users, "largest_keys").items()[0].text(),
+        "user:0:cart"
+    );
     assert_eq!(field(users, "fills"), Frame::Null);
     for row in stats.items() {
         assert_near(field(row, "keys"), 10_000, 5);

@@ -1,5 +1,5 @@
-//! Generic key commands: existence, renaming, copying, listing, databases and OBJECT. Expected replies are
-//! those of Redis 7.4.
+//! Generic key commands: existence, renaming, copying, listing, databases and OBJECT. Expected
+//! replies are those of Redis 7.4.
 
 use std::collections::HashSet;
 use support::client::Client;
@@ -165,8 +165,14 @@ fn keys_matches_patterns() {
     );
     both_protocols(&[], |_, client| {
         client.check("MSET hello 1 hallo 2 hillo 3 x 4", "OK");
-        assert_eq!(names(&client.line("KEYS h[ae]llo")), set(&["hallo", "hello"]));
-        assert_eq!(names(&client.line("KEYS *")), set(&["hallo", "hello", "hillo", "x"]));
+        assert_eq!(
+            names(&client.line("KEYS h[ae]llo")),
+            set(&["hallo", "hello"])
+        );
+        assert_eq!(
+            names(&client.line("KEYS *")),
+            set(&["hallo", "hello", "hillo", "x"])
+        );
         assert!(set(&["hallo", "hello", "hillo", "x"]).contains(&client.line("RANDOMKEY").text()));
         client.check("FLUSHALL", "OK");
         client.check("RANDOMKEY", "nil");
@@ -223,11 +229,17 @@ fn object_returns_encoding_idletime_and_freq() {
         client.check("SET k v", "OK");
         assert!(client.line("OBJECT IDLETIME k").integer() <= 1);
         let refused = client.line("OBJECT FREQ k").to_string();
-        assert!(refused.starts_with("-ERR An LFU maxmemory policy is not selected"), "{refused}");
+        assert!(
+            refused.starts_with("-ERR An LFU maxmemory policy is not selected"),
+            "{refused}"
+        );
         client.check("CONFIG SET maxmemory-policy allkeys-lfu", "OK");
         assert!((0..=255).contains(&client.line("OBJECT FREQ k").integer()));
         let refused = client.line("OBJECT IDLETIME k").to_string();
-        assert!(refused.starts_with("-ERR An LFU maxmemory policy is selected"), "{refused}");
+        assert!(
+            refused.starts_with("-ERR An LFU maxmemory policy is selected"),
+            "{refused}"
+        );
         client.check("OBJECT FREQ none", "nil");
         client.check("CONFIG SET maxmemory-policy allkeys-lru", "OK");
         assert!(client.line("OBJECT HELP").items().len() > 5);

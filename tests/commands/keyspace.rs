@@ -1,5 +1,5 @@
-//! Statistics, notifications and access times of generic commands, and their handling of long keys and
-//! values. Expected replies and counts are those of Redis 7.4.
+//! Statistics, notifications and access times of generic commands, and their handling of long keys
+//! and values. Expected replies and counts are those of Redis 7.4.
 
 use crate::commands::strings::counts;
 use support::client::Client;
@@ -46,7 +46,11 @@ fn hits_misses_and_changes_match_redis() {
         let before = counts(&mut client);
         client.line(line);
         let after = counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }
@@ -57,9 +61,15 @@ fn only_use_changes_access_counters() {
     both_protocols(&["--maxmemory-policy", "allkeys-lfu"], |_, client| {
         client.check("SET k v", "OK");
         let new = client.line("OBJECT FREQ k").integer();
-        for line in
-            ["EXISTS k", "TYPE k", "TTL k", "PTTL k", "EXPIRETIME k", "OBJECT ENCODING k", "MEMORY USAGE k"]
-        {
+        for line in [
+            "EXISTS k",
+            "TYPE k",
+            "TTL k",
+            "PTTL k",
+            "EXPIRETIME k",
+            "OBJECT ENCODING k",
+            "MEMORY USAGE k",
+        ] {
             client.line(line);
             assert_eq!(client.line("OBJECT FREQ k").integer(), new, "{line}");
         }
@@ -71,8 +81,8 @@ fn only_use_changes_access_counters() {
     });
 }
 
-/// Each case is a change by another connection, and whether it aborts a transaction that watches `k` and
-/// `none`.
+/// Each case is a change by another connection, and whether it aborts a transaction that watches
+/// `k` and `none`.
 #[test]
 fn changes_abort_transactions_that_watch_the_key() {
     let changes = [
@@ -105,7 +115,10 @@ fn changes_abort_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
     let mut watcher = server.connect();
     let mut other = server.connect();
-    let lines = changes.iter().map(|line| (line, "nil")).chain(others.iter().map(|line| (line, "[PONG]")));
+    let lines = changes
+        .iter()
+        .map(|line| (line, "nil"))
+        .chain(others.iter().map(|line| (line, "[PONG]")));
     for (line, expected) in lines {
         other.check("FLUSHALL", "OK");
         other.check("SET k v EXAT 9000000000", "OK");
@@ -126,10 +139,16 @@ fn long_keys_and_values_are_renamed_copied_and_moved() {
             let from = "f".repeat(key_bytes);
             let to = "t".repeat(key_bytes);
             let value = vec![b'v'; value_bytes];
-            assert_eq!(client.cmd(&[b"SET", from.as_bytes(), &value]).to_string(), "OK");
+            assert_eq!(
+                client.cmd(&[b"SET", from.as_bytes(), &value]).to_string(),
+                "OK"
+            );
             assert_eq!(client.cmd(&["EXPIREAT", &from, "9000000000"]).integer(), 1);
             assert_eq!(client.cmd(&["COPY", &from, &to]).integer(), 1);
-            assert_eq!(client.cmd(&["APPEND", &from, "x"]).integer(), value_bytes as i64 + 1);
+            assert_eq!(
+                client.cmd(&["APPEND", &from, "x"]).integer(),
+                value_bytes as i64 + 1
+            );
             assert_eq!(client.cmd(&["GET", &to]), Frame::Bulk(value.clone()));
             assert_eq!(client.cmd(&["RENAME", &to, &from]).to_string(), "OK");
             assert_eq!(client.cmd(&["MOVE", &from, "9"]).integer(), 1);
@@ -147,8 +166,12 @@ fn long_keys_and_values_are_renamed_copied_and_moved() {
 /// The value of a field of INFO.
 fn info(client: &mut Client, field: &str) -> u64 {
     let page = client.line("INFO memory").text();
-    let value = page.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {field} in {page}"))
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value
+        .and_then(|value| value.parse().ok())
+        .unwrap_or_else(|| panic!("no {field} in {page}"))
 }
 
 /// The size of the request does not include the gap that SETRANGE fills.
@@ -167,8 +190,14 @@ fn setrange_evicts_before_it_fills_a_gap() {
     client.send_raw(b"SETRANGE gap 8000000 x\r\nINFO memory\r\n");
     assert_eq!(client.reply().integer(), 8_000_001);
     let page = client.reply().text();
-    let used = page.lines().find_map(|line| line.strip_prefix("used_memory:")).map(str::parse::<u64>);
-    assert!(matches!(used, Some(Ok(used)) if used <= LIMIT + LIMIT / 100), "{used:?} of {LIMIT}");
+    let used = page
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"))
+        .map(str::parse::<u64>);
+    assert!(
+        matches!(used, Some(Ok(used)) if used <= LIMIT + LIMIT / 100),
+        "{used:?} of {LIMIT}"
+    );
     client.check("STRLEN gap", "8000001");
 }
 
@@ -186,8 +215,14 @@ fn noeviction_fills_memory_up_to_the_limit() {
             refused += usize::from(client.reply().is_error());
         }
         assert!(refused > 10_000, "{policy}: {refused}");
-        assert!(info(&mut client, "used_memory") <= (24 << 20) + (1 << 20), "{policy}");
-        client.check("SET k v", "-OOM command not allowed when used memory > 'maxmemory'.");
+        assert!(
+            info(&mut client, "used_memory") <= (24 << 20) + (1 << 20),
+            "{policy}"
+        );
+        client.check(
+            "SET k v",
+            "-OOM command not allowed when used memory > 'maxmemory'.",
+        );
         assert_eq!(client.line("GET key:0").text(), noise(0, 1_000));
     }
 }

@@ -1,6 +1,6 @@
-//! Keyspace events without a command of the same name: new keys, expired and evicted keys, and misses. No
-//! event is recorded without a subscriber. The module `oracle` compares the events of commands with
-//! redis-server.
+//! Keyspace events without a command of the same name: new keys, expired and evicted keys, and
+//! misses. No event is recorded without a subscriber. The module `oracle` compares the events of
+//! commands with redis-server.
 
 use larder::config::Config;
 use larder::config::choices::KeyspaceEvents;
@@ -17,15 +17,25 @@ struct Recorder {
 
 impl Recorder {
     fn of(classes: u32) -> Recorder {
-        let config = Config { notify_keyspace_events: KeyspaceEvents(classes), ..Config::default() };
+        let config = Config {
+            notify_keyspace_events: KeyspaceEvents(classes),
+            ..Config::default()
+        };
         let server = EmbeddedServer::new(config);
         let heard = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&heard);
-        let listener = Box::new(move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
-            let event = format!("{} {}", change.name, change.key.escape_ascii());
-            sink.lock().unwrap_or_else(PoisonError::into_inner).push(event);
-        });
-        server.hub.keyspace_events.subscribe(&server.hub.keyspace, listener);
+        let listener = Box::new(
+            move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
+                let event = format!("{} {}", change.name, change.key.escape_ascii());
+                sink.lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(event);
+            },
+        );
+        server
+            .hub
+            .keyspace_events
+            .subscribe(&server.hub.keyspace, listener);
         Recorder { server, heard }
     }
 
@@ -49,7 +59,10 @@ impl Recorder {
     }
 
     fn publish_store_events(&self) {
-        self.server.hub.keyspace_events.publish_store_events(&self.server.hub.keyspace);
+        self.server
+            .hub
+            .keyspace_events
+            .publish_store_events(&self.server.hub.keyspace);
     }
 
     fn take(&self) -> Vec<String> {
@@ -59,7 +72,8 @@ impl Recorder {
 
 #[test]
 fn new_and_missing_keys_cause_events_if_enabled() {
-    let mut recorder = Recorder::of(KeyspaceEvents::ALL | KeyspaceEvents::NEW | KeyspaceEvents::MISS);
+    let mut recorder =
+        Recorder::of(KeyspaceEvents::ALL | KeyspaceEvents::NEW | KeyspaceEvents::MISS);
     assert_eq!(recorder.run("SET k v"), ["new k", "set k"]);
     assert_eq!(recorder.run("SET k w"), ["set k"]);
     assert_eq!(recorder.run("GET none"), ["keymiss none"]);
@@ -92,9 +106,15 @@ fn a_key_with_a_stale_window_expires_once_at_its_ttl() {
     for key in ["replaced", "swept"] {
         recorder.run(&format!("SET {key} v EX 1000 STALE 1000"));
         recorder.advance_clock(1_000_000);
-        assert_eq!(recorder.run(&format!("GET {key}")), [format!("expired {key}")]);
+        assert_eq!(
+            recorder.run(&format!("GET {key}")),
+            [format!("expired {key}")]
+        );
         if key == "replaced" {
-            assert_eq!(recorder.run("SET replaced v"), ["new replaced", "set replaced"]);
+            assert_eq!(
+                recorder.run("SET replaced v"),
+                ["new replaced", "set replaced"]
+            );
         }
     }
     recorder.advance_clock(1_000_000);
@@ -107,7 +127,12 @@ fn a_key_with_a_stale_window_expires_once_at_its_ttl() {
 #[test]
 fn set_with_a_past_expiration_publishes_an_expired_event() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
-    for line in ["SET k v EXAT 1", "SET k v PXAT 1", "SET k v NX EXAT 1", "SET k v GET EXAT 1"] {
+    for line in [
+        "SET k v EXAT 1",
+        "SET k v PXAT 1",
+        "SET k v NX EXAT 1",
+        "SET k v GET EXAT 1",
+    ] {
         assert_eq!(recorder.run(line), ["set k", "expire k"], "{line}");
         assert_eq!(recorder.run("EXISTS k"), ["expired k"], "{line}");
         assert!(recorder.run("SET k v XX EXAT 1").is_empty());
@@ -117,7 +142,8 @@ fn set_with_a_past_expiration_publishes_an_expired_event() {
     assert_eq!(recorder.run("SET k v KEEPTTL"), ["expired k", "set k"]);
 }
 
-/// The background task removes the key, and a command creates it again before the event is delivered.
+/// The background task removes the key, and a command creates it again before the event is
+/// delivered.
 #[test]
 fn expired_precedes_the_events_of_a_new_value() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
@@ -142,7 +168,12 @@ fn a_transaction_keeps_the_order_of_events() {
 #[test]
 fn a_transaction_can_enable_events_for_its_next_commands() {
     let mut recorder = Recorder::of(0);
-    for line in ["MULTI", "SET k v", "CONFIG SET notify-keyspace-events AKE", "APPEND k w"] {
+    for line in [
+        "MULTI",
+        "SET k v",
+        "CONFIG SET notify-keyspace-events AKE",
+        "APPEND k w",
+    ] {
         assert!(recorder.run(line).is_empty());
     }
     assert_eq!(recorder.run("EXEC"), ["append k"]);
@@ -157,13 +188,20 @@ fn evicted_keys_cause_events() {
     let mut evicted = Vec::new();
     for number in 0..100_000 {
         evicted = recorder.run(&format!("SET key:{number} {value}"));
-        recorder.server.hub.keyspace_events.publish_store_events(&recorder.server.hub.keyspace);
+        recorder
+            .server
+            .hub
+            .keyspace_events
+            .publish_store_events(&recorder.server.hub.keyspace);
         evicted.extend(recorder.take());
         if !evicted.is_empty() {
             break;
         }
     }
-    assert!(!evicted.is_empty() && evicted.iter().all(|one| one.starts_with("evicted key:")), "{evicted:?}");
+    assert!(
+        !evicted.is_empty() && evicted.iter().all(|one| one.starts_with("evicted key:")),
+        "{evicted:?}"
+    );
 }
 
 #[test]
@@ -173,16 +211,36 @@ fn events_are_delivered_without_a_lock() {
     let shards = Arc::clone(&keyspace);
     let seen = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&seen);
-    let listener = Box::new(move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
-        let locked = (0..shards.shards()).filter(|&shard| shards.try_lock(shard).is_none()).count();
-        sink.lock().unwrap_or_else(PoisonError::into_inner).push((change.name, locked));
-    });
-    recorder.server.hub.keyspace_events.subscribe(&keyspace, listener);
-    for line in ["SET k v", "MULTI", "INCR n", "EXEC", "EVAL redis.call('append',KEYS[1],'1') 1 n", "DEL k"] {
+    let listener = Box::new(
+        move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
+            let locked = (0..shards.shards())
+                .filter(|&shard| shards.try_lock(shard).is_none())
+                .count();
+            sink.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push((change.name, locked));
+        },
+    );
+    recorder
+        .server
+        .hub
+        .keyspace_events
+        .subscribe(&keyspace, listener);
+    for line in [
+        "SET k v",
+        "MULTI",
+        "INCR n",
+        "EXEC",
+        "EVAL redis.call('append',KEYS[1],'1') 1 n",
+        "DEL k",
+    ] {
         recorder.run(line);
     }
     let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-    assert_eq!(*seen, [("set", 0), ("incrby", 0), ("append", 0), ("del", 0)]);
+    assert_eq!(
+        *seen,
+        [("set", 0), ("incrby", 0), ("append", 0), ("del", 0)]
+    );
 }
 
 #[test]
@@ -210,8 +268,10 @@ fn events_of_a_key_keep_the_order_of_its_changes() {
 
 #[test]
 fn no_event_is_recorded_without_subscribers() {
-    let config =
-        Config { notify_keyspace_events: KeyspaceEvents(KeyspaceEvents::ALL | 3), ..Config::default() };
+    let config = Config {
+        notify_keyspace_events: KeyspaceEvents(KeyspaceEvents::ALL | 3),
+        ..Config::default()
+    };
     let mut server = EmbeddedServer::new(config);
     let hub = Arc::clone(&server.hub);
     let mut run = |line: &str| {
@@ -243,5 +303,8 @@ fn no_event_is_recorded_while_events_are_disabled() {
     assert_eq!(recorder.run("SET k v"), ["set k"]);
     recorder.run("CONFIG SET notify-keyspace-events KE");
     assert!(recorder.run("DEL k").is_empty());
-    assert_eq!(recorder.server.hub.keyspace_events.enabled_classes() & KeyspaceEvents::ALL, 0);
+    assert_eq!(
+        recorder.server.hub.keyspace_events.enabled_classes() & KeyspaceEvents::ALL,
+        0
+    );
 }

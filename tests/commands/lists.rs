@@ -1,5 +1,5 @@
-//! List commands, with every option and error, in both encodings, and blocked clients. Expected replies are
-//! those of Redis 7.4.
+//! List commands, with every option and error, in both encodings, and blocked clients. Expected
+//! replies are those of Redis 7.4.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -9,7 +9,9 @@ use support::server::{Server, both_protocols, wait_until};
 #[track_caller]
 fn check(script: &str) {
     for size in ["-2", "1", "3"] {
-        both_protocols(&["--list-max-listpack-size", size], |_, client| client.check_all(script));
+        both_protocols(&["--list-max-listpack-size", size], |_, client| {
+            client.check_all(script)
+        });
     }
 }
 
@@ -318,7 +320,12 @@ fn blocking_commands_return_existing_elements() {
 fn a_timeout_returns_a_null_array() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    for line in ["BLPOP k 0.001", "BRPOPLPUSH k j 0.001", "BLMOVE k j LEFT LEFT 0.001", "LPOP k 1"] {
+    for line in [
+        "BLPOP k 0.001",
+        "BRPOPLPUSH k j 0.001",
+        "BLMOVE k j LEFT LEFT 0.001",
+        "LPOP k 1",
+    ] {
         client.line(line);
         assert_eq!(client.last_raw(), b"*-1\r\n", "{line}");
     }
@@ -331,8 +338,12 @@ fn begin(server: &Server, line: &str) -> Client {
     let mut control = server.connect();
     let blocked = |control: &mut Client| {
         let page = control.line("INFO clients").text();
-        let count = page.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
-        count.and_then(|count| count.parse::<usize>().ok()).unwrap_or(0)
+        let count = page
+            .lines()
+            .find_map(|line| line.strip_prefix("blocked_clients:"));
+        count
+            .and_then(|count| count.parse::<usize>().ok())
+            .unwrap_or(0)
     };
     let before = blocked(&mut control);
     let mut client = server.connect();
@@ -344,9 +355,10 @@ fn begin(server: &Server, line: &str) -> Client {
 /// The line of INFO commandstats for a command.
 fn counted(client: &mut Client, command: &str) -> String {
     let page = client.line("INFO commandstats").text();
-    let line = page
-        .lines()
-        .find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:calls=")).map(str::to_owned));
+    let line = page.lines().find_map(|line| {
+        line.strip_prefix(&format!("cmdstat_{command}:calls="))
+            .map(str::to_owned)
+    });
     let line = line.unwrap_or_default();
     let fields: Vec<&str> = line.split(',').collect();
     format!("{} {}", fields[0], fields[fields.len() - 1])
@@ -463,20 +475,36 @@ fn encodings_follow_the_size() {
 #[test]
 fn long_lists_and_elements_are_stored() {
     both_protocols(&[], |_, client| {
-        let texts: Vec<String> = (0..20_000).map(|number| format!("element {number}")).collect();
+        let texts: Vec<String> = (0..20_000)
+            .map(|number| format!("element {number}"))
+            .collect();
         for part in texts.chunks(1000) {
-            let request: Vec<&str> =
-                ["RPUSH", "k"].into_iter().chain(part.iter().map(String::as_str)).collect();
+            let request: Vec<&str> = ["RPUSH", "k"]
+                .into_iter()
+                .chain(part.iter().map(String::as_str))
+                .collect();
             client.cmd(&request);
         }
         client.check("LLEN k", "20000");
         client.check("LINDEX k 12345", "\"element 12345\"");
-        client.check("LRANGE k 9999 10001", r#"["element 9999", "element 10000", "element 10001"]"#);
+        client.check(
+            "LRANGE k 9999 10001",
+            r#"["element 9999", "element 10000", "element 10001"]"#,
+        );
         client.check("LPOS k \"element 19999\"", "19999");
         let everything = client.line("LRANGE k 0 -1");
-        assert!(everything.items().iter().zip(&texts).all(|(frame, text)| frame.text() == *text));
+        assert!(
+            everything
+                .items()
+                .iter()
+                .zip(&texts)
+                .all(|(frame, text)| frame.text() == *text)
+        );
         let large = vec![b'x'; 3_000_000];
-        assert_eq!(client.cmd(&[&b"LSET"[..], b"k", b"5", &large]).to_string(), "OK");
+        assert_eq!(
+            client.cmd(&[&b"LSET"[..], b"k", b"5", &large]).to_string(),
+            "OK"
+        );
         assert_eq!(client.line("LINDEX k 5"), Frame::Bulk(large));
         client.check("LTRIM k 6 7", "OK");
         client.check("LRANGE k 0 -1", r#"["element 6", "element 7"]"#);
@@ -511,7 +539,10 @@ fn changes_abort_transactions_that_watch_the_key() {
         "LPOS k a",
         "LLEN k",
     ];
-    let lines = changes.iter().map(|line| (line, "nil")).chain(others.iter().map(|line| (line, "[PONG]")));
+    let lines = changes
+        .iter()
+        .map(|line| (line, "nil"))
+        .chain(others.iter().map(|line| (line, "[PONG]")));
     for (line, expected) in lines {
         other.line("DEL k j");
         other.check("RPUSH k a b c", "3");
@@ -550,7 +581,11 @@ fn hits_misses_and_changes_match_redis() {
         let before = super::strings::counts(&mut client);
         client.line(line);
         let after = super::strings::counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }

@@ -1,5 +1,5 @@
-//! Scripts that run for a long time. They delay only other scripts and the clients that need their keys, are atomic,
-//! and can be killed.
+//! Scripts that run for a long time. They delay only other scripts and the clients that need their
+//! keys, are atomic, and can be killed.
 
 use std::thread;
 use support::client::Client;
@@ -15,7 +15,9 @@ const READ_UNDECLARED: &str = "return redis.call('GET', ARGV[1])";
 fn endless(server: &Server, control: &mut Client, request: &[&str]) -> Client {
     let mut client = server.connect();
     client.send(request);
-    wait_until("the script exceeds the threshold", || control.line("PING").to_string().starts_with("-BUSY"));
+    wait_until("the script exceeds the threshold", || {
+        control.line("PING").to_string().starts_with("-BUSY")
+    });
     client
 }
 
@@ -44,8 +46,13 @@ fn an_endless_script_delays_no_other_client_and_can_be_killed() {
             "#,
         );
         let error = client.reply().to_string();
-        assert!(error.contains("Script killed by user with SCRIPT KILL"), "{error}");
-        wait_until("the script has ended", || control.line("PING").to_string() == "PONG");
+        assert!(
+            error.contains("Script killed by user with SCRIPT KILL"),
+            "{error}"
+        );
+        wait_until("the script has ended", || {
+            control.line("PING").to_string() == "PONG"
+        });
         control.check_all("GET {a}kept => \"1\"\nGET {b}other => \"3\"");
         client.check("EVAL \"return 7\" 0", "7");
     }
@@ -65,7 +72,9 @@ fn a_script_that_catches_all_errors_can_be_killed() {
         control.check("SCRIPT KILL", "OK");
         let reply = client.reply().to_string();
         assert!(reply.contains("killed"), "{script}: {reply}");
-        wait_until("the script has ended", || control.line("PING").to_string() == "PONG");
+        wait_until("the script has ended", || {
+            control.line("PING").to_string() == "PONG"
+        });
     }
 }
 
@@ -73,11 +82,26 @@ fn a_script_that_catches_all_errors_can_be_killed() {
 #[test]
 fn a_script_that_has_written_and_does_not_end_silences_no_client() {
     const SCRIPT: &str = "redis.call('SET', KEYS[1], 'x') while true do end";
-    let library = format!("#!lua name=l\nredis.register_function('f', function(KEYS) {SCRIPT} end)");
+    let library =
+        format!("#!lua name=l\nredis.register_function('f', function(KEYS) {SCRIPT} end)");
     let cases: [(&[&[&str]], &str); 3] = [
         (&[&["EVAL", SCRIPT, "1", "{a}k"]], "SCRIPT KILL"),
-        (&[&["FUNCTION", "LOAD", &library], &["FCALL", "f", "1", "{a}k"]], "FUNCTION KILL"),
-        (&[&["MULTI"], &["SET", "{a}k", "1"], &["EVAL", SCRIPT, "1", "{a}k"], &["EXEC"]], "SCRIPT KILL"),
+        (
+            &[
+                &["FUNCTION", "LOAD", &library],
+                &["FCALL", "f", "1", "{a}k"],
+            ],
+            "FUNCTION KILL",
+        ),
+        (
+            &[
+                &["MULTI"],
+                &["SET", "{a}k", "1"],
+                &["EVAL", SCRIPT, "1", "{a}k"],
+                &["EXEC"],
+            ],
+            "SCRIPT KILL",
+        ),
     ];
     for (threads, (requests, kill)) in ["2", "1", "2"].into_iter().zip(cases) {
         let mut server = Server::start(&["--threads", threads, "--busy-reply-threshold", "20"]);
@@ -87,7 +111,9 @@ fn a_script_that_has_written_and_does_not_end_silences_no_client() {
             client.send(request);
         }
         for other in &mut others {
-            wait_until("a client gets BUSY", || other.line("PING").to_string().starts_with("-BUSY"));
+            wait_until("a client gets BUSY", || {
+                other.line("PING").to_string().starts_with("-BUSY")
+            });
         }
         others.extend((0..4).map(|_| server.connect()));
         for other in &mut others {
@@ -95,10 +121,17 @@ fn a_script_that_has_written_and_does_not_end_silences_no_client() {
             let refused = other.line("GET {a}k").to_string();
             assert!(refused.starts_with("-BUSY"), "{kill}: {refused}");
             for command in ["EVAL", "EVAL_RO"] {
-                let refused = other.cmd(&[command, READ_UNDECLARED, "0", "{a}k"]).to_string();
+                let refused = other
+                    .cmd(&[command, READ_UNDECLARED, "0", "{a}k"])
+                    .to_string();
                 assert!(refused.starts_with("-BUSY"), "{kill}: {refused}");
             }
-            assert_eq!(other.cmd(&["EVAL_RO", READ_UNDECLARED, "0", "{b}other"]).to_string(), "nil");
+            assert_eq!(
+                other
+                    .cmd(&["EVAL_RO", READ_UNDECLARED, "0", "{b}other"])
+                    .to_string(),
+                "nil"
+            );
             let refused = other.line(kill).to_string();
             assert!(refused.starts_with("-UNKILLABLE"), "{kill}: {refused}");
         }
@@ -124,7 +157,10 @@ fn connections_keep_their_state_when_a_script_holds_their_thread() {
         blocked.send_line("BLPOP {b}l 0");
         watching.check_all("SELECT 1 => OK\nWATCH {b}w => OK\nMULTI => OK\nPING => QUEUED");
         wait_until("the client is blocked", || {
-            control.line("INFO clients").text().contains("blocked_clients:1\r\n")
+            control
+                .line("INFO clients")
+                .text()
+                .contains("blocked_clients:1\r\n")
         });
         let mut subscriber = server.connect();
         subscriber.check("SUBSCRIBE gate", r#"["subscribe", "gate", 1]"#);
@@ -144,7 +180,10 @@ fn connections_keep_their_state_when_a_script_holds_their_thread() {
         watching.check("EXEC", "nil");
     }
     wait_until("only the open connections are counted", || {
-        control.line("INFO clients").text().contains("connected_clients:5\r\n")
+        control
+            .line("INFO clients")
+            .text()
+            .contains("connected_clients:5\r\n")
     });
 }
 
@@ -159,8 +198,8 @@ fn a_script_that_waits_for_an_endless_one_gets_busy() {
     client.reply();
 }
 
-/// The end of a script wakes blocked clients only after all its keys are unlocked. Otherwise a client that is
-/// being served waits for those keys.
+/// The end of a script wakes blocked clients only after all its keys are unlocked. Otherwise a
+/// client that is being served waits for those keys.
 #[test]
 fn clients_blocked_on_two_shards_are_served_while_scripts_end() {
     const ROUNDS: usize = 150;
@@ -169,7 +208,10 @@ fn clients_blocked_on_two_shards_are_served_while_scripts_end() {
         let waiting = scope.spawn(|| {
             let mut client = server.connect();
             for _ in 0..ROUNDS {
-                assert_eq!(client.line("BLPOP {a}l {b}l 0").to_string(), r#"["{a}l", "x"]"#);
+                assert_eq!(
+                    client.line("BLPOP {a}l {b}l 0").to_string(),
+                    r#"["{a}l", "x"]"#
+                );
             }
         });
         let scripts = scope.spawn(move || {
@@ -181,13 +223,16 @@ fn clients_blocked_on_two_shards_are_served_while_scripts_end() {
         let mut client = server.connect();
         for _ in 0..ROUNDS {
             client.cmd(&["RPUSH", "{a}l", "x"]);
-            wait_until("the element is popped", || client.line("EXISTS {a}l").integer() == 0);
+            wait_until("the element is popped", || {
+                client.line("EXISTS {a}l").integer() == 0
+            });
         }
         scripts.join().expect("the scripts run");
     });
 }
 
-/// The end of a script wakes clients that wait to write to its keys, not only those that wait to read.
+/// The end of a script wakes clients that wait to write to its keys, not only those that wait to
+/// read.
 #[test]
 fn a_blocked_move_to_a_key_of_a_script_runs_when_the_script_ends() {
     let server = Server::start(&["--threads", "2", "--busy-reply-threshold", "20"]);
@@ -195,7 +240,10 @@ fn a_blocked_move_to_a_key_of_a_script_runs_when_the_script_ends() {
     let mut waiting = server.connect();
     waiting.send_line("BLMOVE {a}l {b}l LEFT RIGHT 0");
     wait_until("the client is blocked", || {
-        control.line("INFO clients").text().contains("blocked_clients:1\r\n")
+        control
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1\r\n")
     });
     let mut script = endless(&server, &mut control, &["EVAL", ENDLESS, "1", "{b}l"]);
     control.check("RPUSH {a}l x", "1");
@@ -215,7 +263,13 @@ fn long_scripts_are_atomic_for_readers() {
             let mut client = server.connect();
             for _ in 0..30 {
                 client.cmd(&["EVAL", &script, "2", "{a}", "{b}"]);
-                client.cmd(&["EVAL", &format!("local KEYS = ARGV {script}"), "0", "{b}", "{a}"]);
+                client.cmd(&[
+                    "EVAL",
+                    &format!("local KEYS = ARGV {script}"),
+                    "0",
+                    "{b}",
+                    "{a}",
+                ]);
                 client.check_all("MULTI => OK\nINCR {a} => QUEUED");
                 client.cmd(&["EVAL", BUSY_WORK, "1", "{a}"]);
                 client.line("INCR {b}");
@@ -227,7 +281,11 @@ fn long_scripts_are_atomic_for_readers() {
         while !writer.is_finished() || seen == 0 {
             let pair = reader.line("MGET {a} {b}").to_string();
             let parts: Vec<&str> = pair.trim_matches(['[', ']']).split(", ").collect();
-            assert_eq!(parts.first(), parts.last(), "half of a script was seen: {pair}");
+            assert_eq!(
+                parts.first(),
+                parts.last(),
+                "half of a script was seen: {pair}"
+            );
             seen += 1;
         }
     });
@@ -239,9 +297,15 @@ fn blocked_clients_are_served_when_a_long_script_ends() {
     let mut waiting = server.connect();
     waiting.send_line("BLPOP {a}list 0");
     let mut control = server.connect();
-    wait_until("the client is blocked", || control.line("INFO clients").text().contains("blocked_clients:1"));
-    let script =
-        format!("redis.call('RPUSH', KEYS[1], 'one', 'two') {BUSY_WORK} return redis.call('LLEN', KEYS[1])");
+    wait_until("the client is blocked", || {
+        control
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1")
+    });
+    let script = format!(
+        "redis.call('RPUSH', KEYS[1], 'one', 'two') {BUSY_WORK} return redis.call('LLEN', KEYS[1])"
+    );
     let reply = control.cmd(&["EVAL", &script, "1", "{a}list"]);
     assert_eq!(reply.integer(), 2, "no other client runs in between");
     waiting.expect(r#"["{a}list", "one"]"#);

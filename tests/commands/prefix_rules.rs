@@ -25,7 +25,13 @@ fn rules_are_set_replaced_listed_and_removed() {
         PREFIX LIST                                  => []
         "#,
     );
-    assert!(server.connect().line("PREFIX HELP").to_string().contains("[JITTER percent]"));
+    assert!(
+        server
+            .connect()
+            .line("PREFIX HELP")
+            .to_string()
+            .contains("[JITTER percent]")
+    );
 }
 
 #[test]
@@ -54,9 +60,17 @@ fn only_named_keys_may_end_early() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     for option in ["JITTER 10", "REFRESH yes"] {
-        let error = client.line(&format!(r#"PREFIX SET "" GUARD yes {option}"#)).to_string();
-        assert!(error.starts_with(&format!("-ERR {option} ends keys early")), "{error}");
-        assert!(error.ends_with(&format!(r#"as in `page: {option}` or `"" DB 1 {option}`"#)), "{error}");
+        let error = client
+            .line(&format!(r#"PREFIX SET "" GUARD yes {option}"#))
+            .to_string();
+        assert!(
+            error.starts_with(&format!("-ERR {option} ends keys early")),
+            "{error}"
+        );
+        assert!(
+            error.ends_with(&format!(r#"as in `page: {option}` or `"" DB 1 {option}`"#)),
+            "{error}"
+        );
     }
     client.check_all(
         r#"
@@ -71,16 +85,28 @@ fn only_named_keys_may_end_early() {
 
 #[test]
 fn a_configuration_that_would_end_all_keys_early_names_the_rule_to_write() {
-    let flags = ["--print-config", "--prefix-rule", r#""" GUARD yes JITTER 10"#];
-    let output = std::process::Command::new(larder_path()).args(flags).output().expect("larder runs");
+    let flags = [
+        "--print-config",
+        "--prefix-rule",
+        r#""" GUARD yes JITTER 10"#,
+    ];
+    let output = std::process::Command::new(larder_path())
+        .args(flags)
+        .output()
+        .expect("larder runs");
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");
+    assert!(
+        !output.status.success() && error.contains("page: JITTER 10"),
+        "{error}"
+    );
 }
 
 #[test]
 fn the_number_of_rules_is_bounded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let rules: String = (0..RULES_MAX).map(|number| format!("{number}:\n")).collect();
+    let rules: String = (0..RULES_MAX)
+        .map(|number| format!("{number}:\n"))
+        .collect();
     std::fs::write(dir.path().join("prefix.rules"), rules).expect("a file");
     let server = Server::start(&["--dir", &dir.path().to_string_lossy()]);
     server.connect().check_all(
@@ -99,15 +125,32 @@ fn sources(client: &mut Client) -> Vec<String> {
         let pairs = rule.pairs();
         format!("{} {}", pairs[0].1, pairs[9].1.text())
     };
-    client.line("PREFIX LIST").items().iter().map(describe).collect()
+    client
+        .line("PREFIX LIST")
+        .items()
+        .iter()
+        .map(describe)
+        .collect()
 }
 
 #[test]
 fn a_command_overrides_the_configuration_until_it_is_undone() {
-    let flags = ["--guard", "yes", "--prefix-rule", "a:", "TTL", "100", "--prefix-rule", "b: DB 1 TTL 7"];
+    let flags = [
+        "--guard",
+        "yes",
+        "--prefix-rule",
+        "a:",
+        "TTL",
+        "100",
+        "--prefix-rule",
+        "b: DB 1 TTL 7",
+    ];
     let server = Server::start_with_stopped_clock(&flags);
     let mut client = server.connect();
-    assert_eq!(sources(&mut client), [r#""" config"#, r#""a:" config"#, r#""b:" config"#]);
+    assert_eq!(
+        sources(&mut client),
+        [r#""" config"#, r#""a:" config"#, r#""b:" config"#]
+    );
     client.check_all(
         "
         PREFIX DEL a:       => -ERR the rule for a: comes from the configuration; remove it there, or override it with PREFIX SET
@@ -118,7 +161,9 @@ fn a_command_overrides_the_configuration_until_it_is_undone() {
     );
     assert_eq!(sources(&mut client)[1], r#""a:" command"#);
     let warning = "PREFIX SET a: TTL 5 overrides the configured rule a: TTL 100";
-    wait_until("the override is logged", || server.output().contains(warning));
+    wait_until("the override is logged", || {
+        server.output().contains(warning)
+    });
     client.check_all("PREFIX DEL a: => 1\nSET a:1 v => OK\nTTL a:1 => 100");
 }
 
@@ -127,8 +172,15 @@ fn every_way_to_write_a_string_gets_the_ttl_and_its_limit() {
     let server = Server::start_with_stopped_clock(&["--prefix-rule", "r: TTL 100 MAXTTL 200"]);
     let mut client = server.connect();
     client.check("SET source v", "OK");
-    let Frame::Bulk(payload) = client.line("DUMP source") else { panic!("no payload") };
-    assert_eq!(client.cmd(&[&b"RESTORE"[..], b"r:restored", b"0", &payload]).to_string(), "OK");
+    let Frame::Bulk(payload) = client.line("DUMP source") else {
+        panic!("no payload")
+    };
+    assert_eq!(
+        client
+            .cmd(&[&b"RESTORE"[..], b"r:restored", b"0", &payload])
+            .to_string(),
+        "OK"
+    );
     client.check("TTL r:restored", "100");
     for (requests, ttl) in [
         ("SET r:k v", 100),
@@ -181,16 +233,36 @@ fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
     let server = Server::start_with_stopped_clock(&["--prefix-rule", "r: TTL 1000"]);
     let mut client = server.connect();
     let long = format!("SET KEY {}", "v".repeat(100_000));
-    let writes = ["INCR KEY", "SET KEY 1", "SET KEY 1 EX 900", "SET KEY 1 NX TAGS 1 t", "MSET KEY 1", &long];
-    let edits =
-        ["PING", "APPEND KEY 1", "SET KEY 2 KEEPTTL", "EXPIRE KEY 1000", "GETEX KEY EX 70", "SET KEY 3"];
+    let writes = [
+        "INCR KEY",
+        "SET KEY 1",
+        "SET KEY 1 EX 900",
+        "SET KEY 1 NX TAGS 1 t",
+        "MSET KEY 1",
+        &long,
+    ];
+    let edits = [
+        "PING",
+        "APPEND KEY 1",
+        "SET KEY 2 KEEPTTL",
+        "EXPIRE KEY 1000",
+        "GETEX KEY EX 70",
+        "SET KEY 3",
+    ];
     let limits = ["60 NX", "5000 NX", "60 XX", "60 GT", "60 LT", "5000 LT"];
     for write in writes {
         for edit in edits {
             for limit in limits {
                 let expire = format!("EXPIRE KEY {limit}");
                 let [ruled, unruled] = ["r:k", "k"].map(|key| {
-                    let requests = ["DEL KEY", write, edit, &expire, "EXPIRE KEY 30 NX", "TTL KEY"];
+                    let requests = [
+                        "DEL KEY",
+                        write,
+                        edit,
+                        &expire,
+                        "EXPIRE KEY 30 NX",
+                        "TTL KEY",
+                    ];
                     requests.map(|request| client.line(&request.replace("KEY", key)).to_string())
                 });
                 assert_eq!(ruled[3..], unruled[3..], "{write:.30}; {edit}; {expire}");
@@ -198,7 +270,9 @@ fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
         }
     }
     for condition in ["XX", "GT"] {
-        client.check_all(&format!("SET r:k v => OK\nEXPIRE r:k 5000 {condition} => 1\nTTL r:k => 5000"));
+        client.check_all(&format!(
+            "SET r:k v => OK\nEXPIRE r:k 5000 {condition} => 1\nTTL r:k => 5000"
+        ));
     }
 }
 
@@ -228,7 +302,8 @@ fn a_rule_holds_for_its_database_and_changes_no_other_key() {
     );
 }
 
-/// The shortest and the longest of the TTLs in ms that many repetitions of a write give to the key `k`.
+/// The shortest and the longest of the TTLs in ms that many repetitions of a write give to the key
+/// `k`.
 fn ttl_range(client: &mut Client, request: &str) -> (i64, i64) {
     let mut ttls = Vec::new();
     for _ in 0..30 {
@@ -258,8 +333,14 @@ fn jitter_shortens_only_the_ttl_of_unconditional_sets() {
         ("MULTI; SET k v EX 10; EXEC", 10_000),
     ] {
         let (shortest, longest) = ttl_range(&mut client, request);
-        assert!(ttl_ms * 9 / 10 <= shortest && longest <= ttl_ms, "{request}: {shortest} to {longest}");
-        assert!(longest - shortest > ttl_ms / 30, "{request}: {shortest} to {longest}");
+        assert!(
+            ttl_ms * 9 / 10 <= shortest && longest <= ttl_ms,
+            "{request}: {shortest} to {longest}"
+        );
+        assert!(
+            longest - shortest > ttl_ms / 30,
+            "{request}: {shortest} to {longest}"
+        );
     }
     for request in [
         "SET k v NX EX 100",
@@ -271,20 +352,38 @@ fn jitter_shortens_only_the_ttl_of_unconditional_sets() {
         "SET k v; GETEX k EX 100",
         "EVAL \"return redis.call('set', 'k', 'v', 'ex', 100)\" 0",
     ] {
-        assert_eq!(ttl_range(&mut client, request), (100_000, 100_000), "{request}");
+        assert_eq!(
+            ttl_range(&mut client, request),
+            (100_000, 100_000),
+            "{request}"
+        );
     }
-    assert_eq!(ttl_range(&mut client, "SET k v EXAT 9000000000"), (200_000, 200_000));
+    assert_eq!(
+        ttl_range(&mut client, "SET k v EXAT 9000000000"),
+        (200_000, 200_000)
+    );
 }
 
-const NO_ROOM: &str = "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
+const NO_ROOM: &str =
+    "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
 
 #[test]
 fn keys_that_are_moved_copied_or_queued_count_towards_the_pinned_share() {
-    let rules = ["--prefix-rule", "queue: EVICT no", "--prefix-rule", "\"\" DB 1 EVICT no"];
+    let rules = [
+        "--prefix-rule",
+        "queue: EVICT no",
+        "--prefix-rule",
+        "\"\" DB 1 EVICT no",
+    ];
     let server = Server::start(&[&["--maxmemory", "16mb"], &rules[..]].concat());
     let mut client = server.connect();
     client.check_all("SETRANGE queue:a 4999999 v => 5000000\nSETRANGE page 4999999 v => 5000000");
-    for request in ["RENAME page queue:b", "COPY page queue:b", "COPY page page DB 1", "MOVE page 1"] {
+    for request in [
+        "RENAME page queue:b",
+        "COPY page queue:b",
+        "COPY page page DB 1",
+        "MOVE page 1",
+    ] {
         client.check(request, NO_ROOM);
     }
     client.check_all("RENAME queue:a queue:b => OK\nMOVE queue:b 1 => 1\nDEL page => 1");
@@ -292,9 +391,20 @@ fn keys_that_are_moved_copied_or_queued_count_towards_the_pinned_share() {
     let value = "v".repeat(1_000_000);
     client.check_all("MULTI => OK\nSELECT 1 => QUEUED");
     for number in 0..4 {
-        assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value]).to_string(), "QUEUED");
+        assert_eq!(
+            client
+                .cmd(&["SET", &format!("job:{number}"), &value])
+                .to_string(),
+            "QUEUED"
+        );
     }
-    client.check("EXEC", &format!("-EXECABORT Transaction discarded because of: {}", &NO_ROOM[1..]));
+    client.check(
+        "EXEC",
+        &format!(
+            "-EXECABORT Transaction discarded because of: {}",
+            &NO_ROOM[1..]
+        ),
+    );
 }
 
 #[test]
@@ -312,34 +422,61 @@ fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
     client.check(&format!("MSET page:0 v queue:new {value}"), NO_ROOM);
     client.check_all(&format!("MULTI => OK\n{push} => {NO_ROOM}"));
     assert!(client.line("EXEC").to_string().starts_with("-EXECABORT"));
-    let script =
-        client.cmd(&["EVAL", "return redis.call('rpush', KEYS[1], ARGV[1])", "1", "queue:jobs", &value]);
+    let script = client.cmd(&[
+        "EVAL",
+        "return redis.call('rpush', KEYS[1], ARGV[1])",
+        "1",
+        "queue:jobs",
+        &value,
+    ]);
     assert!(script.to_string().starts_with(NO_ROOM), "{script}");
 
     let fill_cache = |client: &mut Client| {
         for number in 0..1000 {
             assert_eq!(
-                client.cmd(&["SET", &format!("page:{number}"), &noise(number, value.len())]).to_string(),
+                client
+                    .cmd(&[
+                        "SET",
+                        &format!("page:{number}"),
+                        &noise(number, value.len())
+                    ])
+                    .to_string(),
                 "OK"
             );
         }
     };
     fill_cache(&mut client);
-    client
-        .check_all(&format!("GET queue:old => \"v\"\nLLEN queue:jobs => {jobs}\nLTRIM queue:jobs 0 9 => OK"));
+    client.check_all(&format!(
+        "GET queue:old => \"v\"\nLLEN queue:jobs => {jobs}\nLTRIM queue:jobs 0 9 => OK"
+    ));
     client.check(&push, "11");
 
     client.check_all("PREFIX DEL queue: => 1\nCONFIG SET maxmemory 1 => OK");
-    wait_until("the keys are evicted", || client.line("EXISTS queue:old queue:jobs").integer() == 0);
+    wait_until("the keys are evicted", || {
+        client.line("EXISTS queue:old queue:jobs").integer() == 0
+    });
 }
 
 #[test]
 fn a_database_without_eviction_shows_noeviction() {
-    let server = Server::start(&["--prefix-rule", "\"\" DB 1 EVICT no", "--prefix-rule", "queue: EVICT no"]);
+    let server = Server::start(&[
+        "--prefix-rule",
+        "\"\" DB 1 EVICT no",
+        "--prefix-rule",
+        "queue: EVICT no",
+    ]);
     let mut client = server.connect();
     for (db, policy) in [(0, "allkeys-lru"), (1, "noeviction")] {
         client.check(&format!("SELECT {db}"), "OK");
-        client.check("CONFIG GET maxmemory-policy", &format!(r#"["maxmemory-policy", "{policy}"]"#));
-        assert!(client.line("INFO memory").text().contains(&format!("maxmemory_policy:{policy}\r\n")));
+        client.check(
+            "CONFIG GET maxmemory-policy",
+            &format!(r#"["maxmemory-policy", "{policy}"]"#),
+        );
+        assert!(
+            client
+                .line("INFO memory")
+                .text()
+                .contains(&format!("maxmemory_policy:{policy}\r\n"))
+        );
     }
 }

@@ -38,7 +38,9 @@ fn keys_of_all_types_are_removed_from_one_database() {
             DISCARD                     => OK
             "#,
         );
-        let refusal = client.line("EVAL \"return redis.call('PURGE', 'PREFIX', 'a')\" 0").to_string();
+        let refusal = client
+            .line("EVAL \"return redis.call('PURGE', 'PREFIX', 'a')\" 0")
+            .to_string();
         assert!(refusal.contains("not allowed from script"), "{refusal}");
         assert!(client.line("PURGE HELP").to_string().contains("PREFIX"));
     });
@@ -62,7 +64,10 @@ fn keys_with_any_of_the_tags_are_removed() {
             "#,
         );
         let too_many = format!("PURGE TAG{}", " green".repeat(1001));
-        client.check(&too_many, "-ERR a purge takes at most 1000 tags; send several");
+        client.check(
+            &too_many,
+            "-ERR a purge takes at most 1000 tags; send several",
+        );
         for number in 0..300 {
             client.check(&format!("SET {{one-slot}}{number} v TAGS 1 green"), "OK");
         }
@@ -98,11 +103,16 @@ fn a_fill_that_began_before_the_purge_of_its_tag_is_refused() {
     }
 }
 
-/// Purges a tag of 100 keys. Returns the number of steps, and of the entries that they have examined.
+/// Purges a tag of 100 keys. Returns the number of steps, and of the entries that they have
+/// examined.
 fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     for number in 0..100 + other_keys {
-        let tag = if number < 100 { "purged".to_owned() } else { format!("other:{}", number % 7) };
+        let tag = if number < 100 {
+            "purged".to_owned()
+        } else {
+            format!("other:{}", number % 7)
+        };
         server.line(&format!("SET key:{number} v TAGS 1 {tag}"));
     }
     let target = PurgeTarget::Tags([b"purged"[..].into()].into());
@@ -116,7 +126,10 @@ fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
                 examined.set(examined.get() + 1);
                 true
             };
-            let visitor = PurgeVisitor { enter_slot, on_removed: |_: &[u8]| {} };
+            let visitor = PurgeVisitor {
+                enter_slot,
+                on_removed: |_: &[u8]| {},
+            };
             next = target.purge_step(server.hub.keyspace.lock(shard).db(0), from, 0, visitor);
             steps += 1;
         }
@@ -139,7 +152,12 @@ fn a_large_purge_keeps_the_order_of_a_pipeline() {
     for prefix in ["old", "{one-slot}old", "kept"] {
         client.check(&format!("DEBUG POPULATE 20000 {prefix}"), "OK");
     }
-    for line in ["PURGE MATCH *old:*", "SET old:1 new", "DBSIZE", "PURGE PREFIX kept:1"] {
+    for line in [
+        "PURGE MATCH *old:*",
+        "SET old:1 new",
+        "DBSIZE",
+        "PURGE PREFIX kept:1",
+    ] {
         client.send_line(line);
     }
     for reply in ["40000", "OK", "20001", "11111"] {
@@ -162,11 +180,22 @@ fn other_clients_see_ordinary_deletions() {
     subscriber.receive();
     let mut reader = server.connect();
     reader.send_line("XREADGROUP GROUP g c BLOCK 0 STREAMS b:stream >");
-    wait_until("the reader blocks", || client.line("INFO clients").text().contains("blocked_clients:1"));
+    wait_until("the reader blocks", || {
+        client
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1")
+    });
 
     client.check("PURGE PREFIX a:", "1");
-    assert_eq!(cache.receive().to_string(), r#">["invalidate", ["a:cached"]]"#);
-    assert_eq!(subscriber.receive().to_string(), r#"["message", "__keyevent@0__:del", "a:cached"]"#);
+    assert_eq!(
+        cache.receive().to_string(),
+        r#">["invalidate", ["a:cached"]]"#
+    );
+    assert_eq!(
+        subscriber.receive().to_string(),
+        r#"["message", "__keyevent@0__:del", "a:cached"]"#
+    );
     watcher.check_all("MULTI => OK\nEXEC => nil");
     client.check("PURGE PREFIX b:", "1");
     assert!(reader.reply().is_error());
@@ -209,7 +238,12 @@ fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
         assert_eq!(server.try_line("PURGE PREFIX a"), None);
         server.session.purge = None;
     }
-    assert!(server.line("PURGE PREFIX b").to_string().starts_with("-TRYAGAIN"));
+    assert!(
+        server
+            .line("PURGE PREFIX b")
+            .to_string()
+            .starts_with("-TRYAGAIN")
+    );
     assert_eq!(hub.purges.run_slice(&hub), PurgeProgress::Stalled);
     assert_eq!(server.line("DBSIZE").integer(), 2);
     hub.replication.set_lagging(false);
@@ -231,6 +265,11 @@ fn a_purge_fails_if_a_slot_was_paused_at_its_turn() {
     hub.replication.set_lagging(false);
     while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
     hub.cluster.router.serve(&paused);
-    assert!(server.line("PURGE MATCH *").to_string().starts_with("-CLUSTERDOWN"));
+    assert!(
+        server
+            .line("PURGE MATCH *")
+            .to_string()
+            .starts_with("-CLUSTERDOWN")
+    );
     assert_eq!(server.line("KEYS *").to_string(), r#"["a"]"#);
 }

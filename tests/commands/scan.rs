@@ -1,8 +1,8 @@
-//! SCAN, KEYS, RANDOMKEY and DBSIZE while keys are added and removed. Expected replies are those of Redis
-//! 7.4.
+//! SCAN, KEYS, RANDOMKEY and DBSIZE while keys are added and removed. Expected replies are those of
+//! Redis 7.4.
 //!
-//! A scan returns every key that exists from its start to its end. The concurrent writers are seeded and
-//! bounded.
+//! A scan returns every key that exists from its start to its end. The concurrent writers are
+//! seeded and bounded.
 
 use larder::base::rng::Rng;
 use larder::config::Config;
@@ -23,7 +23,9 @@ fn check(script: &str) {
 #[track_caller]
 fn step(client: &mut Client, cursor: &str, options: &str) -> (String, Vec<String>) {
     let reply = client.line(&format!("SCAN {cursor} {options}"));
-    let [next, keys] = reply.items() else { panic!("SCAN {cursor} {options}: {reply}") };
+    let [next, keys] = reply.items() else {
+        panic!("SCAN {cursor} {options}: {reply}")
+    };
     (next.text(), keys.items().iter().map(Frame::text).collect())
 }
 
@@ -46,8 +48,9 @@ fn scan(client: &mut Client, options: &str, steps_max: usize) -> (Vec<String>, u
 /// Sets `key:0` and so on, in requests of a thousand keys.
 fn fill(client: &mut Client, prefix: &str, keys: usize) {
     for first in (0..keys).step_by(1_000) {
-        let names: Vec<String> =
-            (first..keys.min(first + 1_000)).map(|number| format!("{prefix}{number}")).collect();
+        let names: Vec<String> = (first..keys.min(first + 1_000))
+            .map(|number| format!("{prefix}{number}"))
+            .collect();
         let pairs = names.iter().flat_map(|name| [name.as_str(), "v"]);
         let request: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
         assert_eq!(client.cmd(&request).to_string(), "OK");
@@ -106,7 +109,12 @@ fn count_bounds_the_matches_of_a_pattern_except_in_a_script() {
     }
     assert_eq!(cursor, "0");
     assert_eq!(server.line("SCAN 0 MATCH none").items()[0].text(), "0");
-    assert_ne!(server.line("EVAL \"return redis.call('SCAN', 0, 'MATCH', 'none')[1]\" 0").text(), "0");
+    assert_ne!(
+        server
+            .line("EVAL \"return redis.call('SCAN', 0, 'MATCH', 'none')[1]\" 0")
+            .text(),
+        "0"
+    );
 }
 
 #[test]
@@ -121,7 +129,13 @@ fn a_time_slice_ends_a_scan_without_matches() {
 fn invented_cursors_are_valid() {
     both_protocols(&[], |_, client| {
         fill(client, "key:", 100);
-        for cursor in ["1", "42", "4294967296", "9223372036854775807", "18446744073709551615"] {
+        for cursor in [
+            "1",
+            "42",
+            "4294967296",
+            "9223372036854775807",
+            "18446744073709551615",
+        ] {
             let (_, keys) = step(client, cursor, "COUNT 1000");
             assert!(keys.len() <= 100, "{cursor}");
         }
@@ -185,8 +199,14 @@ fn pages_of_a_collection_have_count_elements() {
             let mut cursor = "0".to_owned();
             for page in 1..=SIZE / COUNT {
                 let reply = client.line(&format!("{command} {cursor} COUNT {COUNT}"));
-                let [next, elements] = reply.items() else { panic!("{command} {cursor}: {reply}") };
-                assert_eq!(elements.items().len(), COUNT * width, "{command}, page {page}");
+                let [next, elements] = reply.items() else {
+                    panic!("{command} {cursor}: {reply}")
+                };
+                assert_eq!(
+                    elements.items().len(),
+                    COUNT * width,
+                    "{command}, page {page}"
+                );
                 cursor = next.text();
             }
         }
@@ -239,7 +259,10 @@ fn expired_keys_are_not_returned() {
         client.advance_clock(2);
         client.check("DBSIZE", "100");
         let (keys, _) = scan(client, "", 1_000);
-        assert!(keys.len() == 50 && keys.iter().all(|key| key.starts_with("key:")), "{keys:?}");
+        assert!(
+            keys.len() == 50 && keys.iter().all(|key| key.starts_with("key:")),
+            "{keys:?}"
+        );
         assert_eq!(client.line("KEYS *").items().len(), 50);
         for _ in 0..20 {
             assert!(client.line("RANDOMKEY").text().starts_with("key:"));
@@ -325,9 +348,13 @@ fn permanent_keys_are_returned_while_others_change() {
         for number in 0..SCANS {
             let options = ["COUNT 10", "COUNT 100", "COUNT 1 MATCH *stay:*"][number % 3];
             let (keys, _) = scan(&mut client, options, 100_000);
-            let staying: HashSet<&String> = keys.iter().filter(|key| key.contains("stay:")).collect();
+            let staying: HashSet<&String> =
+                keys.iter().filter(|key| key.contains("stay:")).collect();
             assert_eq!(staying.len(), STAYING, "scan {number}");
-            assert!(keys.iter().all(|key| key.contains("stay:") || key.starts_with("churn:")));
+            assert!(
+                keys.iter()
+                    .all(|key| key.contains("stay:") || key.starts_with("churn:"))
+            );
         }
         stop.store(true, Ordering::Relaxed);
     });

@@ -12,8 +12,10 @@ fn check(script: &str) {
 #[track_caller]
 fn eval(client: &mut Client, source: &str, keys: &[&str], argv: &[&str]) -> String {
     let count = keys.len().to_string();
-    let words: Vec<&str> =
-        ["EVAL", source, &count].into_iter().chain(keys.iter().chain(argv).copied()).collect();
+    let words: Vec<&str> = ["EVAL", source, &count]
+        .into_iter()
+        .chain(keys.iter().chain(argv).copied())
+        .collect();
     client.cmd(&words).to_string()
 }
 
@@ -74,19 +76,32 @@ fn read_only_scripts_run_while_writes_are_paused() {
     client.cmd(&["EVAL", body, "0"]);
     client.check("EXEC", "[12]");
     // Other scripts and functions wait, and so does PUBLISH.
-    for line in ["EVAL \"return 1\" 0", "FCALL writer 0", "PUBLISH c m", "PFCOUNT none"] {
+    for line in [
+        "EVAL \"return 1\" 0",
+        "FCALL writer 0",
+        "PUBLISH c m",
+        "PFCOUNT none",
+    ] {
         let mut held = server.connect();
         held.send_line(line);
         support::server::wait_until("the command is delayed", || {
-            client.line("INFO clients").text().contains("blocked_clients:1")
+            client
+                .line("INFO clients")
+                .text()
+                .contains("blocked_clients:1")
         });
         client.check("CLIENT UNPAUSE", "OK");
         assert!(!held.reply().is_error());
         client.check("CLIENT PAUSE 100000 WRITE", "OK");
     }
     client.check("CLIENT UNPAUSE", "OK");
-    let refused = client.line("EVAL_RO \"return redis.call('PUBLISH', 'c', 'm')\" 0").to_string();
-    assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
+    let refused = client
+        .line("EVAL_RO \"return redis.call('PUBLISH', 'c', 'm')\" 0")
+        .to_string();
+    assert!(
+        refused.starts_with("-ERR Write commands are not allowed from read-only scripts."),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -125,13 +140,18 @@ fn evalsha_runs_known_scripts() {
 fn all_workers_know_a_loaded_script() {
     let server = Server::start(&["--threads", "4"]);
     let mut clients: Vec<Client> = (0..8).map(|_| server.connect()).collect();
-    clients[0].check("SCRIPT LOAD \"return 1\"", "\"e0e1f9fabfc9d4800c877a703b823ac0578ff8db\"");
+    clients[0].check(
+        "SCRIPT LOAD \"return 1\"",
+        "\"e0e1f9fabfc9d4800c877a703b823ac0578ff8db\"",
+    );
     for client in &mut clients {
         client.check("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0", "1");
     }
     clients[7].check("SCRIPT FLUSH", "OK");
     for client in &mut clients {
-        let reply = client.cmd(&["EVALSHA", "e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "0"]).to_string();
+        let reply = client
+            .cmd(&["EVALSHA", "e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "0"])
+            .to_string();
         assert_eq!(reply, "-NOSCRIPT No matching script. Please use EVAL.");
     }
 }
@@ -149,10 +169,16 @@ fn read_only_scripts_do_not_write() {
     both_protocols(&[], |_, client| {
         let refused = "#!lua flags=no-writes\nreturn redis.pcall('SET', KEYS[1], 1)";
         let reply = eval(client, refused, &["k"], &[]);
-        assert_eq!(reply, "-ERR Write commands are not allowed from read-only scripts.");
+        assert_eq!(
+            reply,
+            "-ERR Write commands are not allowed from read-only scripts."
+        );
         let words = ["EVAL_RO", "#!lua\nreturn 1", "0"];
         let reply = client.cmd(&words).to_string();
-        assert_eq!(reply, "-ERR Can not execute a script with write flag using *_ro command.");
+        assert_eq!(
+            reply,
+            "-ERR Can not execute a script with write flag using *_ro command."
+        );
     });
 }
 
@@ -175,7 +201,15 @@ fn changes_by_a_script_abort_transactions_that_watch_the_key() {
     let mut first = server.connect();
     let mut second = server.connect();
     first.check_all("WATCH k => OK\nMULTI => OK\nSET other 1 => QUEUED");
-    assert_eq!(eval(&mut second, "return redis.call('SET', KEYS[1], 1)", &["k"], &[]), "OK");
+    assert_eq!(
+        eval(
+            &mut second,
+            "return redis.call('SET', KEYS[1], 1)",
+            &["k"],
+            &[]
+        ),
+        "OK"
+    );
     first.check("EXEC", "nil");
 }
 
@@ -186,9 +220,20 @@ fn a_script_serves_blocked_clients() {
     let mut pusher = server.connect();
     waiter.send_line("BLPOP list 0");
     support::server::wait_until("the client is blocked", || {
-        pusher.cmd(&["INFO", "clients"]).to_string().contains("blocked_clients:1")
+        pusher
+            .cmd(&["INFO", "clients"])
+            .to_string()
+            .contains("blocked_clients:1")
     });
-    assert_eq!(eval(&mut pusher, "return redis.call('RPUSH', KEYS[1], 'x')", &["list"], &[]), "1");
+    assert_eq!(
+        eval(
+            &mut pusher,
+            "return redis.call('RPUSH', KEYS[1], 'x')",
+            &["list"],
+            &[]
+        ),
+        "1"
+    );
     waiter.expect(r#"["list", "x"]"#);
 }
 
@@ -199,7 +244,10 @@ fn undeclared_keys_are_accessible() {
     let source = "for i = 1, 200 do redis.call('SET', 'key:' .. i, i) end return redis.call('GET', 'key:77')";
     assert_eq!(eval(&mut client, source, &[], &[]), "\"77\"");
     client.check("DBSIZE", "200");
-    assert_eq!(eval(&mut client, "return redis.call('FLUSHALL')", &[], &[]), "OK");
+    assert_eq!(
+        eval(&mut client, "return redis.call('FLUSHALL')", &[], &[]),
+        "OK"
+    );
     client.check("DBSIZE", "0");
 }
 
@@ -209,14 +257,28 @@ fn errors_are_counted_once() {
     let mut client = server.connect();
     client.check("CONFIG RESETSTAT", "OK");
     let reply = eval(&mut client, "return redis.call('SELECT', 99)", &[], &[]);
-    assert!(reply.starts_with("-ERR DB index is out of range script: "), "{reply}");
+    assert!(
+        reply.starts_with("-ERR DB index is out of range script: "),
+        "{reply}"
+    );
     let stats = client.cmd(&["INFO", "errorstats"]).to_string();
     assert!(stats.contains("errorstat_ERR:count=1"), "{stats}");
     let stats = client.cmd(&["INFO", "commandstats"]).to_string();
-    let row =
-        |name: &str| stats.split("cmdstat_").find(|row| row.starts_with(name)).unwrap_or_default().to_owned();
-    assert!(row("select:").contains("calls=1,") && row("select:").contains("failed_calls=1"), "{stats}");
-    assert!(row("eval:").contains("calls=1,") && row("eval:").contains("failed_calls=1"), "{stats}");
+    let row = |name: &str| {
+        stats
+            .split("cmdstat_")
+            .find(|row| row.starts_with(name))
+            .unwrap_or_default()
+            .to_owned()
+    };
+    assert!(
+        row("select:").contains("calls=1,") && row("select:").contains("failed_calls=1"),
+        "{stats}"
+    );
+    assert!(
+        row("eval:").contains("calls=1,") && row("eval:").contains("failed_calls=1"),
+        "{stats}"
+    );
 }
 
 #[test]
@@ -225,11 +287,22 @@ fn monitors_see_a_script_and_its_commands() {
     let mut monitor = server.connect();
     let mut client = server.connect();
     monitor.check("MONITOR", "OK");
-    eval(&mut client, "return redis.call('SET', KEYS[1], 1)", &["k"], &[]);
+    eval(
+        &mut client,
+        "return redis.call('SET', KEYS[1], 1)",
+        &["k"],
+        &[],
+    );
     let first = monitor.reply().to_string();
     let second = monitor.reply().to_string();
-    assert!(first.contains("\\\"EVAL\\\"") || first.contains("\"EVAL\""), "{first}");
-    assert!(second.contains(" lua] ") && second.contains("SET"), "{second}");
+    assert!(
+        first.contains("\\\"EVAL\\\"") || first.contains("\"EVAL\""),
+        "{first}"
+    );
+    assert!(
+        second.contains(" lua] ") && second.contains("SET"),
+        "{second}"
+    );
 }
 
 #[test]
@@ -255,13 +328,23 @@ fn scripts_that_exhaust_memory_or_stack_do_no_harm() {
         assert_eq!(eval(&mut client, "return 5", &[], &[]), "5", "after {bomb}");
     }
     client.check("SETRANGE medium 1999999 x", "2000000");
-    let rereads =
-        "for at = 1, 20 do redis.call('SETRANGE', KEYS[1], at, 'y') redis.call('GET', KEYS[1]) end return 5";
-    assert_eq!(eval(&mut client, rereads, &["medium"], &[]), "5", "earlier replies are garbage");
+    let rereads = "for at = 1, 20 do redis.call('SETRANGE', KEYS[1], at, 'y') redis.call('GET', KEYS[1]) end return 5";
+    assert_eq!(
+        eval(&mut client, rereads, &["medium"], &[]),
+        "5",
+        "earlier replies are garbage"
+    );
     client.cmd(&["SET", "large", &"x".repeat(9 << 20)]);
-    let reply = eval(&mut client, "return #redis.call('GET', KEYS[1])", &["large"], &[]);
+    let reply = eval(
+        &mut client,
+        "return #redis.call('GET', KEYS[1])",
+        &["large"],
+        &[],
+    );
     assert!(
-        reply.starts_with("-ERR The reply to a command of the script is too long: raise lua-memory-limit"),
+        reply.starts_with(
+            "-ERR The reply to a command of the script is too long: raise lua-memory-limit"
+        ),
         "{reply}"
     );
 }
@@ -270,13 +353,35 @@ fn scripts_that_exhaust_memory_or_stack_do_no_harm() {
 fn long_argument_lists_are_supported() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    let source =
-        "local t = {} for i = 1, 7000 do t[i] = i end return redis.call('RPUSH', KEYS[1], unpack(t))";
+    let source = "local t = {} for i = 1, 7000 do t[i] = i end return redis.call('RPUSH', KEYS[1], unpack(t))";
     assert_eq!(eval(&mut client, source, &["l"], &[]), "7000");
-    assert_eq!(eval(&mut client, "return #redis.call('LRANGE', KEYS[1], 0, -1)", &["l"], &[]), "7000");
+    assert_eq!(
+        eval(
+            &mut client,
+            "return #redis.call('LRANGE', KEYS[1], 0, -1)",
+            &["l"],
+            &[]
+        ),
+        "7000"
+    );
     let source = "local m = {} for i = 1, 20000 do m['f' .. i] = i end return {map = m}";
-    assert_eq!(client.cmd(&["EVAL", source, "0"]).to_string().matches("\"f").count(), 20_000);
-    assert_eq!(eval(&mut client, "return select('#', unpack(KEYS))", &["x"; 7999], &[]), "7999");
+    assert_eq!(
+        client
+            .cmd(&["EVAL", source, "0"])
+            .to_string()
+            .matches("\"f")
+            .count(),
+        20_000
+    );
+    assert_eq!(
+        eval(
+            &mut client,
+            "return select('#', unpack(KEYS))",
+            &["x"; 7999],
+            &[]
+        ),
+        "7999"
+    );
 }
 
 #[test]
@@ -290,7 +395,10 @@ fn unpack_takes_its_positions_as_in_redis() {
         ("1.7, 1.2", "[1, 1]"),
         ("1, 2^31", "[0]"),
     ];
-    for server in [Some(Server::start(&[])), Server::start_redis(&[])].into_iter().flatten() {
+    for server in [Some(Server::start(&[])), Server::start_redis(&[])]
+        .into_iter()
+        .flatten()
+    {
         let mut client = server.connect();
         for (range, expected) in cases {
             let source = format!(
@@ -300,8 +408,16 @@ fn unpack_takes_its_positions_as_in_redis() {
             assert_eq!(eval(&mut client, &source, &[], &[]), expected, "{range}");
         }
         for range in ["-2^31, 2^31 - 1", "0, 2^31 - 1", "1, 7998"] {
-            let reply = eval(&mut client, &format!("return unpack({{}}, {range})"), &[], &[]);
-            assert!(reply.contains("too many results to unpack"), "{range}: {reply}");
+            let reply = eval(
+                &mut client,
+                &format!("return unpack({{}}, {range})"),
+                &[],
+                &[],
+            );
+            assert!(
+                reply.contains("too many results to unpack"),
+                "{range}: {reply}"
+            );
         }
     }
 }
@@ -314,24 +430,47 @@ fn earlier_scripts_take_no_room_from_arguments() {
     let server = Server::start(&["--threads", "1"]);
     let mut client = server.connect();
     let functions: String = (0..1000)
-        .map(|number| format!("redis.register_function('f{number}', function() return {number} end)\n"))
+        .map(|number| {
+            format!("redis.register_function('f{number}', function() return {number} end)\n")
+        })
         .collect();
     let many = "return redis.call('EXISTS', unpack(keys))";
-    let library =
-        format!("#!lua name=l\n{functions}redis.register_function('many', function(keys) {many} end)");
+    let library = format!(
+        "#!lua name=l\n{functions}redis.register_function('many', function(keys) {many} end)"
+    );
     client.cmd(&["FUNCTION", "LOAD", &library]);
     for number in 0..1000 {
         let number = number.to_string();
-        assert_eq!(eval(&mut client, &format!("return {number}"), &[], &[]), number);
-        assert_eq!(client.cmd(&["FCALL", &format!("f{number}"), "0"]).to_string(), number);
+        assert_eq!(
+            eval(&mut client, &format!("return {number}"), &[], &[]),
+            number
+        );
+        assert_eq!(
+            client
+                .cmd(&["FCALL", &format!("f{number}"), "0"])
+                .to_string(),
+            number
+        );
     }
     let keys = ["k"; ARGUMENTS];
-    for call in ["redis.call('EXISTS', unpack(KEYS))", "redis.pcall('EXISTS', unpack(KEYS))"] {
-        assert_eq!(eval(&mut client, &format!("return {call}"), &keys, &[]), "0");
+    for call in [
+        "redis.call('EXISTS', unpack(KEYS))",
+        "redis.pcall('EXISTS', unpack(KEYS))",
+    ] {
+        assert_eq!(
+            eval(&mut client, &format!("return {call}"), &keys, &[]),
+            "0"
+        );
     }
-    for call in ["cmsgpack.pack(unpack(KEYS))", "struct.pack(('s'):rep(#KEYS), unpack(KEYS))"] {
+    for call in [
+        "cmsgpack.pack(unpack(KEYS))",
+        "struct.pack(('s'):rep(#KEYS), unpack(KEYS))",
+    ] {
         let bytes = (2 * ARGUMENTS).to_string();
-        assert_eq!(eval(&mut client, &format!("return #{call}"), &keys, &[]), bytes);
+        assert_eq!(
+            eval(&mut client, &format!("return #{call}"), &keys, &[]),
+            bytes
+        );
     }
     let count = ARGUMENTS.to_string();
     let fcall: Vec<&str> = ["FCALL", "many", &count].into_iter().chain(keys).collect();
@@ -344,7 +483,13 @@ fn scripts_cannot_add_lines_to_info_or_the_log() {
     let mut client = server.connect();
     client.check("CONFIG RESETSTAT", "OK");
     let long = format!("{} x", "L".repeat(31));
-    for line in ["A\nrole:slave b", "LOCK:HELD#1 by x", "NOSPACE", "\x1b]52;c;\u{9b}-\x07 x", &long] {
+    for line in [
+        "A\nrole:slave b",
+        "LOCK:HELD#1 by x",
+        "NOSPACE",
+        "\x1b]52;c;\u{9b}-\x07 x",
+        &long,
+    ] {
         eval(&mut client, "return {err = ARGV[1]}", &[], &[line]);
         eval(&mut client, "error({err = ARGV[1]})", &[], &[line]);
     }
@@ -360,7 +505,12 @@ fn scripts_cannot_add_lines_to_info_or_the_log() {
         "errorstat___52_c__-_:count=2",
     ];
     assert_eq!(lines, expected);
-    eval(&mut client, "redis.log(redis.LOG_WARNING, 'one\\nERROR two')", &[], &[]);
+    eval(
+        &mut client,
+        "redis.log(redis.LOG_WARNING, 'one\\nERROR two')",
+        &[],
+        &[],
+    );
     support::server::wait_until("the message is logged on one line", || {
         server.output().contains("script: one\\nERROR two")
     });
@@ -371,14 +521,20 @@ fn the_script_cache_is_bounded() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     for number in 1..=600 {
-        assert_eq!(eval(&mut client, &format!("return {number}"), &[], &[]), number.to_string());
+        assert_eq!(
+            eval(&mut client, &format!("return {number}"), &[], &[]),
+            number.to_string()
+        );
     }
     client.check(
         "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0",
         "-NOSCRIPT No matching script. Please use EVAL.",
     );
     let info = client.cmd(&["INFO", "everything"]).to_string();
-    assert!(info.contains("number_of_cached_scripts:500") && info.contains("evicted_scripts:100"), "{info}");
+    assert!(
+        info.contains("number_of_cached_scripts:500") && info.contains("evicted_scripts:100"),
+        "{info}"
+    );
 }
 
 #[test]

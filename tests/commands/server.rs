@@ -1,4 +1,5 @@
-//! Commands for operators: CONFIG, INFO, COMMAND and SHUTDOWN. Expected replies are those of Redis 7.4.
+//! Commands for operators: CONFIG, INFO, COMMAND and SHUTDOWN. Expected replies are those of Redis
+//! 7.4.
 
 use support::client::Client;
 use support::server::{Server, both_protocols, wait_until};
@@ -6,7 +7,10 @@ use support::server::{Server, both_protocols, wait_until};
 fn info(client: &mut Client, section: &str, field: &str) -> String {
     let text = client.line(&format!("INFO {section}")).text();
     let prefix = format!("{field}:");
-    let found = text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned);
+    let found = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&prefix))
+        .map(str::to_owned);
     found.unwrap_or_else(|| panic!("INFO {section} has no {field}:\n{text}"))
 }
 
@@ -29,15 +33,20 @@ fn config_get_and_config_set() {
         );
         let get = |client: &mut Client, what: &str| -> Vec<String> {
             let pairs = client.line(&format!("CONFIG GET {what}")).pairs();
-            let mut found: Vec<_> =
-                pairs.iter().map(|(name, value)| format!("{} {}", name.text(), value.text())).collect();
+            let mut found: Vec<_> = pairs
+                .iter()
+                .map(|(name, value)| format!("{} {}", name.text(), value.text()))
+                .collect();
             found.sort();
             found
         };
         assert_eq!(get(client, "hz"), ["hz 20"]);
         assert_eq!(get(client, "maxmemory"), ["maxmemory 104857600"]);
         assert_eq!(get(client, "timeout hz nosuch"), ["hz 20", "timeout 0"]);
-        assert_eq!(get(client, "maxmemory-p*"), ["maxmemory-policy allkeys-lru"]);
+        assert_eq!(
+            get(client, "maxmemory-p*"),
+            ["maxmemory-policy allkeys-lru"]
+        );
         assert!(get(client, "*").len() > 30);
         client.check("CONFIG SET maxmemory 0 hz 10", "OK");
         client.check("CONFIG RESETSTAT", "OK");
@@ -66,8 +75,16 @@ fn info_counts_connections_and_commands() {
         assert_eq!(info(client, "server", "tcp_port"), server.port());
         assert!(info(client, "server", "redis_version").starts_with("7."));
         assert_eq!(info(client, "replication", "role"), "master");
-        assert!(info(client, "memory", "used_memory").parse::<u64>().is_ok_and(|bytes| bytes > 0));
-        assert!(info(client, "", "connected_clients").parse::<u64>().is_ok_and(|clients| clients >= 1));
+        assert!(
+            info(client, "memory", "used_memory")
+                .parse::<u64>()
+                .is_ok_and(|bytes| bytes > 0)
+        );
+        assert!(
+            info(client, "", "connected_clients")
+                .parse::<u64>()
+                .is_ok_and(|clients| clients >= 1)
+        );
         assert!(client.line("INFO nosuch").text().is_empty());
         client.line("INCR");
         assert_eq!(info(client, "errorstats", "errorstat_ERR"), "count=1");
@@ -80,8 +97,14 @@ fn info_shows_the_gain_of_compression() {
     let mut client = server.connect();
     assert_eq!(info(&mut client, "", "compression_ratio"), "1.00");
     client.check(&format!("SET k {}", "v".repeat(5000)), "OK");
-    wait_until("the value is counted", || info(&mut client, "compression", "compressed_values") == "1");
-    let mut number = |field: &str| info(&mut client, "", field).parse::<f64>().expect("a number");
+    wait_until("the value is counted", || {
+        info(&mut client, "compression", "compressed_values") == "1"
+    });
+    let mut number = |field: &str| {
+        info(&mut client, "", field)
+            .parse::<f64>()
+            .expect("a number")
+    };
     assert_eq!(number("compressed_plain_bytes"), 5000.0);
     assert!(number("compression_ratio") > 5.0);
     assert_eq!(number("compression_unreadable_values"), 0.0);

@@ -204,11 +204,23 @@ fn sdiff_of_many_sets() {
     both_protocols(&[], |_, client| {
         for number in 0..600 {
             client.cmd(&["SADD", "all{t}", &format!("m{number}")]);
-            client.cmd(&["SADD", &format!("part{}{{t}}", number % 6), &format!("m{number}")]);
+            client.cmd(&[
+                "SADD",
+                &format!("part{}{{t}}", number % 6),
+                &format!("m{number}"),
+            ]);
         }
         let rest: Vec<String> = (0..100).map(|number| format!("m{}", number * 6)).collect();
-        has(client, "SDIFF all{t} part1{t} part2{t} part3{t} part4{t} part5{t}", &rest.join(" "));
-        has(client, "SDIFF all{t} part1{t} part2{t} part3{t} part4{t} part5{t} part0{t}", "");
+        has(
+            client,
+            "SDIFF all{t} part1{t} part2{t} part3{t} part4{t} part5{t}",
+            &rest.join(" "),
+        );
+        has(
+            client,
+            "SDIFF all{t} part1{t} part2{t} part3{t} part4{t} part5{t} part0{t}",
+            "",
+        );
         client.check("SINTERCARD 2 all{t} part3{t}", "100");
         client.check("SUNIONSTORE u{t} part0{t} part1{t}", "200");
         client.check("OBJECT ENCODING u{t}", "\"hashtable\"");
@@ -275,12 +287,17 @@ fn spop_and_srandmember() {
     let server = Server::start(&[]);
     server.connect().check("SPOP none 3", "[]");
     server.connect().check("SADD k a", "1");
-    server.connect().hello3().check_all("SPOP none 3 => ~[]\nSPOP k 0 => ~[]\nSPOP k 2 => ~[\"a\"]");
+    server
+        .connect()
+        .hello3()
+        .check_all("SPOP none 3 => ~[]\nSPOP k 0 => ~[]\nSPOP k 2 => ~[\"a\"]");
     both_protocols(&[], |_, client| {
         // An intset, a listpack and a hash table.
         for (prefix, count) in [("", 100), ("m", 100), ("m", 1000)] {
             client.line("DEL k");
-            let all: BTreeSet<String> = (0..count).map(|number| format!("{prefix}{number}")).collect();
+            let all: BTreeSet<String> = (0..count)
+                .map(|number| format!("{prefix}{number}"))
+                .collect();
             let mut request = vec!["SADD", "k"];
             request.extend(all.iter().map(String::as_str));
             assert_eq!(client.cmd(&request), Frame::Integer(count));
@@ -291,7 +308,12 @@ fn spop_and_srandmember() {
                 assert!(shown.is_subset(&all));
                 let reply = client.line(&format!("SRANDMEMBER k -{wanted}"));
                 assert_eq!(reply.items().len() as i64, wanted);
-                assert!(reply.items().iter().all(|member| all.contains(&member.text())));
+                assert!(
+                    reply
+                        .items()
+                        .iter()
+                        .all(|member| all.contains(&member.text()))
+                );
             }
             let mut left = all.clone();
             for wanted in [1, 7, count / 2, count] {
@@ -316,10 +338,19 @@ fn sscan_returns_all_members() {
         client.check("SSCAN i 0 MATCH 2*", "[\"0\", [\"2\"]]");
         client.check("SSCAN i 0 MATCH", "-ERR syntax error");
         client.check("SSCAN i 0 COUNT 0", "-ERR syntax error");
-        client.check("SSCAN i 0 COUNT x", "-ERR value is not an integer or out of range");
+        client.check(
+            "SSCAN i 0 COUNT x",
+            "-ERR value is not an integer or out of range",
+        );
         client.check("SSCAN i 0 TYPE set", "-ERR syntax error");
-        client.check("SSCAN i 0 NOVALUES", "-ERR NOVALUES option can only be used in HSCAN");
-        client.check("SSCAN i 0 NOSCORES", "-ERR NOSCORES option can only be used in ZSCAN");
+        client.check(
+            "SSCAN i 0 NOVALUES",
+            "-ERR NOVALUES option can only be used in HSCAN",
+        );
+        client.check(
+            "SSCAN i 0 NOSCORES",
+            "-ERR NOSCORES option can only be used in ZSCAN",
+        );
         let all: BTreeSet<String> = (0..2000).map(|number| format!("m{number}")).collect();
         let mut request = vec!["SADD", "k"];
         request.extend(all.iter().map(String::as_str));
@@ -339,7 +370,10 @@ fn sscan_returns_all_members() {
             }
         }
         assert!(steps > 10, "{steps}");
-        let seen: BTreeSet<String> = seen.into_iter().filter(|member| member.starts_with('m')).collect();
+        let seen: BTreeSet<String> = seen
+            .into_iter()
+            .filter(|member| member.starts_with('m'))
+            .collect();
         assert_eq!(seen, all);
     });
 }
@@ -373,7 +407,11 @@ fn only_changes_are_counted() {
         let before = counts(&mut client);
         client.line(line);
         let after = counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }

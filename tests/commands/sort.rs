@@ -160,7 +160,12 @@ fn many_elements_are_sorted() {
     request.extend((0..10_007).map(|at| (at * 7919 % 10_007).to_string()));
     client.cmd(&request);
     let all = client.line("SORT k");
-    assert!(all.items().iter().enumerate().all(|(at, frame)| frame.text() == at.to_string()));
+    assert!(
+        all.items()
+            .iter()
+            .enumerate()
+            .all(|(at, frame)| frame.text() == at.to_string())
+    );
     client.check("SORT k LIMIT 5000 3", r#"["5000", "5001", "5002"]"#);
     client.check("SORT k DESC LIMIT 0 3", r#"["10006", "10005", "10004"]"#);
 }
@@ -183,7 +188,11 @@ fn hits_misses_and_changes_match_redis() {
         let before = super::strings::counts(&mut client);
         client.line(line);
         let after = super::strings::counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }

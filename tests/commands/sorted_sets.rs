@@ -1,5 +1,5 @@
-//! Sorted set commands, with every option and error, in both encodings. Expected replies are those of Redis
-//! 7.4.
+//! Sorted set commands, with every option and error, in both encodings. Expected replies are those
+//! of Redis 7.4.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use support::server::{Server, both_protocols, wait_until};
 /// Disables the encoding for small sets.
 const LARGE: &[&str] = &["--zset-max-listpack-entries", "0"];
 
-/// Runs a script over both protocols and with both encodings, each time on an empty server. A bar separates
-/// the replies of RESP2 and RESP3 where they differ.
+/// Runs a script over both protocols and with both encodings, each time on an empty server. A bar
+/// separates the replies of RESP2 and RESP3 where they differ.
 #[track_caller]
 fn check(script: &str) {
     for flags in [&[][..], LARGE] {
@@ -20,7 +20,9 @@ fn check(script: &str) {
             let chosen = |line: &str| match line.split_once(" | ") {
                 Some((resp2, _)) if !is_resp3 => resp2.to_owned(),
                 Some((resp2, resp3)) => {
-                    let command = resp2.split_once(" => ").map_or(resp2, |(command, _)| command);
+                    let command = resp2
+                        .split_once(" => ")
+                        .map_or(resp2, |(command, _)| command);
                     format!("{command} => {resp3}")
                 }
                 None => line.to_owned(),
@@ -355,8 +357,12 @@ fn begin(server: &Server, line: &str) -> Client {
     let mut control = server.connect();
     let blocked = |control: &mut Client| {
         let page = control.line("INFO clients").text();
-        let count = page.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
-        count.and_then(|count| count.parse::<usize>().ok()).unwrap_or(0)
+        let count = page
+            .lines()
+            .find_map(|line| line.strip_prefix("blocked_clients:"));
+        count
+            .and_then(|count| count.parse::<usize>().ok())
+            .unwrap_or(0)
     };
     let before = blocked(&mut control);
     let mut client = server.connect();
@@ -377,7 +383,10 @@ fn blocked_clients_are_served_in_order() {
     other.check("ZADD k 1 a 2 b 3 c 4 d", "4");
     assert_eq!(first.reply().to_string(), r#"["k", "a", "1"]"#);
     assert_eq!(second.reply().to_string(), r#"["k", "d", "4"]"#);
-    assert_eq!(third.reply().to_string(), r#"["k", [["b", "2"], ["c", "3"]]]"#);
+    assert_eq!(
+        third.reply().to_string(),
+        r#"["k", [["b", "2"], ["c", "3"]]]"#
+    );
     other.check("EXISTS k", "0");
     let mut last = begin(&server, "BZPOPMIN to 0");
     other.check("ZADD from 7 m", "1");
@@ -518,7 +527,10 @@ fn zrandmember_returns_random_members() {
             for count in 0..6 {
                 let chosen = members(client.line(&format!("ZRANDMEMBER z {count}")));
                 let different: BTreeSet<_> = chosen.iter().cloned().collect();
-                assert_eq!((chosen.len(), different.len()), (count.min(4), count.min(4)));
+                assert_eq!(
+                    (chosen.len(), different.len()),
+                    (count.min(4), count.min(4))
+                );
             }
             assert_eq!(members(client.line("ZRANDMEMBER z -20")).len(), 20);
             assert!("abcd".contains(&client.line("ZRANDMEMBER z").text()));
@@ -555,10 +567,13 @@ fn zscan_returns_all_members() {
         let mut seen = BTreeSet::new();
         let mut cursor = "0".to_owned();
         loop {
-            let Frame::Array(reply) = client.line(&format!("ZSCAN z {cursor} COUNT 20 MATCH m*")) else {
+            let Frame::Array(reply) = client.line(&format!("ZSCAN z {cursor} COUNT 20 MATCH m*"))
+            else {
                 panic!("not an array");
             };
-            let [next, Frame::Array(items)] = reply.as_slice() else { panic!("{reply:?}") };
+            let [next, Frame::Array(items)] = reply.as_slice() else {
+                panic!("{reply:?}")
+            };
             for pair in items.chunks(2) {
                 assert_eq!(pair[0].text(), format!("m{}", pair[1].text()));
                 assert!(seen.insert(pair[0].text()), "{} twice", pair[0]);

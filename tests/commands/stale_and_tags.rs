@@ -11,9 +11,15 @@ use support::server::{Server, both_protocols, wait_until};
 /// The stale window of a key in seconds, and its tags.
 #[track_caller]
 fn attributes(client: &mut Client, key: &str) -> String {
-    let Frame::Bulk(payload) = client.cmd(&["DUMP", key]) else { panic!("{key} does not exist") };
-    let (_, attributes) = value_dump::read(&payload, &Thresholds::default()).expect("a valid payload");
-    let tags: Vec<_> = attributes.tags().map(|tag| String::from_utf8_lossy(tag.name())).collect();
+    let Frame::Bulk(payload) = client.cmd(&["DUMP", key]) else {
+        panic!("{key} does not exist")
+    };
+    let (_, attributes) =
+        value_dump::read(&payload, &Thresholds::default()).expect("a valid payload");
+    let tags: Vec<_> = attributes
+        .tags()
+        .map(|tag| String::from_utf8_lossy(tag.name()))
+        .collect();
     format!("{} [{}]", attributes.stale_seconds(), tags.join(" "))
 }
 

@@ -1,5 +1,5 @@
-//! Consumer groups of streams, with every option and error, and XINFO. Expected replies are those of Redis
-//! 7.4.
+//! Consumer groups of streams, with every option and error, and XINFO. Expected replies are those
+//! of Redis 7.4.
 
 use crate::commands::streams::{check, check_all, waiting};
 use support::frame::Frame;
@@ -266,19 +266,40 @@ fn xinfo_stream_full() {
         found.unwrap_or_else(|| panic!("no {name}")).1.clone()
     };
     assert_eq!(full.len(), 9);
-    assert_eq!(field("entries").to_string(), r#"[["100-0", ["a", "1"]], ["102-0", ["c", "1"]]]"#);
+    assert_eq!(
+        field("entries").to_string(),
+        r#"[["100-0", ["a", "1"]], ["102-0", ["c", "1"]]]"#
+    );
     assert_eq!(field("recorded-first-entry-id").text(), "100-0");
     assert_eq!(field("max-deleted-entry-id").text(), "101-0");
     let groups: Vec<_> = field("groups").items().iter().map(Frame::pairs).collect();
     let names: Vec<String> = groups[0].iter().map(|(key, _)| key.text()).collect();
-    let expected = ["name", "last-delivered-id", "entries-read", "lag", "pel-count", "pending", "consumers"];
+    let expected = [
+        "name",
+        "last-delivered-id",
+        "entries-read",
+        "lag",
+        "pel-count",
+        "pending",
+        "consumers",
+    ];
     assert_eq!(names, expected);
     assert_eq!(groups[0][1].1.text(), "102-0");
-    assert_eq!(groups[0][5].1.items()[0].to_string(), r#"["100-0", "alice", 1000, 1]"#);
-    assert_eq!(groups[1][3].1, Frame::Null, "a deleted entry hides how far behind the group is");
+    assert_eq!(
+        groups[0][5].1.items()[0].to_string(),
+        r#"["100-0", "alice", 1000, 1]"#
+    );
+    assert_eq!(
+        groups[1][3].1,
+        Frame::Null,
+        "a deleted entry hides how far behind the group is"
+    );
     let consumer = groups[0][6].1.items()[0].pairs();
     let names: Vec<String> = consumer.iter().map(|(key, _)| key.text()).collect();
-    assert_eq!(names, ["name", "seen-time", "active-time", "pel-count", "pending"]);
+    assert_eq!(
+        names,
+        ["name", "seen-time", "active-time", "pel-count", "pending"]
+    );
     assert_eq!(consumer[4].1.to_string(), r#"[["100-0", 1000, 1]]"#);
     let one = client.line("XINFO STREAM s FULL COUNT 1").pairs();
     assert_eq!(one[7].1.to_string(), r#"[["100-0", ["a", "1"]]]"#);
@@ -289,8 +310,16 @@ fn xinfo_stream_full() {
     let names: Vec<String> = bob.iter().map(|(key, _)| key.text()).collect();
     assert_eq!(names, ["name", "pending", "idle", "inactive"]);
     assert!(bob[2].1.integer() >= 0 && bob[3].1.integer() >= 0);
-    assert!(client.line("XGROUP HELP").items()[0].text().starts_with("XGROUP <subcommand>"));
-    assert!(client.line("XINFO HELP").items()[0].text().starts_with("XINFO <subcommand>"));
+    assert!(
+        client.line("XGROUP HELP").items()[0]
+            .text()
+            .starts_with("XGROUP <subcommand>")
+    );
+    assert!(
+        client.line("XINFO HELP").items()[0]
+            .text()
+            .starts_with("XINFO <subcommand>")
+    );
 }
 
 #[test]
@@ -317,14 +346,27 @@ fn xreadgroup_blocks_until_an_entry_arrives() {
     let server = Server::start(&[]);
     let mut writer = server.connect();
     let mut reader = server.connect();
-    let wait = ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"];
+    let wait = [
+        "XREADGROUP",
+        "GROUP",
+        "g",
+        "c",
+        "BLOCK",
+        "0",
+        "STREAMS",
+        "s",
+        ">",
+    ];
     let gone = "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
     let cases = [
         ("XADD s 7 f v", r#"[["s", [["7-0", ["f", "v"]]]]]"#),
         ("XGROUP DESTROY s g", gone),
         ("DEL s", gone),
         ("FLUSHALL", gone),
-        ("SET s x", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+        (
+            "SET s x",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value",
+        ),
         ("RENAME other s", gone),
     ];
     for (line, expected) in cases {
@@ -356,15 +398,44 @@ fn an_entry_goes_to_the_client_blocked_longest() {
     let mut first = server.connect();
     let mut second = server.connect();
     writer.check("XGROUP CREATE s g $ MKSTREAM", "OK");
-    first.send(&["XREADGROUP", "GROUP", "g", "one", "BLOCK", "0", "STREAMS", "s", ">"]);
+    first.send(&[
+        "XREADGROUP",
+        "GROUP",
+        "g",
+        "one",
+        "BLOCK",
+        "0",
+        "STREAMS",
+        "s",
+        ">",
+    ]);
     waiting(&mut writer, 1);
-    second.send(&["XREADGROUP", "GROUP", "g", "two", "BLOCK", "0", "STREAMS", "s", ">"]);
+    second.send(&[
+        "XREADGROUP",
+        "GROUP",
+        "g",
+        "two",
+        "BLOCK",
+        "0",
+        "STREAMS",
+        "s",
+        ">",
+    ]);
     waiting(&mut writer, 2);
     writer.check("XADD s 1 f a", "\"1-0\"");
-    assert_eq!(first.reply().to_string(), r#"[["s", [["1-0", ["f", "a"]]]]]"#);
+    assert_eq!(
+        first.reply().to_string(),
+        r#"[["s", [["1-0", ["f", "a"]]]]]"#
+    );
     writer.check("XADD s 2 f b", "\"2-0\"");
-    assert_eq!(second.reply().to_string(), r#"[["s", [["2-0", ["f", "b"]]]]]"#);
-    writer.check("XPENDING s g", r#"[2, "1-0", "2-0", [["one", "1"], ["two", "1"]]]"#);
+    assert_eq!(
+        second.reply().to_string(),
+        r#"[["s", [["2-0", ["f", "b"]]]]]"#
+    );
+    writer.check(
+        "XPENDING s g",
+        r#"[2, "1-0", "2-0", [["one", "1"], ["two", "1"]]]"#,
+    );
 }
 
 #[test]
@@ -421,7 +492,17 @@ fn a_restored_consumer_keeps_the_time_of_its_last_read() {
         XREADGROUP GROUP g c STREAMS s >   => nil
         "#,
     );
-    let Frame::Bulk(payload) = client.line("DUMP s") else { panic!("no payload") };
-    assert_eq!(client.cmd(&[&b"RESTORE"[..], b"copy", b"0", &payload]).to_string(), "OK");
-    client.check("XINFO CONSUMERS copy g", r#"[["name", "c", "pending", 1, "idle", 0, "inactive", 500]]"#);
+    let Frame::Bulk(payload) = client.line("DUMP s") else {
+        panic!("no payload")
+    };
+    assert_eq!(
+        client
+            .cmd(&[&b"RESTORE"[..], b"copy", b"0", &payload])
+            .to_string(),
+        "OK"
+    );
+    client.check(
+        "XINFO CONSUMERS copy g",
+        r#"[["name", "c", "pending", 1, "idle", 0, "inactive", 500]]"#,
+    );
 }

@@ -1,5 +1,5 @@
-//! Stream commands without groups, with every option and error. Expected replies are those of Redis 7.4. Maps
-//! of RESP3 are compared in the form of RESP2.
+//! Stream commands without groups, with every option and error. Expected replies are those of Redis
+//! 7.4. Maps of RESP3 are compared in the form of RESP2.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -11,12 +11,14 @@ pub fn check(script: &str) {
     both_protocols(&[], |_, client| check_all(client, script));
 }
 
-/// Runs a script with maps in the form of RESP2: pairs in the replies of XREAD and XREADGROUP, flat arrays
-/// elsewhere.
+/// Runs a script with maps in the form of RESP2: pairs in the replies of XREAD and XREADGROUP, flat
+/// arrays elsewhere.
 #[track_caller]
 pub fn check_all(client: &mut Client, script: &str) {
     for row in script.lines().map(str::trim).filter(|row| !row.is_empty()) {
-        let (line, expected) = row.split_once(" => ").unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
+        let (line, expected) = row
+            .split_once(" => ")
+            .unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
         let reply = flattened(client.line(line.trim()), line.starts_with("XREAD")).to_string();
         assert!(reply.trim_end() == expected.trim(), "{row}\n  got: {reply}");
     }
@@ -25,15 +27,23 @@ pub fn check_all(client: &mut Client, script: &str) {
 fn flattened(frame: Frame, in_pairs: bool) -> Frame {
     match frame {
         Frame::Map(pairs) if in_pairs => Frame::Array(
-            pairs.into_iter().map(|(key, value)| Frame::Array(vec![key, flattened(value, true)])).collect(),
+            pairs
+                .into_iter()
+                .map(|(key, value)| Frame::Array(vec![key, flattened(value, true)]))
+                .collect(),
         ),
         Frame::Map(pairs) => {
-            let flat = pairs.into_iter().flat_map(|(key, value)| [key, flattened(value, false)]);
+            let flat = pairs
+                .into_iter()
+                .flat_map(|(key, value)| [key, flattened(value, false)]);
             Frame::Array(flat.collect())
         }
-        Frame::Array(items) => {
-            Frame::Array(items.into_iter().map(|item| flattened(item, in_pairs)).collect())
-        }
+        Frame::Array(items) => Frame::Array(
+            items
+                .into_iter()
+                .map(|item| flattened(item, in_pairs))
+                .collect(),
+        ),
         other => other,
     }
 }
@@ -308,7 +318,10 @@ fn generated_ids_follow_the_clock() {
             })
             .collect();
         assert!(ids.is_sorted_by(|a, b| a < b), "{ids:?}");
-        assert!(ids[0].0 / 1000 >= before.parse::<u64>().expect("seconds"), "{ids:?} {before}");
+        assert!(
+            ids[0].0 / 1000 >= before.parse::<u64>().expect("seconds"),
+            "{ids:?} {before}"
+        );
         check_all(
             client,
             "XADD future 9999999999999-7 f v => \"9999999999999-7\"\nXADD future * f v => \"9999999999999-8\"",
@@ -319,7 +332,10 @@ fn generated_ids_follow_the_clock() {
 #[test]
 fn stream_nodes_respect_the_configured_size() {
     both_protocols(&[], |_, client| {
-        client.check("CONFIG SET stream-node-max-entries 10 stream-node-max-bytes 4096", "OK");
+        client.check(
+            "CONFIG SET stream-node-max-entries 10 stream-node-max-bytes 4096",
+            "OK",
+        );
         for number in 1..=100 {
             client.line(&format!("XADD s {number} f v"));
         }
@@ -384,8 +400,14 @@ fn xread_reads_several_streams() {
         "#,
     );
     let mut client = server.connect().hello3();
-    client.check("XREAD STREAMS t s 0 1", r#"{"t": [["5-0", ["f", "c"]]], "s": [["2-0", ["f", "b"]]]}"#);
-    client.check("XREADGROUP GROUP g c STREAMS s 1", r#"{"s": [["2-0", ["f", "b"]]]}"#);
+    client.check(
+        "XREAD STREAMS t s 0 1",
+        r#"{"t": [["5-0", ["f", "c"]]], "s": [["2-0", ["f", "b"]]]}"#,
+    );
+    client.check(
+        "XREADGROUP GROUP g c STREAMS s 1",
+        r#"{"s": [["2-0", ["f", "b"]]]}"#,
+    );
     client.check("XREAD STREAMS s $", "nil");
 }
 
@@ -412,7 +434,9 @@ fn streams_are_renamed_and_copied() {
 /// Waits until `count` clients are blocked.
 pub fn waiting(client: &mut Client, count: usize) {
     let line = format!("blocked_clients:{count}\r\n");
-    wait_until("clients wait", || client.line("INFO clients").text().contains(&line));
+    wait_until("clients wait", || {
+        client.line("INFO clients").text().contains(&line)
+    });
 }
 
 #[test]
@@ -422,8 +446,13 @@ fn xread_blocks_until_an_entry_arrives() {
     let mut reader = server.connect();
     writer.check("XADD s 1 f old", "\"1-0\"");
     reader.check("XREAD BLOCK 1 STREAMS s $", "nil");
-    reader.check("XREAD BLOCK 0 STREAMS s t 0 0", r#"[["s", [["1-0", ["f", "old"]]]]]"#);
-    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "t", "s", "s", "$", "$", "$"]);
+    reader.check(
+        "XREAD BLOCK 0 STREAMS s t 0 0",
+        r#"[["s", [["1-0", ["f", "old"]]]]]"#,
+    );
+    reader.send(&[
+        "XREAD", "BLOCK", "0", "STREAMS", "t", "s", "s", "$", "$", "$",
+    ]);
     waiting(&mut writer, 1);
     check_all(
         &mut writer,
@@ -444,7 +473,10 @@ fn xread_blocks_until_an_entry_arrives() {
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "t", "+"]);
     waiting(&mut writer, 1);
     writer.check("XADD t 1-1 f v", "\"1-1\"");
-    assert_eq!(reader.reply().to_string(), r#"[["t", [["1-1", ["f", "v"]]]]]"#);
+    assert_eq!(
+        reader.reply().to_string(),
+        r#"[["t", [["1-1", ["f", "v"]]]]]"#
+    );
     check_all(
         &mut reader,
         r#"

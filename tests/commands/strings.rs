@@ -154,9 +154,10 @@ fn set_with_an_expiration() {
             let left_ms = time_left_ms(client, "k");
             assert!((low..=high).contains(&left_ms), "{line}: {left_ms}");
         }
-        for (line, low, high) in
-            [("GETEX k EX 1000", 900_000, 1_000_000), ("GETEX k PX 2000000", 1_900_000, 2_000_000)]
-        {
+        for (line, low, high) in [
+            ("GETEX k EX 1000", 900_000, 1_000_000),
+            ("GETEX k PX 2000000", 1_900_000, 2_000_000),
+        ] {
             client.check(line, "\"v\"");
             let left_ms = time_left_ms(client, "k");
             assert!((low..=high).contains(&left_ms), "{line}: {left_ms}");
@@ -361,7 +362,12 @@ fn longest_common_subsequence() {
         LCS a b WITHMATCHLEN idx minmatchlen 4 => {"matches": [[[4, 7], [5, 8], 4]], "len": 6}
         LCS a none IDX              => {"matches": [], "len": 0}
         "#;
-    client.check_all(&script.replace("{\"", "[\"").replace("}", "]").replace("\": ", "\", "));
+    client.check_all(
+        &script
+            .replace("{\"", "[\"")
+            .replace("}", "]")
+            .replace("\": ", "\", "),
+    );
     server.connect().hello3().check_all(script);
 }
 
@@ -372,8 +378,14 @@ fn long_values_are_stored() {
             let value: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             assert_eq!(client.cmd(&[&b"SET"[..], b"k", &value]).to_string(), "OK");
             assert_eq!(client.line("GET k"), Frame::Bulk(value.clone()));
-            assert_eq!(client.line("GETRANGE k 1 -2"), Frame::Bulk(value[1..length - 1].to_vec()));
-            assert_eq!(client.line("MGET k none k").items()[2], Frame::Bulk(value.clone()));
+            assert_eq!(
+                client.line("GETRANGE k 1 -2"),
+                Frame::Bulk(value[1..length - 1].to_vec())
+            );
+            assert_eq!(
+                client.line("MGET k none k").items()[2],
+                Frame::Bulk(value.clone())
+            );
             // Later edits must not change the reply to the first command.
             client.send_raw(b"GET k\r\nAPPEND k xyz\r\nSETRANGE k 0 abc\r\nGETDEL k\r\n");
             assert_eq!(client.reply(), Frame::Bulk(value.clone()));
@@ -390,12 +402,23 @@ fn keys_of_any_length_are_stored() {
     both_protocols(&[], |_, client| {
         for length in [1, 255, 256, 5_000, 100_000] {
             let key = "k".repeat(length);
-            assert_eq!(client.cmd(&["SET", &key, "1", "EXAT", "9000000000"]).to_string(), "OK");
+            assert_eq!(
+                client
+                    .cmd(&["SET", &key, "1", "EXAT", "9000000000"])
+                    .to_string(),
+                "OK"
+            );
             assert_eq!(client.cmd(&["INCR", &key]), Frame::Integer(2));
             assert_eq!(client.cmd(&["APPEND", &key, "0"]), Frame::Integer(2));
             assert_eq!(client.cmd(&["INCRBY", &key, "1000"]), Frame::Integer(1020));
-            assert_eq!(client.cmd(&["EXPIRETIME", &key]), Frame::Integer(9_000_000_000));
-            assert_eq!(client.cmd(&["GETEX", &key, "PERSIST"]).to_string(), "\"1020\"");
+            assert_eq!(
+                client.cmd(&["EXPIRETIME", &key]),
+                Frame::Integer(9_000_000_000)
+            );
+            assert_eq!(
+                client.cmd(&["GETEX", &key, "PERSIST"]).to_string(),
+                "\"1020\""
+            );
             assert_eq!(client.cmd(&["GETDEL", &key]).to_string(), "\"1020\"");
         }
     });
@@ -450,9 +473,19 @@ fn changes_abort_transactions_that_watch_the_key() {
         "INCRBY k 1000",
         "INCRBYFLOAT k 1.5",
     ];
-    let others =
-        ["GET k", "GETEX k", "SETNX k 5", "SET k 5 NX", "MSETNX k 5", "SETRANGE k 0 \"\"", "STRLEN k"];
-    let lines = changes.iter().map(|line| (line, "nil")).chain(others.iter().map(|line| (line, "[PONG]")));
+    let others = [
+        "GET k",
+        "GETEX k",
+        "SETNX k 5",
+        "SET k 5 NX",
+        "MSETNX k 5",
+        "SETRANGE k 0 \"\"",
+        "STRLEN k",
+    ];
+    let lines = changes
+        .iter()
+        .map(|line| (line, "nil"))
+        .chain(others.iter().map(|line| (line, "[PONG]")));
     for (line, expected) in lines {
         other.check("SET k 1 EXAT 9000000000", "OK");
         watcher.check("WATCH k", "OK");
@@ -471,9 +504,17 @@ fn changes_abort_transactions_that_watch_the_key() {
 /// Hits, misses and changes in INFO.
 pub fn counts(client: &mut Client) -> [i64; 3] {
     let page = client.line("INFO").text();
-    ["keyspace_hits", "keyspace_misses", "rdb_changes_since_last_save"].map(|name| {
-        let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        line.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no {name} in INFO"))
+    [
+        "keyspace_hits",
+        "keyspace_misses",
+        "rdb_changes_since_last_save",
+    ]
+    .map(|name| {
+        let line = page
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        line.and_then(|number| number.parse().ok())
+            .unwrap_or_else(|| panic!("no {name} in INFO"))
     })
 }
 
@@ -518,7 +559,11 @@ fn hits_misses_and_changes_match_redis() {
         let before = counts(&mut client);
         client.line(line);
         let after = counts(&mut client);
-        let counted: Vec<i64> = before.iter().zip(after).map(|(before, after)| after - before).collect();
+        let counted: Vec<i64> = before
+            .iter()
+            .zip(after)
+            .map(|(before, after)| after - before)
+            .collect();
         assert_eq!(counted, expected, "{line}");
     }
 }
@@ -536,18 +581,26 @@ fn mset_is_atomic() {
             let mut request = vec!["MSET"];
             // Each writer lists the keys in another order.
             for at in 0..keys.len() {
-                request.extend([keys[(at * 3 + writer) % keys.len()].as_str(), value.as_str()]);
+                request.extend([
+                    keys[(at * 3 + writer) % keys.len()].as_str(),
+                    value.as_str(),
+                ]);
             }
             assert_eq!(client.cmd(&request).to_string(), "OK");
         }
     };
     let read = || {
         let mut client = server.connect();
-        let request: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
+        let request: Vec<&str> = std::iter::once("MGET")
+            .chain(keys.iter().map(String::as_str))
+            .collect();
         for _ in 0..ROUNDS {
             let reply = client.cmd(&request);
             let values = reply.items();
-            assert!(values.iter().all(|value| *value == values[0]), "torn: {reply}");
+            assert!(
+                values.iter().all(|value| *value == values[0]),
+                "torn: {reply}"
+            );
         }
     };
     std::thread::scope(|scope| {

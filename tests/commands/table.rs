@@ -1,12 +1,14 @@
-//! The command table: consistency of every row. Every exception states its reason, and an unnecessary one fails the
-//! test. `oracle::introspection` compares the table with that of Redis.
+//! The command table: consistency of every row. Every exception states its reason, and an
+//! unnecessary one fails the test. `oracle::introspection` compares the table with that of Redis.
 
 use larder::command::core::context::Cx;
 use larder::command::core::keys;
 use larder::command::core::registry;
 use larder::command::core::spec::arg::{Arg, ArgType};
 use larder::command::core::spec::category;
-use larder::command::core::spec::flags::{DENYOOM, MOVABLEKEYS, NO_MANDATORY_KEYS, READONLY, WRITE};
+use larder::command::core::spec::flags::{
+    DENYOOM, MOVABLEKEYS, NO_MANDATORY_KEYS, READONLY, WRITE,
+};
 use larder::command::core::spec::key_spec::{
     BeginSearch, FindKeys, KeySpec, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS,
 };
@@ -32,8 +34,10 @@ const WRITES_WITHOUT_DENYOOM: &str = "
 ";
 
 /// Commands with the flag `readonly` that change a key, and how.
-const READS_THAT_CHANGE: &[(&str, &str)] =
-    &[("pfcount", "keeps the count in the value, to have it the next time")];
+const READS_THAT_CHANGE: &[(&str, &str)] = &[(
+    "pfcount",
+    "keeps the count in the value, to have it the next time",
+)];
 
 /// Commands whose arity differs from the minimum of their argument tree, and why.
 const ARITY_EXCEPTIONS: &[(&str, &str)] = &[("quit", "anything may follow; it is not read")];
@@ -53,7 +57,9 @@ fn names_are_unique_and_found_in_any_case() {
         assert!(seen.insert(name), "{name} twice");
         let is_safe = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
         assert!(entry.spec.name.chars().all(is_safe), "{name}");
-        let found = families::table().find_full(name.to_ascii_uppercase().as_bytes()).map(|found| found.id);
+        let found = families::table()
+            .find_full(name.to_ascii_uppercase().as_bytes())
+            .map(|found| found.id);
         assert_eq!(found, Some(entry.id), "{name}");
     }
     assert_eq!(seen.len(), families::table().count());
@@ -72,7 +78,10 @@ fn similar_names_are_not_found() {
         "command|nosuch",
         "@",
     ] {
-        assert!(families::table().find_full(name.as_bytes()).is_none(), "{name:?}");
+        assert!(
+            families::table().find_full(name.as_bytes()).is_none(),
+            "{name:?}"
+        );
     }
     // Upper and lower case differ in one bit. Other bytes that differ in that bit must not match.
     for entry in families::table().all() {
@@ -83,7 +92,9 @@ fn similar_names_are_not_found() {
                 name[offset + at] ^= bit;
                 let same = name.eq_ignore_ascii_case(entry.full_name.as_bytes());
                 assert_eq!(
-                    families::table().find_full(&name).is_some_and(|found| found.id == entry.id),
+                    families::table()
+                        .find_full(&name)
+                        .is_some_and(|found| found.id == entry.id),
                     same
                 );
             }
@@ -104,9 +115,16 @@ fn summaries_are_sentences() {
                 bad.push(format!("{}: '{text}'", entry.full_name));
             }
         }
-        let versions = spec.history.iter().map(|(version, _)| *version).chain([spec.since]);
+        let versions = spec
+            .history
+            .iter()
+            .map(|(version, _)| *version)
+            .chain([spec.since]);
         for version in versions {
-            let numbers = version.split('.').filter(|part| part.parse::<u16>().is_ok()).count();
+            let numbers = version
+                .split('.')
+                .filter(|part| part.parse::<u16>().is_ok())
+                .count();
             if numbers != 3 || version.split('.').count() != 3 {
                 bad.push(format!("{}: version '{version}'", entry.full_name));
             }
@@ -134,14 +152,21 @@ fn words_of(arg: &Arg) -> (usize, Option<usize>) {
         ArgType::OneOf => {
             let parts: Vec<_> = arg.args.iter().map(words_of).collect();
             let low = parts.iter().map(|part| part.0).min().unwrap_or(0);
-            let high = parts.iter().map(|part| part.1).try_fold(0, |most, high| Some(most.max(high?)));
+            let high = parts
+                .iter()
+                .map(|part| part.1)
+                .try_fold(0, |most, high| Some(most.max(high?)));
             (low, high)
         }
         _ => (1, Some(1)),
     };
     let token = usize::from(!arg.token.is_empty());
     let low = if arg.optional { 0 } else { low + token };
-    let high = if arg.multiple { None } else { high.map(|high| high + token) };
+    let high = if arg.multiple {
+        None
+    } else {
+        high.map(|high| high + token)
+    };
     (low, high)
 }
 
@@ -155,10 +180,17 @@ fn arity_matches_the_argument_tree() {
         let own = if entry.parent.is_some() { 2 } else { 1 };
         let fixed = high == Some(low);
         let least = if spec.handler.is_none() { 2 } else { own + low };
-        let expected = if fixed && spec.subcommands.is_empty() { least as i32 } else { -(least as i32) };
+        let expected = if fixed && spec.subcommands.is_empty() {
+            least as i32
+        } else {
+            -(least as i32)
+        };
         let excepted = ARITY_EXCEPTIONS.iter().any(|(except, _)| *except == name);
         if (spec.arity == expected) == excepted {
-            bad.push(format!("{name}: arity {}, arguments say {expected}", spec.arity));
+            bad.push(format!(
+                "{name}: arity {}, arguments say {expected}",
+                spec.arity
+            ));
         }
     }
     report(bad);
@@ -177,30 +209,42 @@ fn argument_trees_are_well_formed() {
     for entry in families::table().all() {
         for_each_arg(entry.spec.args, &mut |arg| {
             let nested = matches!(arg.kind, ArgType::OneOf | ArgType::Block);
-            let complaint = if arg.name.is_empty() || arg.name.chars().any(|c| c.is_ascii_uppercase()) {
-                "its name is empty or not lower case"
-            } else if nested == arg.args.is_empty() {
-                "a oneof or block has parts, others have none"
-            } else if arg.kind == ArgType::PureToken && arg.token.is_empty() {
-                "a pure token needs its token"
-            } else if arg.multiple_token && arg.token.is_empty() {
-                "multiple_token without token"
-            } else if (arg.kind == ArgType::Key) != arg.key_spec_index.is_some() {
-                "keys, and only keys, have a key spec"
-            } else if arg.key_spec_index.is_some_and(|index| index >= entry.spec.key_specs.len()) {
-                "its key spec does not exist"
-            } else {
-                return;
-            };
-            bad.push(format!("{}: argument '{}': {complaint}", entry.full_name, arg.name));
+            let complaint =
+                if arg.name.is_empty() || arg.name.chars().any(|c| c.is_ascii_uppercase()) {
+                    "its name is empty or not lower case"
+                } else if nested == arg.args.is_empty() {
+                    "a oneof or block has parts, others have none"
+                } else if arg.kind == ArgType::PureToken && arg.token.is_empty() {
+                    "a pure token needs its token"
+                } else if arg.multiple_token && arg.token.is_empty() {
+                    "multiple_token without token"
+                } else if (arg.kind == ArgType::Key) != arg.key_spec_index.is_some() {
+                    "keys, and only keys, have a key spec"
+                } else if arg
+                    .key_spec_index
+                    .is_some_and(|index| index >= entry.spec.key_specs.len())
+                {
+                    "its key spec does not exist"
+                } else {
+                    return;
+                };
+            bad.push(format!(
+                "{}: argument '{}': {complaint}",
+                entry.full_name, arg.name
+            ));
         });
         // Every key spec needs an argument in the documentation.
         for (index, rule) in entry.spec.key_specs.iter().enumerate() {
             // Channels with key specs are not keys.
             let mut shown = rule.find_keys == FindKeys::Unknown || rule.has(NOT_KEY);
-            for_each_arg(entry.spec.args, &mut |arg| shown |= arg.key_spec_index == Some(index));
+            for_each_arg(entry.spec.args, &mut |arg| {
+                shown |= arg.key_spec_index == Some(index)
+            });
             if !shown {
-                bad.push(format!("{}: no argument shows key spec {index}", entry.full_name));
+                bad.push(format!(
+                    "{}: no argument shows key spec {index}",
+                    entry.full_name
+                ));
             }
         }
     }
@@ -214,11 +258,16 @@ fn flags_match_key_specs() {
         let spec = entry.spec;
         let name = entry.full_name.as_str();
         let mut complain = |text: &str| bad.push(format!("{name}: {text}"));
-        let excepted = WRITES_WITHOUT_DENYOOM.split_whitespace().any(|known| known == name);
+        let excepted = WRITES_WITHOUT_DENYOOM
+            .split_whitespace()
+            .any(|known| known == name);
         if spec.has(WRITE) && spec.has(DENYOOM) == excepted {
             complain("a write has DENYOOM or is a listed exception, not both");
         }
-        let writes = spec.key_specs.iter().any(|rule| !rule.has(RO) && !rule.has(VARIABLE_FLAGS));
+        let writes = spec
+            .key_specs
+            .iter()
+            .any(|rule| !rule.has(RO) && !rule.has(VARIABLE_FLAGS));
         let changes = READS_THAT_CHANGE.iter().any(|(known, _)| *known == name);
         if spec.has(READONLY) && writes != changes {
             complain("a read-only command changes a key");
@@ -227,7 +276,10 @@ fn flags_match_key_specs() {
             if rule.has(NOT_KEY) {
                 continue;
             }
-            let optional = spec.args.iter().any(|arg| arg.optional && arg.key_spec_index == Some(at));
+            let optional = spec
+                .args
+                .iter()
+                .any(|arg| arg.optional && arg.key_spec_index == Some(at));
             if let BeginSearch::Index(index) = rule.begin_search
                 && index >= spec.arity.abs()
                 && !spec.has(NO_MANDATORY_KEYS)
@@ -246,7 +298,9 @@ fn flags_match_key_specs() {
     }
     for name in WRITES_WITHOUT_DENYOOM.split_whitespace() {
         if families::table().find_full(name.as_bytes()).is_none() {
-            bad.push(format!("{name}: there is no such command; remove the exception"));
+            bad.push(format!(
+                "{name}: there is no such command; remove the exception"
+            ));
         }
     }
     report(bad);
@@ -269,16 +323,44 @@ const fn row(keys: &'static [KeySpec]) -> Spec {
         .finish()
 }
 
-/// Key specs like those of MSET, EVAL, RENAME, ZUNIONSTORE, XREAD, GEORADIUS, a command without keys, and
-/// OBJECT FREQ.
+/// Key specs like those of MSET, EVAL, RENAME, ZUNIONSTORE, XREAD, GEORADIUS, a command without
+/// keys, and OBJECT FREQ.
 const LAYOUTS: &[(Spec, [i32; 3], bool)] = &[
-    (row(&[KeySpec::range(1, -1, 2).flags(OW | UPDATE)]), [1, -1, 2], false),
-    (row(&[KeySpec::key_num(2, 0, 1, 1).flags(RW)]), [0, 0, 0], true),
-    (row(&[KeySpec::at(1).flags(RW), KeySpec::at(2).flags(OW)]), [1, 2, 1], false),
-    (row(&[KeySpec::at(1).flags(OW), KeySpec::key_num(2, 0, 1, 1).flags(RO)]), [1, 1, 1], true),
-    (row(&[KeySpec::keyword("STREAMS", 1).find_range(-1, 1, 2).flags(RO)]), [0, 0, 0], true),
     (
-        row(&[KeySpec::at(1).flags(RO), KeySpec::keyword("STORE", 6).find_range(0, 1, 0).flags(OW)]),
+        row(&[KeySpec::range(1, -1, 2).flags(OW | UPDATE)]),
+        [1, -1, 2],
+        false,
+    ),
+    (
+        row(&[KeySpec::key_num(2, 0, 1, 1).flags(RW)]),
+        [0, 0, 0],
+        true,
+    ),
+    (
+        row(&[KeySpec::at(1).flags(RW), KeySpec::at(2).flags(OW)]),
+        [1, 2, 1],
+        false,
+    ),
+    (
+        row(&[
+            KeySpec::at(1).flags(OW),
+            KeySpec::key_num(2, 0, 1, 1).flags(RO),
+        ]),
+        [1, 1, 1],
+        true,
+    ),
+    (
+        row(&[KeySpec::keyword("STREAMS", 1)
+            .find_range(-1, 1, 2)
+            .flags(RO)]),
+        [0, 0, 0],
+        true,
+    ),
+    (
+        row(&[
+            KeySpec::at(1).flags(RO),
+            KeySpec::keyword("STORE", 6).find_range(0, 1, 0).flags(OW),
+        ]),
         [1, 1, 1],
         true,
     ),
@@ -302,7 +384,9 @@ fn keys_of(layout: usize, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let owned = OwnedArgs::from_slices(&words);
     let mut found = Vec::new();
-    match keys::for_each_key(&LAYOUTS[layout].0, owned.as_args(), |at, _| found.push(words[at])) {
+    match keys::for_each_key(&LAYOUTS[layout].0, owned.as_args(), |at, _| {
+        found.push(words[at])
+    }) {
         Ok(()) => found.join(" "),
         Err(keys::MalformedKeys) => "malformed".to_owned(),
     }
@@ -335,7 +419,10 @@ fn key_specs_find_keys() {
     }
     let one = OwnedArgs::from_slices(&["get", "k"]);
     assert_eq!(keys::first_routing_arg(&LAYOUTS[2].0, one.as_args()), None);
-    assert_eq!(keys::first_routing_arg(&LAYOUTS[0].0, one.as_args()), Some(1));
+    assert_eq!(
+        keys::first_routing_arg(&LAYOUTS[0].0, one.as_args()),
+        Some(1)
+    );
 }
 
 fn resolve(request: &[&str]) -> String {
@@ -350,10 +437,22 @@ fn unknown_commands_return_the_errors_of_redis() {
     for (request, expected) in [
         (&["Command"][..], "command"),
         (&["command", "COUNT"], "command|count"),
-        (&["command", "count", "x"], "ERR wrong number of arguments for 'command|count' command"),
-        (&["command", "nosuch"], "ERR unknown subcommand 'nosuch'. Try COMMAND HELP."),
-        (&["foo", "a", "b"], "ERR unknown command 'foo', with args beginning with: 'a' 'b' "),
-        (&["command|count"], "ERR unknown command 'command|count', with args beginning with: "),
+        (
+            &["command", "count", "x"],
+            "ERR wrong number of arguments for 'command|count' command",
+        ),
+        (
+            &["command", "nosuch"],
+            "ERR unknown subcommand 'nosuch'. Try COMMAND HELP.",
+        ),
+        (
+            &["foo", "a", "b"],
+            "ERR unknown command 'foo', with args beginning with: 'a' 'b' ",
+        ),
+        (
+            &["command|count"],
+            "ERR unknown command 'command|count', with args beginning with: ",
+        ),
         (&[""], "ERR unknown command '', with args beginning with: "),
     ] {
         assert_eq!(resolve(request), expected, "{request:?}");
@@ -364,10 +463,18 @@ fn unknown_commands_return_the_errors_of_redis() {
 fn the_documentation_lists_every_command_once() {
     let page = families::table().markdown();
     let lines: Vec<&str> = page.lines().filter(|line| line.starts_with("- ")).collect();
-    let named: Vec<String> = families::table().all().iter().filter_map(registry::Command::syntax).collect();
+    let named: Vec<String> = families::table()
+        .all()
+        .iter()
+        .filter_map(registry::Command::syntax)
+        .collect();
     assert_eq!(lines.len(), named.len());
     for syntax in named {
-        assert_eq!(page.matches(&format!("- `{syntax}`: ")).count(), 1, "{syntax}");
+        assert_eq!(
+            page.matches(&format!("- `{syntax}`: ")).count(),
+            1,
+            "{syntax}"
+        );
     }
 }
 
@@ -377,8 +484,13 @@ fn redis_cli_shows_command_documentation() {
         return;
     }
     let server = Server::start(&[]);
-    let shown = tool::run(Command::new("redis-cli").args(["-p", &server.port()]), b"help command getkeys\n");
-    let entry = families::table().find_full(b"command|getkeys").expect("a row");
+    let shown = tool::run(
+        Command::new("redis-cli").args(["-p", &server.port()]),
+        b"help command getkeys\n",
+    );
+    let entry = families::table()
+        .find_full(b"command|getkeys")
+        .expect("a row");
     assert!(shown.status.success(), "{}", shown.all());
     assert!(shown.stdout.contains(entry.spec.summary), "{}", shown.all());
 }

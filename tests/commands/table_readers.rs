@@ -26,13 +26,23 @@ fn every_description_has_the_declared_schema() {
 
 /// The entries of a RESP3 map, whose keys must be bulk strings for redis-cli.
 fn pairs(map: &Frame) -> Vec<(String, &Frame)> {
-    let Frame::Map(pairs) = map else { panic!("not a map: {map}") };
-    assert!(pairs.iter().all(|(key, _)| matches!(key, Frame::Bulk(_))), "{map}");
-    pairs.iter().map(|(key, value)| (key.text(), value)).collect()
+    let Frame::Map(pairs) = map else {
+        panic!("not a map: {map}")
+    };
+    assert!(
+        pairs.iter().all(|(key, _)| matches!(key, Frame::Bulk(_))),
+        "{map}"
+    );
+    pairs
+        .iter()
+        .map(|(key, value)| (key.text(), value))
+        .collect()
 }
 
 fn check_arguments(command: &str, arguments: &Frame) {
-    let Frame::Array(arguments) = arguments else { panic!("{command}: {arguments} is no array") };
+    let Frame::Array(arguments) = arguments else {
+        panic!("{command}: {arguments} is no array")
+    };
     for (field, value) in arguments.iter().flat_map(pairs) {
         let fits = match field.as_str() {
             "arguments" => {
@@ -41,7 +51,10 @@ fn check_arguments(command: &str, arguments: &Frame) {
             }
             "flags" => {
                 matches!(value, Frame::Set(_))
-                    && value.items().iter().all(|flag| matches!(flag, Frame::Simple(_)))
+                    && value
+                        .items()
+                        .iter()
+                        .all(|flag| matches!(flag, Frame::Simple(_)))
             }
             "key_spec_index" => matches!(value, Frame::Integer(_)),
             _ => matches!(value, Frame::Bulk(_)),
@@ -61,7 +74,10 @@ fn command_docs_have_the_fields_that_redis_cli_checks() {
         for (name, value) in pairs(map) {
             documented += 1;
             let fields = pairs(value);
-            for (field, mandatory) in fields.iter().zip(["summary", "since", "group", "complexity"]) {
+            for (field, mandatory) in fields
+                .iter()
+                .zip(["summary", "since", "group", "complexity"])
+            {
                 assert_eq!(field.0, mandatory, "{name}");
             }
             for (field, value) in fields {
@@ -81,7 +97,9 @@ fn command_list_filters_by_category_pattern_and_module() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     let all = families::table().all();
-    let connection = all.iter().filter(|entry| entry.spec.categories & category::CONNECTION != 0);
+    let connection = all
+        .iter()
+        .filter(|entry| entry.spec.categories & category::CONNECTION != 0);
 
     for (filter, count) in [
         ("", all.len()),
@@ -95,7 +113,12 @@ fn command_list_filters_by_category_pattern_and_module() {
         assert_eq!(reply.items().len(), count, "{filter}");
     }
 
-    for filter in ["filterby", "filterby nosuch x", "filterby pattern x y", "without pattern x"] {
+    for filter in [
+        "filterby",
+        "filterby nosuch x",
+        "filterby pattern x y",
+        "without pattern x",
+    ] {
         client.check(&format!("COMMAND LIST {filter}"), "-ERR syntax error");
     }
 }
@@ -105,7 +128,10 @@ fn no_lacking_command_or_category_exists() {
     for name in lacking::NAMES.split(' ') {
         match name.strip_prefix('@') {
             Some(own) => assert!(category::by_name(own.as_bytes()).is_none(), "{name}"),
-            None => assert!(families::table().find_full(name.as_bytes()).is_none(), "{name}"),
+            None => assert!(
+                families::table().find_full(name.as_bytes()).is_none(),
+                "{name}"
+            ),
         }
     }
 }
@@ -124,8 +150,13 @@ fn passwords_are_found() {
     ] {
         let words: Vec<&str> = request.split(' ').collect();
         let owned = OwnedArgs::from_slices(&words);
-        let spec = families::table().resolve_name(owned.as_args()).expect("a known command").spec;
-        let found: Vec<usize> = (0..words.len()).filter(|&at| is_secret(spec, owned.as_args(), at)).collect();
+        let spec = families::table()
+            .resolve_name(owned.as_args())
+            .expect("a known command")
+            .spec;
+        let found: Vec<usize> = (0..words.len())
+            .filter(|&at| is_secret(spec, owned.as_args(), at))
+            .collect();
         assert_eq!(found, expected, "{request}");
     }
 }

@@ -1,5 +1,5 @@
-//! Client-side caching: tracked keys, and the recipients, order and form of invalidation messages. The
-//! messages match redis-server, except where Redis would leave a client with stale data.
+//! Client-side caching: tracked keys, and the recipients, order and form of invalidation messages.
+//! The messages match redis-server, except where Redis would leave a client with stale data.
 
 use std::collections::HashMap;
 use support::client::Client;
@@ -18,7 +18,11 @@ pub fn tracking(server: &Server, options: &str) -> Client {
 #[track_caller]
 fn notices(client: &mut Client) -> Vec<String> {
     client.check("PING", "PONG");
-    client.pushes.drain(..).map(|push| push.to_string()).collect()
+    client
+        .pushes
+        .drain(..)
+        .map(|push| push.to_string())
+        .collect()
 }
 
 /// Waits for the next invalidation messages.
@@ -43,8 +47,12 @@ fn everything() -> String {
 
 fn info(client: &mut Client, field: &str) -> u64 {
     let text = client.line("INFO everything").text();
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {field}"))
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value
+        .and_then(|value| value.trim().parse().ok())
+        .unwrap_or_else(|| panic!("no {field}"))
 }
 
 #[test]
@@ -98,7 +106,10 @@ fn options_are_checked_in_the_order_of_redis() {
     );
     let id = client.line("CLIENT ID").integer();
     let twice = format!("CLIENT TRACKING on REDIRECT {id} REDIRECT x");
-    client.check(&twice, "-ERR A client can only redirect to a single other client");
+    client.check(
+        &twice,
+        "-ERR A client can only redirect to a single other client",
+    );
 }
 
 #[test]
@@ -127,17 +138,38 @@ fn client_trackinginfo_shows_the_options() {
         "#,
     );
     let line = client.line("CLIENT INFO").text();
-    assert!(line.contains(" flags=t ") && line.contains(" redir=0 "), "{line}");
+    assert!(
+        line.contains(" flags=t ") && line.contains(" redir=0 "),
+        "{line}"
+    );
     client.check("RESET", "RESET");
-    client.check("CLIENT TRACKINGINFO", r#"["flags", ["off"], "redirect", -1, "prefixes", []]"#);
+    client.check(
+        "CLIENT TRACKINGINFO",
+        r#"["flags", ["off"], "redirect", -1, "prefixes", []]"#,
+    );
     client.check("CLIENT TRACKING ON BCAST", "OK");
     let line = client.line("CLIENT LIST").text();
     assert!(line.contains(" flags=tB "), "{line}");
-    assert_eq!((info(&mut client, "tracking_clients"), info(&mut client, "tracking_total_prefixes")), (1, 1));
+    assert_eq!(
+        (
+            info(&mut client, "tracking_clients"),
+            info(&mut client, "tracking_total_prefixes")
+        ),
+        (1, 1)
+    );
     client.check("CLIENT TRACKING OFF", "OK");
     let line = client.line("CLIENT LIST").text();
-    assert!(line.contains(" flags=N ") && line.contains(" redir=-1 "), "{line}");
-    assert_eq!((info(&mut client, "tracking_clients"), info(&mut client, "tracking_total_prefixes")), (0, 0));
+    assert!(
+        line.contains(" flags=N ") && line.contains(" redir=-1 "),
+        "{line}"
+    );
+    assert_eq!(
+        (
+            info(&mut client, "tracking_clients"),
+            info(&mut client, "tracking_total_prefixes")
+        ),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -155,7 +187,15 @@ fn a_tracked_key_is_invalidated_once() {
         MSET a 1 b 2 c 3    => OK
         "#,
     );
-    assert_eq!(notices(&mut client), [notice(&["k"]), notice(&["a"]), notice(&["b"]), notice(&["c"])]);
+    assert_eq!(
+        notices(&mut client),
+        [
+            notice(&["k"]),
+            notice(&["a"]),
+            notice(&["b"]),
+            notice(&["c"])
+        ]
+    );
     // Tracking depends only on the key's name. Replies with an error count, too.
     client.check("GET k", "\"2\"");
     other.check("SELECT 1", "OK");
@@ -189,30 +229,58 @@ fn messages_about_own_changes_follow_the_reply() {
         (0..count).map(|_| client.receive().to_string()).collect()
     };
     let k = notice(&["k"]);
-    assert_eq!(frames(&mut client, &["GET k", "SET k 1", "PING"], 4), ["nil", "OK", k.as_str(), "PONG"]);
+    assert_eq!(
+        frames(&mut client, &["GET k", "SET k 1", "PING"], 4),
+        ["nil", "OK", k.as_str(), "PONG"]
+    );
     let lines = ["MULTI", "GET k", "SET k 2", "PING", "EXEC", "PING"];
     assert_eq!(
         frames(&mut client, &lines, 7),
-        ["OK", "QUEUED", "QUEUED", "QUEUED", "[\"1\", OK, PONG]", k.as_str(), "PONG"]
+        [
+            "OK",
+            "QUEUED",
+            "QUEUED",
+            "QUEUED",
+            "[\"1\", OK, PONG]",
+            k.as_str(),
+            "PONG"
+        ]
     );
     let lines = ["MULTI", "GET k", "FLUSHALL", "EXEC", "PING"];
     assert_eq!(
         frames(&mut client, &lines, 6),
-        ["OK", "QUEUED", "QUEUED", "[\"2\", OK]", everything().as_str(), "PONG"]
+        [
+            "OK",
+            "QUEUED",
+            "QUEUED",
+            "[\"2\", OK]",
+            everything().as_str(),
+            "PONG"
+        ]
     );
     assert_eq!(
-        frames(&mut client, &["GET k", "CLIENT REPLY SKIP", "SET k 1", "GET k"], 3),
+        frames(
+            &mut client,
+            &["GET k", "CLIENT REPLY SKIP", "SET k 1", "GET k"],
+            3
+        ),
         ["nil", k.as_str(), "\"1\""],
         "replies that are left out leave no notice out"
     );
     // With NOLOOP a client learns of flushes and of changes by others, but not of its own.
     client.check("CLIENT TRACKING ON NOLOOP", "OK");
     let mut other = server.connect();
-    assert_eq!(frames(&mut client, &["GET k", "SET k 1", "PING"], 3), ["\"1\"", "OK", "PONG"]);
+    assert_eq!(
+        frames(&mut client, &["GET k", "SET k 1", "PING"], 3),
+        ["\"1\"", "OK", "PONG"]
+    );
     client.check("GET k", "\"1\"");
     other.check("DEL k", "1");
     assert_eq!(notices(&mut client), [k]);
-    assert_eq!(frames(&mut client, &["FLUSHDB", "PING"], 3), ["OK", everything().as_str(), "PONG"]);
+    assert_eq!(
+        frames(&mut client, &["FLUSHDB", "PING"], 3),
+        ["OK", everything().as_str(), "PONG"]
+    );
 }
 
 #[test]
@@ -259,7 +327,11 @@ fn all_read_and_write_commands_support_tracking() {
         ("PFCOUNT hl", "PFADD hl 1", &[]),
         ("GEOPOS g a", "GEOADD g 1 1 a", &["g"]),
         ("GET z", "MOVE z 1", &["z"]),
-        ("GET z", "RESTORE z 0 \"\\x00\\x01a\\x0b\\x00\\xe6\\xbfV\\x8a\\xd5\\xf5\\xed\\x8a\" REPLACE", &[]),
+        (
+            "GET z",
+            "RESTORE z 0 \"\\x00\\x01a\\x0b\\x00\\xe6\\xbfV\\x8a\\xd5\\xf5\\xed\\x8a\" REPLACE",
+            &[],
+        ),
         ("MEMORY USAGE z", "SET z 1", &["z"]),
         ("COMMAND GETKEYS GET z", "SET z 1", &[]),
         ("EXISTS none", "DEL none", &[]),
@@ -276,7 +348,14 @@ fn all_read_and_write_commands_support_tracking() {
 
 #[test]
 fn expired_and_evicted_keys_are_invalidated() {
-    let flags = ["--maxmemory-policy", "allkeys-lru", "--maxmemory", "8mb", "--enable-debug-command", "yes"];
+    let flags = [
+        "--maxmemory-policy",
+        "allkeys-lru",
+        "--maxmemory",
+        "8mb",
+        "--enable-debug-command",
+        "yes",
+    ];
     let server = Server::start_with_stopped_clock(&flags);
     let mut client = tracking(&server, "");
     let mut other = server.connect();
@@ -296,7 +375,8 @@ fn expired_and_evicted_keys_are_invalidated() {
     assert_eq!(notices(&mut client), [notice(&["k"])]);
     other.check("SET k v", "OK");
     assert_eq!(notices(&mut client), [notice(&["k"])]);
-    // Clients that have read an evicted key are notified. An edited string is not compressed, so these fill the memory.
+    // Clients that have read an evicted key are notified. An edited string is not compressed, so
+    // these fill the memory.
     let value = "v".repeat(4000);
     let mut held: HashMap<String, ()> = HashMap::new();
     for number in 0..4_000 {
@@ -307,17 +387,24 @@ fn expired_and_evicted_keys_are_invalidated() {
     }
     own.check("PING", "PONG");
     for push in own.pushes.drain(..) {
-        let Frame::Array(keys) = &push.items()[1] else { panic!("{push}") };
+        let Frame::Array(keys) = &push.items()[1] else {
+            panic!("{push}")
+        };
         for key in keys {
             held.remove(&key.text());
         }
     }
     assert!(held.len() < 4_000, "something was evicted");
-    let gone = held.keys().filter(|key| other.line(&format!("EXISTS {key}")).integer() == 0);
+    let gone = held
+        .keys()
+        .filter(|key| other.line(&format!("EXISTS {key}")).integer() == 0);
     let gone: Vec<&String> = gone.collect();
     own.check("PING", "PONG");
     let late: Vec<String> = own.pushes.drain(..).map(|push| push.to_string()).collect();
-    assert!(gone.iter().all(|key| late.contains(&notice(&[key]))), "{gone:?} were evicted without a message");
+    assert!(
+        gone.iter().all(|key| late.contains(&notice(&[key]))),
+        "{gone:?} were evicted without a message"
+    );
 }
 
 #[test]
@@ -353,14 +440,23 @@ fn a_full_table_invalidates_the_oldest_keys() {
     client.line("MGET b e f");
     assert_eq!(notices(&mut client), [notice(&["b"]), notice(&["c"])]);
     other.check("MSET a 1 b 1 c 1", "OK");
-    assert!(notices(&mut client).is_empty(), "these keys are no longer tracked");
+    assert!(
+        notices(&mut client).is_empty(),
+        "these keys are no longer tracked"
+    );
     other.check("CONFIG SET tracking-table-max-keys 1", "OK");
     let mut told = await_notices(&mut client);
     while told.len() < 2 {
         told.extend(await_notices(&mut client));
     }
     assert_eq!(told, [notice(&["d"]), notice(&["e"])]);
-    assert_eq!((info(&mut other, "tracking_total_keys"), info(&mut other, "tracking_total_items")), (1, 1));
+    assert_eq!(
+        (
+            info(&mut other, "tracking_total_keys"),
+            info(&mut other, "tracking_total_items")
+        ),
+        (1, 1)
+    );
     other.check("CONFIG SET tracking-table-max-keys 0", "OK");
     for number in 0..50 {
         client.line(&format!("GET key:{number}"));
@@ -381,7 +477,15 @@ fn the_table_never_exceeds_its_limit() {
     client.send_line("PING");
     client.send_line("EXEC");
     let frames: Vec<String> = (0..4).map(|_| client.receive().to_string()).collect();
-    assert_eq!(frames, [notice(&["a"]), notice(&["b"]), "QUEUED".into(), "[PONG]".into()]);
+    assert_eq!(
+        frames,
+        [
+            notice(&["a"]),
+            notice(&["b"]),
+            "QUEUED".into(),
+            "[PONG]".into()
+        ]
+    );
     other.check("DEBUG PAUSE-CRON 0", "OK");
 }
 
@@ -392,8 +496,15 @@ fn bcast_reports_changes_by_prefix() {
     let mut some = tracking(&server, "BCAST PREFIX a: PREFIX b: NOLOOP");
     let mut other = server.connect();
     other.check("MSET c 1 a:1 1 b:2 2 a:3 3 a:1 2", "OK");
-    assert_eq!(notices(&mut all), [notice(&["a:1", "a:3", "b:2", "c"])], "in order, each once");
-    assert_eq!(notices(&mut some), [notice(&["a:1", "a:3"]), notice(&["b:2"])]);
+    assert_eq!(
+        notices(&mut all),
+        [notice(&["a:1", "a:3", "b:2", "c"])],
+        "in order, each once"
+    );
+    assert_eq!(
+        notices(&mut some),
+        [notice(&["a:1", "a:3"]), notice(&["b:2"])]
+    );
     other.check_all(
         r#"
         MULTI           => OK
@@ -407,7 +518,10 @@ fn bcast_reports_changes_by_prefix() {
         "#,
     );
     assert_eq!(notices(&mut all), [notice(&["a:1", "a:2", "b:1", "none"])]);
-    assert_eq!(notices(&mut some), [notice(&["a:1", "a:2"]), notice(&["b:1"])]);
+    assert_eq!(
+        notices(&mut some),
+        [notice(&["a:1", "a:2"]), notice(&["b:1"])]
+    );
     some.check("INCR a:1", "4");
     assert!(notices(&mut some).is_empty(), "the client uses NOLOOP");
     assert_eq!(notices(&mut all), [notice(&["a:1"])]);
@@ -415,13 +529,19 @@ fn bcast_reports_changes_by_prefix() {
     assert_eq!(notices(&mut all), [notice(&["a:1"])]);
     assert_eq!(notices(&mut some), [notice(&["a:1"])]);
     some.check("SET a:1 v PX 30", "OK");
-    assert_eq!(await_notices(&mut some), [notice(&["a:1"])], "the message is about the expired key");
+    assert_eq!(
+        await_notices(&mut some),
+        [notice(&["a:1"])],
+        "the message is about the expired key"
+    );
     some.check("CLIENT TRACKING ON BCAST PREFIX c:", "OK");
     some.check("INCR c:1", "1");
     assert_eq!(notices(&mut some), [notice(&["c:1"])]);
     assert_eq!(info(&mut other, "tracking_total_prefixes"), 4);
     drop(some);
-    wait_until("the client that left is forgotten", || info(&mut other, "tracking_total_prefixes") <= 1);
+    wait_until("the client that left is forgotten", || {
+        info(&mut other, "tracking_total_prefixes") <= 1
+    });
     assert_eq!(info(&mut other, "tracking_clients"), 1);
 }
 
@@ -443,7 +563,10 @@ fn optin_and_optout_select_tracked_keys() {
     assert!(!told_of(&mut client, &[yes, "PING", "GET k"]));
     assert!(!told_of(&mut client, &[yes, "nonsense", "GET k"]));
     assert!(told_of(&mut client, &[yes, "CLIENT ID", "GET k"]));
-    assert!(told_of(&mut client, &[yes, "MULTI", "PING", "GET k", "EXEC"]));
+    assert!(told_of(
+        &mut client,
+        &[yes, "MULTI", "PING", "GET k", "EXEC"]
+    ));
     assert!(told_of(&mut client, &["MULTI", yes, "GET k", "EXEC"]));
     assert!(!told_of(&mut client, &["MULTI", "GET k", "EXEC"]));
     assert!(!told_of(&mut client, &["MULTI", yes, "EXEC", "GET k"]));
@@ -466,7 +589,12 @@ fn messages_are_redirected_to_another_client() {
     let mut client = server.connect();
     client.check(&format!("CLIENT TRACKING ON REDIRECT {id}"), "OK");
     client.check("CLIENT GETREDIR", &id.to_string());
-    assert!(client.line("CLIENT INFO").text().contains(&format!(" redir={id} ")));
+    assert!(
+        client
+            .line("CLIENT INFO")
+            .text()
+            .contains(&format!(" redir={id} "))
+    );
     client.check("GET k", "nil");
     other.check("SET k v", "OK");
     assert_eq!(notices(&mut target), [notice(&["k"])]);
@@ -490,16 +618,27 @@ fn messages_are_redirected_to_another_client() {
     client.check("MGET k l m", "[nil, nil, nil]");
     target.check("QUIT", "OK");
     assert!(target.is_closed_by_server());
-    wait_until("the target is gone", || !other.line(&format!("CLIENT LIST ID {id}")).text().contains("id="));
+    wait_until("the target is gone", || {
+        !other
+            .line(&format!("CLIENT LIST ID {id}"))
+            .text()
+            .contains("id=")
+    });
     for line in ["SET k v", "SET l v", "FLUSHALL"] {
         other.check(line, "OK");
         assert_eq!(notices(&mut client), [broken.as_str()], "{line}");
     }
     let info = client.line("CLIENT TRACKINGINFO").to_string();
-    assert_eq!(info, format!(r#"{{"flags": ~["on", "broken_redirect"], "redirect": {id}, "prefixes": []}}"#));
+    assert_eq!(
+        info,
+        format!(r#"{{"flags": ~["on", "broken_redirect"], "redirect": {id}, "prefixes": []}}"#)
+    );
     assert!(client.line("CLIENT LIST").text().contains(" flags=tR "));
     client.check("CLIENT TRACKING ON", "OK");
-    client.check("CLIENT TRACKINGINFO", r#"{"flags": ~["on"], "redirect": 0, "prefixes": []}"#);
+    client.check(
+        "CLIENT TRACKINGINFO",
+        r#"{"flags": ~["on"], "redirect": 0, "prefixes": []}"#,
+    );
 }
 
 #[test]
@@ -513,7 +652,10 @@ fn redirected_messages_reach_resp2_subscribers() {
     client.check("GET k", "nil");
     other.check("SET k v", "OK");
     target.check("PING", "PONG");
-    target.check("SUBSCRIBE __redis__:invalidate", r#"["subscribe", "__redis__:invalidate", 1]"#);
+    target.check(
+        "SUBSCRIBE __redis__:invalidate",
+        r#"["subscribe", "__redis__:invalidate", 1]"#,
+    );
     client.check("GET k", "\"v\"");
     other.check("SET k v", "OK");
     target.expect(r#"["message", "__redis__:invalidate", ["k"]]"#);
@@ -539,7 +681,9 @@ fn messages_follow_the_reply_of_a_blocked_client() {
     let mut other = server.connect();
     client.check("LRANGE to 0 -1", "[]");
     client.send_line("BLMOVE from to LEFT LEFT 0");
-    wait_until("the client is blocked", || info(&mut other, "blocked_clients") > 0);
+    wait_until("the client is blocked", || {
+        info(&mut other, "blocked_clients") > 0
+    });
     other.check("RPUSH from v", "1");
     assert_eq!(client.receive().to_string(), "\"v\"");
     assert_eq!(client.receive().to_string(), notice(&["to"]));
@@ -560,7 +704,10 @@ fn client_reply_off_keeps_messages_and_resp2_ends_them() {
     client.expect("OK");
     assert!(client.line("HELLO 2").to_string().contains("proto"));
     other.check("SET m v", "OK");
-    assert!(notices(&mut client).is_empty(), "RESP2 has no push messages");
+    assert!(
+        notices(&mut client).is_empty(),
+        "RESP2 has no push messages"
+    );
     client.check("MGET k l m", r#"["v", "v", "v"]"#);
     assert!(client.line("HELLO 3").to_string().contains("proto"));
     other.check("SET m v", "OK");
@@ -589,25 +736,42 @@ fn commands_within_scripts_are_tracked() {
     let mut client = tracking(&server, "");
     let mut other = server.connect();
     let mut own = tracking(&server, "NOLOOP");
-    let told_after = |client: &mut Client, other: &mut Client, script: &str, keys: &str| -> Vec<String> {
-        client.cmd(&["EVAL", script, "2", "k", "l"]);
-        other.check(&format!("MSET {keys}"), "OK");
-        notices(client)
-    };
+    let told_after =
+        |client: &mut Client, other: &mut Client, script: &str, keys: &str| -> Vec<String> {
+            client.cmd(&["EVAL", script, "2", "k", "l"]);
+            other.check(&format!("MSET {keys}"), "OK");
+            notices(client)
+        };
     other.check("MSET k 1 l 1", "OK");
     let all = "k 2 l 2 m 2";
-    assert!(told_after(&mut client, &mut other, "return redis.call('SET', 'm', 1)", all).is_empty());
+    assert!(
+        told_after(
+            &mut client,
+            &mut other,
+            "return redis.call('SET', 'm', 1)",
+            all
+        )
+        .is_empty()
+    );
     let reads = "return redis.call('GET', 'l')";
     assert_eq!(
         told_after(&mut client, &mut other, reads, all),
         [notice(&["l"])],
         "keys that were read, not those declared"
     );
-    for line in ["MULTI", "EVAL_RO return(redis.call('MGET','k','l')) 2 k l", "EXEC"] {
+    for line in [
+        "MULTI",
+        "EVAL_RO return(redis.call('MGET','k','l')) 2 k l",
+        "EXEC",
+    ] {
         client.line(line);
     }
     other.check("MSET l 1 k 1", "OK");
-    assert_eq!(notices(&mut client), [notice(&["l"]), notice(&["k"])], "in the order of the changes");
+    assert_eq!(
+        notices(&mut client),
+        [notice(&["l"]), notice(&["k"])],
+        "in the order of the changes"
+    );
     // Messages about a script's changes follow its reply, unless the client uses NOLOOP.
     let writes = "redis.call('GET', 'k'); redis.call('SET', 'k', 3); return redis.call('GET', 'k')";
     client.send(&["EVAL", writes, "1", "k"]);
@@ -653,10 +817,15 @@ fn a_redirection_is_broken_once_its_target_has_the_reply_to_quit() {
     for _ in 0..500 {
         let mut target = server.connect();
         let id = target.line("CLIENT ID").integer();
-        client.check_all(&format!("CLIENT TRACKING OFF => OK\nCLIENT TRACKING ON REDIRECT {id} => OK"));
+        client.check_all(&format!(
+            "CLIENT TRACKING OFF => OK\nCLIENT TRACKING ON REDIRECT {id} => OK"
+        ));
         client.line("GET k");
         target.check("QUIT", "OK");
         client.check("SET k v", "OK");
-        assert_eq!(notices(&mut client), [format!(">[\"tracking-redir-broken\", {id}]")]);
+        assert_eq!(
+            notices(&mut client),
+            [format!(">[\"tracking-redir-broken\", {id}]")]
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Client-side caching with concurrent readers and writers. In the end, every cached value equals the
-//! server's.
+//! Client-side caching with concurrent readers and writers. In the end, every cached value equals
+//! the server's.
 
 use super::tracking::tracking;
 use std::collections::HashMap;
@@ -29,12 +29,19 @@ fn invalidate(client: &mut Client, cache: &mut Cache) {
 }
 
 /// Reads keys through a local cache and applies invalidation messages until `done`.
-fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool) -> (Client, Cache) {
+fn read_through(
+    mut client: Client,
+    keys: usize,
+    seed: usize,
+    done: &AtomicBool,
+) -> (Client, Cache) {
     let mut cache = Cache::new();
     let mut number = seed;
     let mut hits = 0;
     while !done.load(Ordering::Relaxed) {
-        number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        number = number
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let name = format!("key:{}", (number >> 33) % keys);
         if cache.contains_key(&name) && hits < 3 {
             hits += 1;
@@ -53,7 +60,12 @@ fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool)
 fn caches_converge_to_the_state_of_the_server() {
     const KEYS: usize = 64;
     const WRITES: usize = 1_500;
-    let server = Arc::new(Server::start(&["--threads", "4", "--tracking-table-max-keys", "50"]));
+    let server = Arc::new(Server::start(&[
+        "--threads",
+        "4",
+        "--tracking-table-max-keys",
+        "50",
+    ]));
     let done = Arc::new(AtomicBool::new(false));
     let left = Arc::new(AtomicUsize::new(3));
     let modes = ["", "", "BCAST PREFIX key:", "OPTOUT"];
@@ -97,15 +109,26 @@ fn caches_converge_to_the_state_of_the_server() {
     for writer in writers {
         writer.join().expect("a writer");
     }
-    let mut caches: Vec<_> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
+    let mut caches: Vec<_> = readers
+        .into_iter()
+        .map(|reader| reader.join().expect("a reader"))
+        .collect();
     let mut client = server.connect();
     for (mode, (reader, cache)) in modes.iter().zip(&mut caches) {
         // The message for the last expired key may still be on its way.
-        wait_until(&format!("the cache of mode {mode:?} has the server's values"), || {
-            reader.check("PING", "PONG");
-            invalidate(reader, cache);
-            cache.iter().all(|(name, value)| client.line(&format!("GET {name}")) == *value)
-        });
+        wait_until(
+            &format!("the cache of mode {mode:?} has the server's values"),
+            || {
+                reader.check("PING", "PONG");
+                invalidate(reader, cache);
+                cache
+                    .iter()
+                    .all(|(name, value)| client.line(&format!("GET {name}")) == *value)
+            },
+        );
     }
-    assert!(caches.iter().any(|(_, cache)| !cache.is_empty()), "all caches are empty");
+    assert!(
+        caches.iter().any(|(_, cache)| !cache.is_empty()),
+        "all caches are empty"
+    );
 }

@@ -94,9 +94,15 @@ fn nested_multi_fails_and_discard_ends_the_transaction() {
 
 #[test]
 fn a_changed_watched_key_aborts_the_transaction() {
-    for change in
-        ["SET k other", "DEL k", "EXPIRE k 1000", "APPEND k x", "FLUSHALL", "SWAPDB 0 1", "RENAME k j"]
-    {
+    for change in [
+        "SET k other",
+        "DEL k",
+        "EXPIRE k 1000",
+        "APPEND k x",
+        "FLUSHALL",
+        "SWAPDB 0 1",
+        "RENAME k j",
+    ] {
         both_protocols(&[], |server, client| {
             client.check("SET k v", "OK");
             client.check("WATCH none k", "OK");
@@ -179,8 +185,8 @@ fn an_expired_watched_key_aborts_the_transaction() {
     });
 }
 
-/// A key that had expired before WATCH does not count as changed, whether or not it is removed, also after
-/// SWAPDB.
+/// A key that had expired before WATCH does not count as changed, whether or not it is removed,
+/// also after SWAPDB.
 #[test]
 fn a_key_that_expired_before_watch_does_not_abort_the_transaction() {
     for between in ["PING", "EXISTS k", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 2"] {
@@ -227,14 +233,17 @@ fn options_and_errors() {
     );
 }
 
-/// Writers use MSET or EXEC over keys in many shards. Readers must see the values of a single round.
+/// Writers use MSET or EXEC over keys in many shards. Readers must see the values of a single
+/// round.
 #[test]
 fn transactions_are_atomic_for_readers() {
     const ROUNDS: usize = 700;
     let keys: Vec<String> = (0..8).map(|number| format!("key{number}")).collect();
     let server = Server::start(&["--threads", "2"]);
     let list = |before: &str| -> Vec<String> {
-        std::iter::once(before.to_owned()).chain(keys.iter().cloned()).collect()
+        std::iter::once(before.to_owned())
+            .chain(keys.iter().cloned())
+            .collect()
     };
     let write = |writer: usize| {
         let mut client = server.connect();
@@ -254,7 +263,9 @@ fn transactions_are_atomic_for_readers() {
     let write_at_once = |writer: usize| {
         let mut client = server.connect();
         for round in 0..ROUNDS * 4 {
-            let pairs = keys.iter().flat_map(|key| [key.clone(), format!("{writer}-{round}")]);
+            let pairs = keys
+                .iter()
+                .flat_map(|key| [key.clone(), format!("{writer}-{round}")]);
             let request: Vec<String> = std::iter::once("MSET".to_owned()).chain(pairs).collect();
             assert_eq!(client.cmd(&request).to_string(), "OK");
         }
@@ -275,7 +286,10 @@ fn transactions_are_atomic_for_readers() {
             } else {
                 client.cmd(&list("MGET")).items().to_vec()
             };
-            assert!(values.iter().all(|value| *value == values[0]), "torn: {values:?}");
+            assert!(
+                values.iter().all(|value| *value == values[0]),
+                "torn: {values:?}"
+            );
         }
     };
     std::thread::scope(|scope| {
@@ -300,7 +314,11 @@ fn optimistic_locking_loses_no_update() {
         let mut done = 0;
         for _ in 0..TRIES_MAX {
             client.check("WATCH counter", "OK");
-            let next = client.line("GET counter").text().parse::<usize>().map(|value| value + 1);
+            let next = client
+                .line("GET counter")
+                .text()
+                .parse::<usize>()
+                .map(|value| value + 1);
             let next = next.unwrap_or_else(|error| panic!("{error}")).to_string();
             client.check("MULTI", "OK");
             client.cmd(&["SET", "counter", &next]);
@@ -316,7 +334,9 @@ fn optimistic_locking_loses_no_update() {
             scope.spawn(add);
         }
     });
-    server.connect().check("GET counter", &format!("\"{}\"", CLIENTS * UPDATES));
+    server
+        .connect()
+        .check("GET counter", &format!("\"{}\"", CLIENTS * UPDATES));
 }
 
 /// CONFIG SET locks shards while it holds the lock that CONFIG REWRITE needs.
@@ -326,17 +346,18 @@ fn config_rewrite_waits_without_a_shard_lock() {
     let hub = app::build(Arc::new(ConfigStore::new(Config::default(), file)));
     let keyspace = Arc::clone(&hub.keyspace);
     let (entered, has_entered) = channel();
-    hub.config.on_change(Box::new(move |_: &Config, _: &Config| {
-        entered.send(()).expect("the test waits");
-        let is_idle = || (0..keyspace.shards()).all(|shard| keyspace.try_lock(shard).is_some());
-        while !keyspace.has_reservations() && is_idle() {
-            thread::yield_now();
-        }
-        for shard in 0..keyspace.shards() {
-            keyspace.lock(shard);
-        }
-        Ok(())
-    }));
+    hub.config
+        .on_change(Box::new(move |_: &Config, _: &Config| {
+            entered.send(()).expect("the test waits");
+            let is_idle = || (0..keyspace.shards()).all(|shard| keyspace.try_lock(shard).is_some());
+            while !keyspace.has_reservations() && is_idle() {
+                thread::yield_now();
+            }
+            for shard in 0..keyspace.shards() {
+                keyspace.lock(shard);
+            }
+            Ok(())
+        }));
     let (ended, has_ended) = channel();
     let setter = Arc::clone(&hub);
     let setter_ended = ended.clone();
@@ -347,12 +368,21 @@ fn config_rewrite_waits_without_a_shard_lock() {
     has_entered.recv().expect("the listener runs");
     thread::spawn(move || {
         let mut server = EmbeddedServer::on(hub);
-        for words in [&["MULTI"][..], &["SET", "k", "v"], &["CONFIG", "REWRITE"], &["EXEC"]] {
+        for words in [
+            &["MULTI"][..],
+            &["SET", "k", "v"],
+            &["CONFIG", "REWRITE"],
+            &["EXEC"],
+        ] {
             server.run(&OwnedArgs::from_slices(words));
         }
         ended.send(()).expect("the test waits");
     });
     for _ in 0..2 {
-        assert_eq!(has_ended.recv_timeout(Duration::from_secs(30)), Ok(()), "deadlock");
+        assert_eq!(
+            has_ended.recv_timeout(Duration::from_secs(30)),
+            Ok(()),
+            "deadlock"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! A short run of the fuzz targets without libFuzzer. It mutates seeds and known words at random.
 //! `tests/fuzz/run` finds more, as it follows the coverage, but takes ten minutes to build.
 //!
-//! `LARDER_TEST_SEED` changes the inputs, and `LARDER_FUZZ_TARGET` selects one target. A failure prints its input.
+//! `LARDER_TEST_SEED` changes the inputs, and `LARDER_FUZZ_TARGET` selects one target. A failure
+//! prints its input.
 
 mod targets;
 
@@ -47,9 +48,13 @@ const WORDS: &[&[u8]] = &[
 fn corpus(target: &str) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
     let folders = ["seeds", "corpus"].map(|kind| folder.join(kind).join(target));
-    let files = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten();
-    let mut corpus: Vec<Vec<u8>> =
-        files.map(|file| fs::read(file.expect("an entry").path()).expect("a file")).collect();
+    let files = folders
+        .iter()
+        .filter_map(|folder| fs::read_dir(folder).ok())
+        .flatten();
+    let mut corpus: Vec<Vec<u8>> = files
+        .map(|file| fs::read(file.expect("an entry").path()).expect("a file"))
+        .collect();
     corpus.sort_unstable();
     corpus
 }
@@ -64,7 +69,10 @@ fn mutate(input: &mut Vec<u8>, rng: &mut Rng, known: &[Vec<u8>]) {
         2 => WORDS[rng.below(WORDS.len() as u64) as usize].to_vec(),
         3 => other[rng.below(other.len() as u64 + 1) as usize..].to_vec(),
         4 => input[at..].to_vec(),
-        _ => input[at..end].iter().map(|byte| byte ^ 1 << rng.below(8)).collect(),
+        _ => input[at..end]
+            .iter()
+            .map(|byte| byte ^ 1 << rng.below(8))
+            .collect(),
     };
     let end = if rng.below(2) == 0 { at } else { end };
     input.splice(at..end, piece);
@@ -74,12 +82,23 @@ fn mutate(input: &mut Vec<u8>, rng: &mut Rng, known: &[Vec<u8>]) {
 #[test]
 fn no_input_violates_a_guarantee() {
     let chosen = std::env::var("LARDER_FUZZ_TARGET").ok();
-    for (name, run) in targets::ALL.iter().filter(|(name, _)| chosen.as_ref().is_none_or(|one| one == name)) {
+    for (name, run) in targets::ALL
+        .iter()
+        .filter(|(name, _)| chosen.as_ref().is_none_or(|one| one == name))
+    {
         let mut rng = Rng::seeded(support::nightly::seed());
         let mut known = corpus(name);
         known.push(Vec::new());
-        let inputs = if *name == "training" { TRAINING_INPUTS } else { INPUTS };
-        let inputs = if support::nightly::is_nightly() { inputs } else { inputs / 4 };
+        let inputs = if *name == "training" {
+            TRAINING_INPUTS
+        } else {
+            INPUTS
+        };
+        let inputs = if support::nightly::is_nightly() {
+            inputs
+        } else {
+            inputs / 4
+        };
         for _ in 0..inputs {
             let mut input = known[rng.below(known.len() as u64) as usize].clone();
             for _ in 0..rng.below(CHANGES_MAX) {

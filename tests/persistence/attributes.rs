@@ -1,4 +1,5 @@
-//! The stale window, the cost of the load and the tags of a string stay with it on each way that it can take.
+//! The stale window, the cost of the load and the tags of a string stay with it on each way that it
+//! can take.
 //!
 //! A DUMP payload contains value and attributes, so equal payloads show that nothing was lost.
 
@@ -45,7 +46,10 @@ fn attributes_stay_on_one_server_and_in_its_snapshot() {
     let restarted = start_loaded(&["--dir", &dir]);
     let mut loaded = restarted.connect();
     check(&samples, "a snapshot", |words| loaded.cmd(words));
-    loaded.check_all(&format!("EXISTS stale => 0\nDBSIZE => {}", samples.len() + 1));
+    loaded.check_all(&format!(
+        "EXISTS stale => 0\nDBSIZE => {}",
+        samples.len() + 1
+    ));
 
     let target = Server::start(&[]);
     let imported = larder(target.address(), &["import", &format!("{dir}/dump.rdb")]);
@@ -55,11 +59,20 @@ fn attributes_stay_on_one_server_and_in_its_snapshot() {
 
     for Sample { key, payload, .. } in &samples {
         assert!(!client.cmd(&["APPEND", key, "x"]).is_error());
-        let Frame::Bulk(appended) = client.cmd(&["DUMP", key]) else { panic!("{key} is missing") };
-        let [before, after] = [payload, &appended]
-            .map(|payload| value_dump::read(payload, &Thresholds::default()).expect("valid").1);
+        let Frame::Bulk(appended) = client.cmd(&["DUMP", key]) else {
+            panic!("{key} is missing")
+        };
+        let [before, after] = [payload, &appended].map(|payload| {
+            value_dump::read(payload, &Thresholds::default())
+                .expect("valid")
+                .1
+        });
         assert!(after.tags().eq(before.tags()));
-        assert_eq!((after.stale_seconds(), after.cost_ms()), (60, 0), "an edited value is no fill");
+        assert_eq!(
+            (after.stale_seconds(), after.cost_ms()),
+            (60, 0),
+            "an edited value is no fill"
+        );
     }
 }
 
@@ -74,7 +87,9 @@ fn redis_and_valkey_get_the_values_with_their_fresh_ttl() {
     let exported = larder(server.address(), &["export", &format!("{dir}/dump.rdb")]);
     assert!(exported.status.success(), "{}", exported.all());
     for start in [Server::start_redis, Server::start_valkey] {
-        let Some(peer) = start(&["--dir", &dir]) else { continue };
+        let Some(peer) = start(&["--dir", &dir]) else {
+            continue;
+        };
         let mut loaded = peer.connect();
         wait_for_info(&mut loaded, "loading", "0");
         check_peer(&mut loaded, &samples);

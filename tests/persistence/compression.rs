@@ -1,5 +1,5 @@
-//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server again. Its restart file has
-//! the stored bytes, with their dictionary.
+//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server
+//! again. Its restart file has the stored bytes, with their dictionary.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +13,9 @@ use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::snapshot::DICTIONARY_FIELD;
 use support::compression::NEVER;
 use support::data::{larder, start_loaded, wait_for_info};
-use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed};
+use support::documents::{
+    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed,
+};
 use support::files::directory;
 use support::frame::Frame;
 use support::server::{Server, has_redis, steady};
@@ -34,14 +36,26 @@ impl FullServer {
         let written = first_round + first_round / 4;
         Kind::Order.write(&mut client, first_round..written);
         let keys = client.line("DBSIZE").integer() as usize;
-        assert!(keys * Kind::Order.value(0).len() > 2 * SMALL_LIMIT_BYTES, "only {keys} keys fit");
-        Self { server, written, keys }
+        assert!(
+            keys * Kind::Order.value(0).len() > 2 * SMALL_LIMIT_BYTES,
+            "only {keys} keys fit"
+        );
+        Self {
+            server,
+            written,
+            keys,
+        }
     }
 
     #[track_caller]
     fn assert_kept_by(&self, other: &Server) {
         let kept = Kind::Order.verify(&mut other.connect(), 0..self.written);
-        assert!(kept * 100 >= self.keys * 99, "{kept} of {} keys\n{}", self.keys, other.output());
+        assert!(
+            kept * 100 >= self.keys * 99,
+            "{kept} of {} keys\n{}",
+            self.keys,
+            other.output()
+        );
     }
 }
 
@@ -49,13 +63,23 @@ impl FullServer {
 fn a_full_server_keeps_its_keys_over_a_restart() {
     let (_dir, dir) = directory();
     let mut full = FullServer::start(&["--dir", &dir]);
-    assert!(full.server.terminate().success(), "{}", full.server.output());
+    assert!(
+        full.server.terminate().success(),
+        "{}",
+        full.server.output()
+    );
     let restarted = start_loaded(&[SMALL_SERVER, &["--dir", &dir]].concat());
     full.assert_kept_by(&restarted);
-    assert_eq!(count(&mut restarted.connect(), "compression_trainings"), 0, "{}", restarted.output());
+    assert_eq!(
+        count(&mut restarted.connect(), "compression_trainings"),
+        0,
+        "{}",
+        restarted.output()
+    );
 }
 
-/// The load frees many pages, which must not count as memory that the keys need. A smaller limit returns them at once.
+/// The load frees many pages, which must not count as memory that the keys need. A smaller limit
+/// returns them at once.
 #[test]
 fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
     let (_dir, dir) = directory();
@@ -66,7 +90,12 @@ fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
     for number in 0..600 {
         let mut value = vec![0; 20_000 + rng.below(180_000) as usize];
         rand::fill(&mut value[..]);
-        assert_eq!(client.cmd(&[b"SET", number.to_string().as_bytes(), &value]).text(), "OK");
+        assert_eq!(
+            client
+                .cmd(&[b"SET", number.to_string().as_bytes(), &value])
+                .text(),
+            "OK"
+        );
     }
     assert!(count(&mut client, "evicted_keys") > 0);
     let keys = steady("the number of keys", || client.line("DBSIZE").integer());
@@ -75,18 +104,28 @@ fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
     let restarted = start_loaded(&flags);
     let mut client = restarted.connect();
     let kept = steady("the number of keys", || client.line("DBSIZE").integer());
-    assert!(kept * 100 >= keys * 99, "{kept} of {keys} keys\n{}", restarted.output());
+    assert!(
+        kept * 100 >= keys * 99,
+        "{kept} of {keys} keys\n{}",
+        restarted.output()
+    );
 }
 
 fn has_field(snapshot: &[u8], name: &str) -> bool {
-    snapshot.windows(name.len()).any(|bytes| bytes == name.as_bytes())
+    snapshot
+        .windows(name.len())
+        .any(|bytes| bytes == name.as_bytes())
 }
 
 /// The snapshot that a replica gets, up to its last field.
 fn replicated_snapshot(server: &Server) -> Vec<u8> {
     let mut stream = TcpStream::connect(server.address()).expect("a connection");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-    stream.write_all(b"REPLCONF capa eof\r\n").expect("a request");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .expect("a timeout");
+    stream
+        .write_all(b"REPLCONF capa eof\r\n")
+        .expect("a request");
     let mut reader = BufReader::new(&stream);
     // The server may refuse a snapshot while a reply is unsent.
     reader.read_line(&mut String::new()).expect("a reply");
@@ -95,7 +134,10 @@ fn replicated_snapshot(server: &Server) -> Vec<u8> {
     let last_letter = *SLOTS_FIELD.as_bytes().last().expect("a name");
     while !snapshot.ends_with(SLOTS_FIELD.as_bytes()) {
         assert!(
-            reader.read_until(last_letter, &mut snapshot).expect("more bytes") > 0,
+            reader
+                .read_until(last_letter, &mut snapshot)
+                .expect("more bytes")
+                > 0,
             "the snapshot ends early"
         );
     }
@@ -117,7 +159,10 @@ fn only_the_next_process_gets_the_dictionary_and_only_until_a_flush() {
     Kind::Order.write(&mut client, 0..FEW);
     wait_until_compressed(&mut client, FEW);
     client.check("SAVE", "OK");
-    assert!(!has_field(&fs::read(format!("{dir}/dump.rdb")).expect("a file"), DICTIONARY_FIELD));
+    assert!(!has_field(
+        &fs::read(format!("{dir}/dump.rdb")).expect("a file"),
+        DICTIONARY_FIELD
+    ));
     assert!(!has_field(&replicated_snapshot(&server), DICTIONARY_FIELD));
     assert!(has_field(&stop(server, &dir), DICTIONARY_FIELD));
     let server = start_loaded(&flags);
@@ -129,7 +174,10 @@ fn only_the_next_process_gets_the_dictionary_and_only_until_a_flush() {
 fn the_dictionary_has_no_short_secret_of_one_key() {
     const KEYS: usize = 20_000;
     let secret = |number: usize| {
-        format!("{number},\"reset_code\":\"{}\"", 100_000 + Rng::seeded(number as u64).below(900_000))
+        format!(
+            "{number},\"reset_code\":\"{}\"",
+            100_000 + Rng::seeded(number as u64).below(900_000)
+        )
     };
     let (_dir, dir) = directory();
     let mut server = start_loaded(&["--dir", &dir, "--compression", "yes"]);
@@ -144,36 +192,57 @@ fn the_dictionary_has_no_short_secret_of_one_key() {
     wait_until_compressed(&mut client, KEYS);
     Kind::Order.call_each(&mut client, 0..KEYS, "DEL", &[]);
     assert!(server.terminate().success());
-    let path = fs::read_dir(&dir).expect("a folder").flatten().next().expect("a file").path();
+    let path = fs::read_dir(&dir)
+        .expect("a folder")
+        .flatten()
+        .next()
+        .expect("a file")
+        .path();
     let text = String::from_utf8_lossy(&fs::read(path).expect("a file")).into_owned();
     assert!(text.contains("password_reset"));
-    assert_eq!((0..KEYS).filter(|number| text.contains(&secret(*number))).count(), 0);
+    assert_eq!(
+        (0..KEYS)
+            .filter(|number| text.contains(&secret(*number)))
+            .count(),
+        0
+    );
 }
 
 #[test]
 fn a_restart_copies_stored_bytes_and_flags_and_drops_no_key_without_eviction() {
     const KEYS: usize = 15_000;
     let (_dir, dir) = directory();
-    let flags = [SMALL_SERVER, &["--dir", &dir, "--maxmemory-policy", "noeviction"]].concat();
+    let flags = [
+        SMALL_SERVER,
+        &["--dir", &dir, "--maxmemory-policy", "noeviction"],
+    ]
+    .concat();
     let server = start_loaded(&flags);
     let mut client = server.connect();
     client.check("SETBIT bitmap 800000 1", "0");
     Kind::Order.write_hashes(&mut client, 0..KEYS);
     Kind::Page.write(&mut client, 0..KEYS);
-    let refused =
-        (0..).find(|number| client.cmd(&["SET", &number.to_string(), &noise(*number, 700)]).is_error());
+    let refused = (0..).find(|number| {
+        client
+            .cmd(&["SET", &number.to_string(), &noise(*number, 700)])
+            .is_error()
+    });
     let keys = (1 + 2 * KEYS + refused.expect("a limit")).to_string();
     assert!(stop(server, &dir).len() < SMALL_LIMIT_BYTES * 6 / 5);
 
     let imported = start_loaded(&NEVER);
-    let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb.restart")]);
+    let output = larder(
+        imported.address(),
+        &["import", &format!("{dir}/dump.rdb.restart")],
+    );
     assert!(output.status.success(), "{}", output.all());
     let smaller = start_loaded(&[&flags[..], &["--maxmemory", "4mb"]].concat());
     for server in [start_loaded(&flags), smaller, imported] {
         let mut client = server.connect();
         client.check("DBSIZE", &keys);
         assert_eq!(
-            Kind::Order.verify_hashes(&mut client, 0..KEYS) + Kind::Page.verify(&mut client, 0..KEYS),
+            Kind::Order.verify_hashes(&mut client, 0..KEYS)
+                + Kind::Page.verify(&mut client, 0..KEYS),
             2 * KEYS
         );
         assert!(client.line("MEMORY USAGE bitmap").integer() > 100_000);
@@ -188,8 +257,15 @@ fn a_damaged_restart_file_costs_its_damaged_part_and_redis_refuses_the_file() {
     Kind::Order.write(&mut server.connect(), 0..8 * FEW);
     let intact = stop(server, &dir);
     if has_redis() {
-        let checked = tool::run(Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb.restart")), b"");
-        assert!(checked.all().contains("Wrong signature"), "{}", checked.all());
+        let checked = tool::run(
+            Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb.restart")),
+            b"",
+        );
+        assert!(
+            checked.all().contains("Wrong signature"),
+            "{}",
+            checked.all()
+        );
     }
     // The header, the dictionary, and some keys.
     for (at, lost_range) in [(1, 0..1), (5000, 0..1), (intact.len() / 2, 1..4 * FEW)] {
@@ -200,7 +276,9 @@ fn a_damaged_restart_file_costs_its_damaged_part_and_redis_refuses_the_file() {
         let lost = 8 * FEW - Kind::Order.verify(&mut server.connect(), 0..8 * FEW);
         assert!(lost_range.contains(&lost), "byte {at} costs {lost} keys");
         assert!(
-            server.output().contains(&format!("which had {}", counted(lost as u64, "key"))),
+            server
+                .output()
+                .contains(&format!("which had {}", counted(lost as u64, "key"))),
             "{}",
             server.output()
         );
@@ -212,15 +290,24 @@ fn a_start_loads_the_later_of_the_two_files() {
     let (_dir, dir) = directory();
     let start = |expected: &str| {
         let server = start_loaded(&["--dir", &dir]);
-        assert_eq!(server.connect().line("GET k").text(), expected, "{}", server.output());
+        assert_eq!(
+            server.connect().line("GET k").text(),
+            expected,
+            "{}",
+            server.output()
+        );
         server
     };
     let server = start_loaded(&["--dir", &dir]);
-    server.connect().check_all("SET k backup => OK\nSAVE => OK\nSET k stop => OK");
+    server
+        .connect()
+        .check_all("SET k backup => OK\nSAVE => OK\nSET k stop => OK");
     let backup = fs::read(format!("{dir}/dump.rdb")).expect("a file");
     stop(server, &dir);
     // This server is killed.
-    start("stop").connect().check_all("SET k save => OK\nSAVE => OK");
+    start("stop")
+        .connect()
+        .check_all("SET k save => OK\nSAVE => OK");
     stop(start("save"), &dir);
     fs::write(format!("{dir}/dump.rdb"), backup).expect("a file");
     start("backup");
@@ -228,8 +315,13 @@ fn a_start_loads_the_later_of_the_two_files() {
 
 #[test]
 fn rdbcompression_shrinks_each_type_and_redis_reads_the_result() {
-    const READS: [&str; 5] =
-        ["GET short", "GET long", "HGET hash 7", "LRANGE list 0 -1", "XRANGE stream - +"];
+    const READS: [&str; 5] = [
+        "GET short",
+        "GET long",
+        "HGET hash 7",
+        "LRANGE list 0 -1",
+        "XRANGE stream - +",
+    ];
     let (_dir, dir) = directory();
     let server = start_loaded(&["--dir", &dir]);
     let mut client = server.connect();
@@ -242,16 +334,28 @@ fn rdbcompression_shrinks_each_type_and_redis_reads_the_result() {
         client.cmd(&["XADD", "stream", "*", "page", &value]);
     }
     let [plain_bytes, bytes] = ["no", "yes"].map(|setting| {
-        client.check_all(&format!("CONFIG SET rdbcompression {setting} => OK\nSAVE => OK"));
-        fs::metadata(format!("{dir}/dump.rdb")).expect("a file").len()
+        client.check_all(&format!(
+            "CONFIG SET rdbcompression {setting} => OK\nSAVE => OK"
+        ));
+        fs::metadata(format!("{dir}/dump.rdb"))
+            .expect("a file")
+            .len()
     });
     assert!(bytes < plain_bytes / 4, "{bytes} and {plain_bytes} bytes");
-    for reader in
-        [Some(start_loaded(&["--dir", &dir])), Server::start_redis(&["--dir", &dir])].into_iter().flatten()
+    for reader in [
+        Some(start_loaded(&["--dir", &dir])),
+        Server::start_redis(&["--dir", &dir]),
+    ]
+    .into_iter()
+    .flatten()
     {
         let mut other = reader.connect();
         wait_for_info(&mut other, "loading", "0");
-        assert!(READS.iter().all(|line| other.line(line) == client.line(line)));
+        assert!(
+            READS
+                .iter()
+                .all(|line| other.line(line) == client.line(line))
+        );
     }
 }
 
@@ -291,16 +395,26 @@ fn servers_without_compression_read_snapshots_and_payloads() {
     Kind::Order.write(&mut client, 0..FEW);
     wait_until_compressed(&mut client, FEW);
     client.check("SAVE", "OK");
-    let Frame::Bulk(payload) = client.cmd(&["DUMP", &Kind::Order.key(0)]) else { panic!("no payload") };
+    let Frame::Bulk(payload) = client.cmd(&["DUMP", &Kind::Order.key(0)]) else {
+        panic!("no payload")
+    };
 
     let plain = Server::start(&[&NEVER[..], &["--dir", &dir]].concat());
     wait_for_info(&mut plain.connect(), "loading", "0");
     assert_eq!(count(&mut plain.connect(), "compressed_values"), 0);
-    for reader in [Some(plain), Server::start_redis(&["--dir", &dir])].into_iter().flatten() {
+    for reader in [Some(plain), Server::start_redis(&["--dir", &dir])]
+        .into_iter()
+        .flatten()
+    {
         let mut client = reader.connect();
         wait_for_info(&mut client, "loading", "0");
         assert_eq!(Kind::Order.verify(&mut client, 0..FEW), FEW);
-        assert_eq!(client.cmd(&[&b"RESTORE"[..], b"restored", b"0", &payload]).text(), "OK");
+        assert_eq!(
+            client
+                .cmd(&[&b"RESTORE"[..], b"restored", b"0", &payload])
+                .text(),
+            "OK"
+        );
         assert_eq!(client.line("GET restored").text(), Kind::Order.value(0));
     }
 }

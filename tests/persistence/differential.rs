@@ -1,5 +1,6 @@
-//! Random commands with short TTLs run on a source during its snapshot and its stream. A real replica and Larder follow
-//! it, and must end equal. The same holds for real replicas that follow Larder.
+//! Random commands with short TTLs run on a source during its snapshot and its stream. A real
+//! replica and Larder follow it, and must end equal. The same holds for real replicas that follow
+//! Larder.
 //!
 //! `LARDER_TEST_ROUNDS` makes the workload longer.
 
@@ -10,12 +11,16 @@ use support::transfer::{NO_DELAY, RunningImport, url};
 
 #[test]
 fn an_import_stays_right_while_both_sides_close_its_connections() {
-    let Some(source) = Server::start_redis(&[&NO_DELAY[..], &["--repl-backlog-size", "64mb"]].concat())
+    let Some(source) =
+        Server::start_redis(&[&NO_DELAY[..], &["--repl-backlog-size", "64mb"]].concat())
     else {
         return;
     };
     let server = Server::start(&[]);
-    let mut import = RunningImport::start(server.address(), &[&url(source.address()), "--compare", "600"]);
+    let mut import = RunningImport::start(
+        server.address(),
+        &[&url(source.address()), "--compare", "600"],
+    );
     let mut workload = Workload::new(&source, FieldTtls::Any);
     import.wait_for("following its changes");
     workload.run();
@@ -29,7 +34,11 @@ fn an_import_stays_right_while_both_sides_close_its_connections() {
     workload.run();
     import.finish();
     let expected = lasting_keys(&mut source.connect(), DATABASES);
-    assert_same("the server", &lasting_keys(&mut server.connect(), DATABASES), &expected);
+    assert_same(
+        "the server",
+        &lasting_keys(&mut server.connect(), DATABASES),
+        &expected,
+    );
 }
 
 fn follow_larder(replica: &Server, field_ttls: FieldTtls) {
@@ -43,9 +52,13 @@ fn follow_larder(replica: &Server, field_ttls: FieldTtls) {
     workload.run();
     let expected = lasting_keys(&mut source.connect(), DATABASES);
     // Larder sends changed keys in any order, so no single key shows that all have arrived.
-    wait_until("the replica has the same keys", || lasting_keys(&mut client, DATABASES) == expected);
+    wait_until("the replica has the same keys", || {
+        lasting_keys(&mut client, DATABASES) == expected
+    });
     let mut admin = source.connect();
-    wait_until("the replica has removed the expired keys", || client.line("DBSIZE") == admin.line("DBSIZE"));
+    wait_until("the replica has removed the expired keys", || {
+        client.line("DBSIZE") == admin.line("DBSIZE")
+    });
 }
 
 #[test]

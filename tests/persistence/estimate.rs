@@ -1,4 +1,5 @@
-//! `larder estimate` predicts the memory of an import, changes nothing, and gives no number that it cannot know.
+//! `larder estimate` predicts the memory of an import, changes nothing, and gives no number that it
+//! cannot know.
 
 use std::fs;
 use std::process::Command;
@@ -19,7 +20,10 @@ fn estimate(words: &[&str]) -> Finished {
 
 #[track_caller]
 fn estimated_bytes(output: &Finished) -> f64 {
-    let text = output.stdout.strip_prefix("Larder would need about ").filter(|_| output.status.success());
+    let text = output
+        .stdout
+        .strip_prefix("Larder would need about ")
+        .filter(|_| output.status.success());
     let megabytes: Option<f64> = text.and_then(|text| text.split_once(" MB")?.0.parse().ok());
     megabytes.unwrap_or_else(|| panic!("{}", output.all())) * f64::from(1 << 20)
 }
@@ -38,11 +42,18 @@ fn assert_no_number(output: &Finished, reason: &str) {
 fn the_estimate_is_close_to_an_import_and_changes_nothing() {
     let dir = TempDir::new().expect("a directory");
     let dir = dir.path().to_str().expect("UTF-8");
-    let Some(redis) = Server::start_redis(&["--dir", dir]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", dir]) else {
+        return;
+    };
     let mut client = redis.connect();
     Kind::Page.write(&mut client, 0..KEYS);
     for number in 0..KEYS / 4 {
-        assert_eq!(client.cmd(&["SET", &format!("image:{number}"), &noise(number, 6_000)]).text(), "OK");
+        assert_eq!(
+            client
+                .cmd(&["SET", &format!("image:{number}"), &noise(number, 6_000)])
+                .text(),
+            "OK"
+        );
     }
     client.check("SELECT 3", "OK");
     Kind::Order.write_hashes(&mut client, 0..KEYS);
@@ -52,7 +63,11 @@ fn the_estimate_is_close_to_an_import_and_changes_nothing() {
     assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "0");
 
     let server = Server::start(&["--compression", "no", "--threads", "2"]);
-    assert!(larder(server.address(), &["import", &file]).status.success());
+    assert!(
+        larder(server.address(), &["import", &file])
+            .status
+            .success()
+    );
     let mut target = server.connect();
     // As with the default, the training then sees all kinds of keys.
     target.check("CONFIG SET compression yes", "OK");
@@ -64,15 +79,22 @@ fn the_estimate_is_close_to_an_import_and_changes_nothing() {
             output.all()
         );
         // The defragmentation follows the sweep.
-        wait_until(&format!("the import takes about as much as this:\n{}", output.stdout), || {
-            (0.85..1.15).contains(&(estimated_bytes(&output) / count(&mut target, "used_memory") as f64))
-        });
+        wait_until(
+            &format!("the import takes about as much as this:\n{}", output.stdout),
+            || {
+                (0.85..1.15).contains(
+                    &(estimated_bytes(&output) / count(&mut target, "used_memory") as f64),
+                )
+            },
+        );
     }
 }
 
 #[test]
 fn a_large_source_is_read_at_a_bounded_rate() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     let mut client = redis.connect();
     Kind::Order.write(&mut client, 0..KEYS);
     estimate(&[&url(redis.address()), "--seconds", "1"]);
@@ -80,15 +102,25 @@ fn a_large_source_is_read_at_a_bounded_rate() {
     let calls = statistics
         .split_once("cmdstat_dump:calls=")
         .and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
-    assert!(calls.is_some_and(|calls: usize| calls < 5_200), "{statistics}");
+    assert!(
+        calls.is_some_and(|calls: usize| calls < 5_200),
+        "{statistics}"
+    );
 }
 
 #[test]
 fn the_replies_do_not_make_a_full_source_evict() {
-    let Some(redis) = Server::start_redis(&["--maxmemory-policy", "allkeys-lru"]) else { return };
+    let Some(redis) = Server::start_redis(&["--maxmemory-policy", "allkeys-lru"]) else {
+        return;
+    };
     let mut client = redis.connect();
     for number in 0..100 {
-        assert_eq!(client.cmd(&["SET", &format!("image:{number}"), &noise(number, 100_000)]).text(), "OK");
+        assert_eq!(
+            client
+                .cmd(&["SET", &format!("image:{number}"), &noise(number, 100_000)])
+                .text(),
+            "OK"
+        );
     }
     let limit_bytes = count(&mut client, "used_memory") + (1 << 20);
     client.check(&format!("CONFIG SET maxmemory {limit_bytes}"), "OK");
@@ -98,10 +130,16 @@ fn the_replies_do_not_make_a_full_source_evict() {
 
 #[test]
 fn values_that_are_not_read_give_only_an_upper_bound() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     redis.connect().check("SETRANGE large 5000000 x", "5000001");
     let output = estimate(&[&url(redis.address())]);
-    assert!(output.stdout.starts_with("Larder would need at most about"), "{}", output.all());
+    assert!(
+        output.stdout.starts_with("Larder would need at most about"),
+        "{}",
+        output.all()
+    );
 }
 
 #[test]
@@ -116,22 +154,34 @@ fn a_large_hash_tag_spoils_the_sample_of_a_cluster() {
         "--cluster-port",
         &bus_port,
     ];
-    let Some(redis) = Server::start_redis(&flags) else { return };
+    let Some(redis) = Server::start_redis(&flags) else {
+        return;
+    };
     let mut client = redis.connect();
     client.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");
-    wait_until("the cluster is up", || client.line("CLUSTER INFO").text().contains("cluster_state:ok"));
+    wait_until("the cluster is up", || {
+        client
+            .line("CLUSTER INFO")
+            .text()
+            .contains("cluster_state:ok")
+    });
     Kind::Page.write(&mut client, 0..KEYS);
     // SCAN begins with the slot of this tag.
     for number in 0..KEYS / 4 {
         client.check(&format!("SET job:{{06S}}:{number} waiting"), "OK");
     }
-    assert_no_number(&estimate(&[&url(redis.address()), "--seconds", "1"]), "hash tag");
+    assert_no_number(
+        &estimate(&[&url(redis.address()), "--seconds", "1"]),
+        "hash tag",
+    );
 }
 
 #[test]
 fn an_error_of_the_source_names_no_key() {
     for command in ["MEMORY", "DUMP"] {
-        let Some(redis) = Server::start_redis(&["--rename-command", command, ""]) else { return };
+        let Some(redis) = Server::start_redis(&["--rename-command", command, ""]) else {
+            return;
+        };
         redis.connect().check("SET session:hidden 1", "OK");
         let output = estimate(&[&url(redis.address())]);
         assert_no_number(&output, command);
@@ -142,7 +192,9 @@ fn an_error_of_the_source_names_no_key() {
 #[test]
 fn it_names_the_commands_settings_and_keys_that_would_not_work() {
     let flags = ["--io-threads", "2", "--tls-key-file-pass", "hidden-value"];
-    let Some(redis) = Server::start_redis(&flags) else { return };
+    let Some(redis) = Server::start_redis(&flags) else {
+        return;
+    };
     redis.connect().check("VADD vectors VALUES 2 1 0 a", "1");
     let output = estimate(&[&url(redis.address())]);
     assert_no_number(&output, "when the cache is warm");
@@ -160,15 +212,24 @@ fn it_names_the_commands_settings_and_keys_that_would_not_work() {
 
 #[test]
 fn a_refused_command_costs_only_its_part() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     let mut client = redis.connect();
     Kind::Page.write(&mut client, 0..KEYS);
     let source = format!("redis://reader:secret@{}", redis.address());
     // Redis 6 has no PEXPIRETIME.
-    client.check("ACL SETUSER reader on >secret ~* +@read +info -pexpiretime", "OK");
+    client.check(
+        "ACL SETUSER reader on >secret ~* +@read +info -pexpiretime",
+        "OK",
+    );
     let output = estimate(&[&source]);
     assert_eq!(output.status.code(), Some(2));
-    for part in ["Larder would need", "The settings are not checked", "has all commands"] {
+    for part in [
+        "Larder would need",
+        "The settings are not checked",
+        "has all commands",
+    ] {
         assert!(output.stdout.contains(part), "{part}: {}", output.all());
     }
     for command in ["dump", "memory", "scan", "info"] {
@@ -183,5 +244,9 @@ fn a_damaged_file_is_an_error() {
     let file = dir.path().join("dump.rdb");
     fs::write(&file, b"REDIS0011\x00\x01k").expect("a file");
     let output = estimate(&[file.to_str().expect("UTF-8")]);
-    assert!(output.status.code() == Some(1) && output.stdout.is_empty(), "{}", output.all());
+    assert!(
+        output.status.code() == Some(1) && output.stdout.is_empty(),
+        "{}",
+        output.all()
+    );
 }

@@ -1,6 +1,7 @@
 //! Files of Redis load in Larder, and Larder's in Redis. A damaged file never prevents the start.
 //!
-//! `LARDER_TEST_RDB_FILES` names a folder with further files, such as the test files of an RDB parser.
+//! `LARDER_TEST_RDB_FILES` names a folder with further files, such as the test files of an RDB
+//! parser.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +32,9 @@ fn redis_loads_and_accepts_our_file() {
     client.check_all("SELECT 1 => OK\nSET other database => OK");
     let expected = contents(&mut client, 2);
     client.check("SAVE", "OK");
-    let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", &dir]) else {
+        return;
+    };
     let mut client = redis.connect();
     wait_for_info(&mut client, "loading", "0");
     assert_equal(&contents(&mut client, 2), &expected);
@@ -39,11 +42,19 @@ fn redis_loads_and_accepts_our_file() {
     if !tool::is_installed("redis-check-rdb", &["--version"]) {
         return;
     }
-    let checked = tool::run(Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb")), b"");
-    assert!(checked.status.success() && checked.all().contains("Checksum OK"), "{}", checked.all());
+    let checked = tool::run(
+        Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb")),
+        b"",
+    );
+    assert!(
+        checked.status.success() && checked.all().contains("Checksum OK"),
+        "{}",
+        checked.all()
+    );
 }
 
-/// Files before version 5 have no checksum. Old servers also wrote TTLs in seconds, zipmaps and ziplists.
+/// Files before version 5 have no checksum. Old servers also wrote TTLs in seconds, zipmaps and
+/// ziplists.
 #[test]
 fn a_file_in_the_oldest_encodings_is_loaded() {
     let items: [&[u8]; 6] = [
@@ -58,19 +69,27 @@ fn a_file_in_the_oldest_encodings_is_loaded() {
     std::fs::write(format!("{dir}/dump.rdb"), items.concat()).expect("a file");
     let server = start_loaded(&["--dir", &dir]);
     let mut client = server.connect();
-    client.check_all("DBSIZE => 4\nEXPIRETIME text => 2147483392\nHSTRLEN hash f => 1\nLPOS list a => 0");
+    client.check_all(
+        "DBSIZE => 4\nEXPIRETIME text => 2147483392\nHSTRLEN hash f => 1\nLPOS list a => 0",
+    );
     client.check("ZCOUNT zset 1.5 1.5", "1");
 }
 
 #[test]
 fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     let (_dir, dir) = directory();
-    let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", &dir]) else {
+        return;
+    };
     let mut client = redis.connect();
     fill_all_types(&mut client);
     // Only later versions know these commands.
-    let has_field_ttls = !client.line("HEXPIRE hash:medium 100000 FIELDS 1 field:1").is_error();
-    let has_arrays = !client.line("ARINSERT array a 1 1.5 a-longer-element").is_error();
+    let has_field_ttls = !client
+        .line("HEXPIRE hash:medium 100000 FIELDS 1 field:1")
+        .is_error();
+    let has_arrays = !client
+        .line("ARINSERT array a 1 1.5 a-longer-element")
+        .is_error();
     client.line("XADD events IDMP producer first * field value");
     client.check("SAVE", "OK");
     client.line("DEL array");
@@ -78,13 +97,26 @@ fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     let loaded = start_loaded(&["--dir", &dir]);
     let imported = Server::start(&[]);
     let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb")]).stdout;
-    assert!(output.starts_with(&format!("imported {}\n", counted(expected.len() as u64, "key"))), "{output}");
+    assert!(
+        output.starts_with(&format!(
+            "imported {}\n",
+            counted(expected.len() as u64, "key")
+        )),
+        "{output}"
+    );
     for (server, log) in [(&loaded, loaded.output()), (&imported, output)] {
         let mut client = server.connect();
         assert_equal(&contents(&mut client, 1), &expected);
         client.check("FCALL answer 0", "42");
-        assert_eq!(client.line("HTTL hash:medium FIELDS 1 field:1").items()[0].integer() > 0, has_field_ttls);
-        assert_eq!(log.contains("skipped keys: 1 (type array)"), has_arrays, "{log}");
+        assert_eq!(
+            client.line("HTTL hash:medium FIELDS 1 field:1").items()[0].integer() > 0,
+            has_field_ttls
+        );
+        assert_eq!(
+            log.contains("skipped keys: 1 (type array)"),
+            has_arrays,
+            "{log}"
+        );
     }
 }
 
@@ -109,7 +141,11 @@ fn a_damaged_section_costs_only_its_keys() {
     let damaged = damage(&dir);
     let mut server = start_loaded(&["--dir", &dir]);
     let mut client = server.connect();
-    assert!((39_000..50_000).contains(&client.line("DBSIZE").integer()), "{}", server.output());
+    assert!(
+        (39_000..50_000).contains(&client.line("DBSIZE").integer()),
+        "{}",
+        server.output()
+    );
     assert_eq!(info(&mut client, "rdb_last_load_sections_damaged"), "1");
     assert!(server.terminate().success());
     assert!(fs::read(format!("{dir}/dump.rdb.original")).is_ok_and(|original| original == damaged));
@@ -118,13 +154,25 @@ fn a_damaged_section_costs_only_its_keys() {
 #[test]
 fn no_key_of_a_damaged_file_of_redis_is_loaded() {
     let (_dir, dir) = directory();
-    let Some(redis) = Server::start_redis(&["--dir", &dir, "--rdbcompression", "no"]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", &dir, "--rdbcompression", "no"]) else {
+        return;
+    };
     fill_strings(&mut redis.connect(), 10_000, 'a');
     redis.connect().check("SAVE", "OK");
     damage(&dir);
     let server = start_loaded(&["--dir", &dir]);
-    assert!(server.output().contains("cannot read all of it: its checksum is wrong"), "{}", server.output());
-    assert!(!larder(server.address(), &["import", &format!("{dir}/dump.rdb")]).status.success());
+    assert!(
+        server
+            .output()
+            .contains("cannot read all of it: its checksum is wrong"),
+        "{}",
+        server.output()
+    );
+    assert!(
+        !larder(server.address(), &["import", &format!("{dir}/dump.rdb")])
+            .status
+            .success()
+    );
     server.connect().check("DBSIZE", "0");
 }
 
@@ -133,7 +181,8 @@ fn no_key_of_a_damaged_file_of_redis_is_loaded() {
 fn only_loaded_keys_are_served_during_a_load() {
     let hub = app::build(Arc::new(ConfigStore::new(Config::default(), None)));
     let mut server = EmbeddedServer::on(Arc::clone(&hub));
-    let mut fails = |line: &str| server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' '))));
+    let mut fails =
+        |line: &str| server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' '))));
     assert!(slot_of(b"b") < slot_of(b"c") && slot_of(b"c") < slot_of(b"a") && !fails("SET a 1"));
     hub.persistence.begin_load(1_000, 0);
     hub.persistence.set_loaded_slots(slot_of(b"c").number());
@@ -166,8 +215,9 @@ fn only_loaded_keys_are_served_during_a_load() {
 #[test]
 fn each_file_loads_or_is_refused_with_a_reason() {
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/rdb_file");
-    let folders =
-        [seeds.clone()].into_iter().chain(std::env::var_os("LARDER_TEST_RDB_FILES").map(Into::into));
+    let folders = [seeds.clone()]
+        .into_iter()
+        .chain(std::env::var_os("LARDER_TEST_RDB_FILES").map(Into::into));
     for path in folders
         .flat_map(|folder| fs::read_dir(folder).expect("a folder"))
         .map(|file| file.expect("a file").path())
@@ -177,11 +227,18 @@ fn each_file_loads_or_is_refused_with_a_reason() {
         let server = start_loaded(&["--dir", &dir]);
         let log = server.output();
         let keys = info(&mut server.connect(), "rdb_last_load_keys_loaded");
-        let problem = log.lines().find_map(|line| Some(line.split_once("dump.rdb: ")?.1));
-        println!("{}: {keys} keys; {}", path.display(), problem.unwrap_or("no problem"));
+        let problem = log
+            .lines()
+            .find_map(|line| Some(line.split_once("dump.rdb: ")?.1));
+        println!(
+            "{}: {keys} keys; {}",
+            path.display(),
+            problem.unwrap_or("no problem")
+        );
         assert!(
             !path.starts_with(&seeds)
-                || keys != "0" && problem.is_none_or(|problem| problem.starts_with("skipped keys: 1 (type")),
+                || keys != "0"
+                    && problem.is_none_or(|problem| problem.starts_with("skipped keys: 1 (type")),
             "{log}"
         );
     }

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use support::data::{
-    assert_equal, contents, fill_all_types, fill_with_noise, info, larder, larder_command, pipeline,
-    wait_for_info, wait_for_writes, while_writing,
+    assert_equal, contents, fill_all_types, fill_with_noise, info, larder, larder_command,
+    pipeline, wait_for_info, wait_for_writes, while_writing,
 };
 use support::files::directory;
 use support::program::larder_path;
@@ -14,7 +14,9 @@ use support::transfer::{NO_DELAY, import_under_load, url};
 
 #[test]
 fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
-    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &["--repl-backlog-size", "64mb"]].concat()) else {
+    let Some(redis) =
+        Server::start_redis(&[&NO_DELAY[..], &["--repl-backlog-size", "64mb"]].concat())
+    else {
         return;
     };
     let server = Server::start(&[]);
@@ -38,7 +40,12 @@ fn a_url_selects_user_database_and_tls() {
     let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
     assert!(
         tool::run(
-            Command::new("openssl").args(request.split(' ')).args(["-out", &certificate, "-keyout", &key]),
+            Command::new("openssl").args(request.split(' ')).args([
+                "-out",
+                &certificate,
+                "-keyout",
+                &key
+            ]),
             b""
         )
         .status
@@ -54,7 +61,8 @@ fn a_url_selects_user_database_and_tls() {
         "--tls-auth-clients",
         "no",
     ];
-    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &tls, &["--repl-diskless-sync", "no"]].concat())
+    let Some(redis) =
+        Server::start_redis(&[&NO_DELAY[..], &tls, &["--repl-diskless-sync", "no"]].concat())
     else {
         return;
     };
@@ -69,10 +77,17 @@ fn a_url_selects_user_database_and_tls() {
     let server = Server::start(&[]);
     let mut import = larder_command(
         server.address(),
-        &["import", &format!("rediss://ann:p%40ss@127.0.0.1:{port}/5"), "--cut-over"],
+        &[
+            "import",
+            &format!("rediss://ann:p%40ss@127.0.0.1:{port}/5"),
+            "--cut-over",
+        ],
     );
     let untrusted = tool::run(&mut import, b"").all();
-    assert!(untrusted.contains("tls-ca-cert-file") && !untrusted.contains("p%40ss"), "{untrusted}");
+    assert!(
+        untrusted.contains("tls-ca-cert-file") && !untrusted.contains("p%40ss"),
+        "{untrusted}"
+    );
     let output = tool::run(import.env("SSL_CERT_FILE", &certificate), b"");
     assert!(output.status.success(), "{}", output.all());
     server.connect().check_all("GET five => \"5\"\nDBSIZE => 1");
@@ -80,11 +95,16 @@ fn a_url_selects_user_database_and_tls() {
 
 #[test]
 fn an_import_stops_if_the_target_is_too_small() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
     fill_with_noise(&mut redis.connect(), 100_000);
     for policy in ["allkeys-lru", "noeviction"] {
         let server = Server::start(&["--maxmemory", "6mb", "--maxmemory-policy", policy]);
-        let output = larder(server.address(), &["import", &url(redis.address()), "--cut-over"]);
+        let output = larder(
+            server.address(),
+            &["import", &url(redis.address()), "--cut-over"],
+        );
         assert!(
             !output.status.success() && output.all().contains("the target is too small"),
             "{}",
@@ -96,66 +116,108 @@ fn an_import_stops_if_the_target_is_too_small() {
 
 #[test]
 fn flushes_and_swaps_of_the_source_are_repeated() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
     let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
     let mut source = redis.connect();
     let mut client = server.connect();
     wait_for_info(&mut client, "master_link_status", "up");
-    for (round, command) in ["SWAPDB 0 1", "FLUSHDB", "FLUSHALL"].into_iter().enumerate() {
+    for (round, command) in ["SWAPDB 0 1", "FLUSHDB", "FLUSHALL"]
+        .into_iter()
+        .enumerate()
+    {
         pipeline(
             &mut source,
-            [format!("SET before:{round} 1"), command.to_owned(), format!("SET after:{round} 1")],
+            [
+                format!("SET before:{round} 1"),
+                command.to_owned(),
+                format!("SET after:{round} 1"),
+            ],
         );
-        wait_until("the last write arrives", || client.line(&format!("EXISTS after:{round}")).integer() == 1);
-        assert_equal(&contents(&mut server.connect(), 2), &contents(&mut redis.connect(), 2));
+        wait_until("the last write arrives", || {
+            client.line(&format!("EXISTS after:{round}")).integer() == 1
+        });
+        assert_equal(
+            &contents(&mut server.connect(), 2),
+            &contents(&mut redis.connect(), 2),
+        );
     }
 }
 
 /// The target is suspended while the key expires there, as a long lag would do it.
 #[test]
 fn a_key_that_the_source_has_prolonged_in_time_is_not_lost() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
     let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
     let mut source = redis.connect();
     let mut client = server.connect();
     wait_for_info(&mut client, "master_link_status", "up");
     wait_until("the source prolongs the key", || {
-        pipeline(&mut source, ["SET session 1 PX 1500", "SET clock 1 PX 1500"].map(String::from));
+        pipeline(
+            &mut source,
+            ["SET session 1 PX 1500", "SET clock 1 PX 1500"].map(String::from),
+        );
         wait_until("the key arrives", || {
             client.line("EXISTS clock").integer() == 1 || source.line("EXISTS clock").integer() == 0
         });
         server.signal("STOP");
         let is_prolonged = source.line("EXPIRE session 100000").integer() == 1;
-        wait_until("the first TTL ends", || source.line("EXISTS clock").integer() == 0);
+        wait_until("the first TTL ends", || {
+            source.line("EXISTS clock").integer() == 0
+        });
         server.signal("CONT");
         is_prolonged
     });
-    wait_until("the key is back", || client.line("TTL session").integer() > 1_000);
+    wait_until("the key is back", || {
+        client.line("TTL session").integer() > 1_000
+    });
 }
 
 #[test]
 fn replicaof_follows_redis_until_no_one() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
     let server = Server::start(&["--masterauth", "secret"]);
     let mut source = redis.connect();
     let mut client = server.connect();
     fill_all_types(&mut source);
-    pipeline(&mut source, ["SELECT 1", "SET other database", "MOVE other 2", "SELECT 0"].map(String::from));
+    pipeline(
+        &mut source,
+        ["SELECT 1", "SET other database", "MOVE other 2", "SELECT 0"].map(String::from),
+    );
     client.check("SET replaced 1", "OK");
     while_writing(redis.address(), |writes| {
         wait_for_writes(writes);
         source.check("CONFIG SET requirepass secret", "OK");
         client.check(&format!("REPLICAOF 127.0.0.1 {}", redis.port()), "OK");
         let refusal = client.line("SET a 1").to_string();
-        assert!(refusal.starts_with("-READONLY") || refusal.starts_with("-LOADING"), "{refusal}");
+        assert!(
+            refusal.starts_with("-READONLY") || refusal.starts_with("-LOADING"),
+            "{refusal}"
+        );
         wait_for_info(&mut client, "master_link_status", "up");
-        client.check("SET a 1", "-READONLY You can't write against a read only replica.");
+        client.check(
+            "SET a 1",
+            "-READONLY You can't write against a read only replica.",
+        );
         wait_for_writes(writes);
     });
-    pipeline(&mut source, ["SELECT 2", "MOVE other 1", "SELECT 0", "SET last 1"].map(String::from));
+    pipeline(
+        &mut source,
+        ["SELECT 2", "MOVE other 1", "SELECT 0", "SET last 1"].map(String::from),
+    );
     source.check("WAIT 1 30000", "1");
     assert_equal(&contents(&mut client, 3), &contents(&mut source, 3));
-    assert!(client.line("EVAL \"return redis.call('set', 'a', 1)\" 0").to_string().starts_with("-READONLY"));
+    assert!(
+        client
+            .line("EVAL \"return redis.call('set', 'a', 1)\" 0")
+            .to_string()
+            .starts_with("-READONLY")
+    );
     assert_eq!(client.line("ROLE").items()[3].text(), "connected");
     client.check_all("REPLICAOF NO ONE => OK\nSET a 1 => OK\nGET last => \"1\"");
     wait_for_info(&mut source, "connected_slaves", "0");
@@ -170,14 +232,29 @@ fn a_redis_conf_is_checked_line_by_line() {
         "save 900 1\nsave 60 100\nappendonly yes\nmaxmemory-policy noeviction\npidfile /run/redis\n",
     )
     .expect("a file");
-    let checked = tool::run(Command::new(larder_path()).args(["--check-config", &path]), b"").all();
-    let lines: Vec<&str> = checked.lines().skip(1).map(|line| line.trim_start_matches(&path)).collect();
+    let checked = tool::run(
+        Command::new(larder_path()).args(["--check-config", &path]),
+        b"",
+    )
+    .all();
+    let lines: Vec<&str> = checked
+        .lines()
+        .skip(1)
+        .map(|line| line.trim_start_matches(&path))
+        .collect();
     assert!(
         lines[0].starts_with(":5: pidfile is ignored")
             && lines[1].starts_with(":3: appendonly: there is no append-only file")
             && lines[2].starts_with(": correct"),
         "{checked}"
     );
-    let converted = tool::run(Command::new(larder_path()).args(["--import-config", &path]), b"").all();
-    assert!(converted.contains("save = \"900 1 60 100 60 1\""), "{converted}");
+    let converted = tool::run(
+        Command::new(larder_path()).args(["--import-config", &path]),
+        b"",
+    )
+    .all();
+    assert!(
+        converted.contains("save = \"900 1 60 100 60 1\""),
+        "{converted}"
+    );
 }

@@ -1,4 +1,5 @@
-//! MIGRATE, DUMP and FUNCTION DUMP with the current Redis and Valkey, whose payloads have RDB versions of their own.
+//! MIGRATE, DUMP and FUNCTION DUMP with the current Redis and Valkey, whose payloads have RDB
+//! versions of their own.
 
 use support::client::Client;
 use support::data::{assert_equal, contents, field_ttls, fill_all_types, fill_field_ttls};
@@ -23,9 +24,15 @@ fn migrate_sends_all_types_to_a_server() {
         target.check("AUTH secret", "OK");
         fill_all_types(&mut source);
         fill_field_ttls(&mut source, "ttl");
-        assert_eq!(migrate_all(&mut source, server.address(), "AUTH secret"), "OK");
+        assert_eq!(
+            migrate_all(&mut source, server.address(), "AUTH secret"),
+            "OK"
+        );
         assert_equal(&contents(&mut target, 1), &contents(&mut source, 1));
-        assert_eq!(field_ttls(&mut target, "ttl"), field_ttls(&mut source, "ttl"));
+        assert_eq!(
+            field_ttls(&mut target, "ttl"),
+            field_ttls(&mut source, "ttl")
+        );
     }
 }
 
@@ -38,7 +45,12 @@ fn functions_are_exchanged() {
             let dumped = payload(&mut source.connect(), "FUNCTION DUMP");
             let mut target = target.connect();
             target.check("FUNCTION FLUSH", "OK");
-            assert_eq!(target.cmd(&[&b"FUNCTION"[..], b"RESTORE", &dumped]).to_string(), "OK");
+            assert_eq!(
+                target
+                    .cmd(&[&b"FUNCTION"[..], b"RESTORE", &dumped])
+                    .to_string(),
+                "OK"
+            );
             target.check("FCALL answer 0", "42");
         }
     }
@@ -52,13 +64,26 @@ fn redis_restores_field_ttls_and_valkey_refuses_them() {
     let mut restore_all = |target: &mut Client, expected: &str| {
         for key in source.line("KEYS *").items().iter().map(Frame::text) {
             let dumped = payload(&mut source, &format!("DUMP {key}"));
-            assert_eq!(target.cmd(&[b"RESTORE", key.as_bytes(), b"0", &dumped]).to_string(), expected);
+            assert_eq!(
+                target
+                    .cmd(&[b"RESTORE", key.as_bytes(), b"0", &dumped])
+                    .to_string(),
+                expected
+            );
         }
     };
     if let Some(valkey) = Server::start_valkey(&[]) {
-        restore_all(&mut valkey.connect(), "-ERR DUMP payload version or checksum are wrong");
+        restore_all(
+            &mut valkey.connect(),
+            "-ERR DUMP payload version or checksum are wrong",
+        );
     }
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     restore_all(&mut redis.connect(), "OK");
-    assert_eq!(field_ttls(&mut redis.connect(), "ttl"), field_ttls(&mut source, "ttl"));
+    assert_eq!(
+        field_ttls(&mut redis.connect(), "ttl"),
+        field_ttls(&mut source, "ttl")
+    );
 }

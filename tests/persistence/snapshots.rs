@@ -1,4 +1,5 @@
-//! A single server saves its keys and finds them again: at a shutdown, on request, by `save`, and after crashes.
+//! A single server saves its keys and finds them again: at a shutdown, on request, by `save`, and
+//! after crashes.
 
 use std::fs;
 use std::path::Path;
@@ -37,21 +38,30 @@ fn a_restart_keeps_keys_functions_and_access_counts() {
     ];
     pipeline(&mut client, more.map(String::from));
     let expected = contents(&mut client, 3);
-    pipeline(&mut client, ["SET cold 1", "SET hot 1", "GET hot", "GET hot"].map(String::from));
+    pipeline(
+        &mut client,
+        ["SET cold 1", "SET hot 1", "GET hot", "GET hot"].map(String::from),
+    );
     let frequencies = ["hot", "cold"].map(|key| client.cmd(&["OBJECT", "FREQ", key]));
     assert!(server.terminate().success(), "{}", server.output());
 
     // The number of shards is no part of the file.
     let server = start_loaded(&[&flags[..], &["--shards", "2"]].concat());
     let mut client = server.connect();
-    assert_eq!(["hot", "cold"].map(|key| client.cmd(&["OBJECT", "FREQ", key])), frequencies);
+    assert_eq!(
+        ["hot", "cold"].map(|key| client.cmd(&["OBJECT", "FREQ", key])),
+        frequencies
+    );
     assert_ne!(frequencies[0], frequencies[1]);
     client.check("DEL hot cold", "2");
     assert_equal(&contents(&mut client, 3), &expected);
     client.check("FCALL answer 0", "42");
     for size in ["small", "large"] {
         let ttls = client.line(&format!("HTTL hash:{size} FIELDS 2 field:1 field:2"));
-        assert!(ttls.items()[0].integer() > 0 && ttls.items()[1].integer() == -1, "{ttls}");
+        assert!(
+            ttls.items()[0].integer() > 0 && ttls.items()[1].integer() == -1,
+            "{ttls}"
+        );
     }
 }
 
@@ -69,7 +79,11 @@ fn a_shutdown_saves_only_if_wanted() {
         client.check("SET a 1", "OK");
         client.send_line(command);
         assert!(server.wait_exit().success());
-        assert_eq!(keys(&start_loaded(&["--dir", &dir])), kept, "{setting}, {command}");
+        assert_eq!(
+            keys(&start_loaded(&["--dir", &dir])),
+            kept,
+            "{setting}, {command}"
+        );
     }
 }
 
@@ -100,9 +114,14 @@ fn commands_and_metrics_report_each_snapshot() {
         ["rdb_changes_since_last_save", "rdb_saves"].map(|field| info(&mut client, field)),
         ["0", "2"]
     );
-    assert_eq!(client.line("LASTSAVE").integer().to_string(), info(&mut client, "rdb_last_save_time"));
+    assert_eq!(
+        client.line("LASTSAVE").integer().to_string(),
+        info(&mut client, "rdb_last_save_time")
+    );
     let (_, page) = http::get(([127, 0, 0, 1], metrics_port).into(), "/metrics").expect("a page");
-    let bytes = fs::metadata(Path::new(&dir).join("dump.rdb")).expect("a file").len();
+    let bytes = fs::metadata(Path::new(&dir).join("dump.rdb"))
+        .expect("a file")
+        .len();
     for line in [
         "larder_snapshots_total{result=\"saved\"} 2".to_owned(),
         format!("larder_snapshot_size_bytes {bytes}"),
@@ -141,17 +160,31 @@ fn the_last_complete_snapshot_survives_a_crash_at_any_moment() {
         let before = client.line("GET key:0").text();
         fill_strings(&mut client, KEYS, letter);
         // The first snapshot takes long enough to be interrupted for certain.
-        client.check(&format!("CONFIG SET save-max-rate {}", if round == 0 { "1000" } else { "10mb" }), "OK");
+        client.check(
+            &format!(
+                "CONFIG SET save-max-rate {}",
+                if round == 0 { "1000" } else { "10mb" }
+            ),
+            "OK",
+        );
         client.check("BGSAVE", "Background saving started");
         thread::sleep(Duration::from_millis(rng.below(200)));
         drop(server);
         server = start_loaded(&flags);
-        let names: Vec<String> =
-            ["MGET".to_owned()].into_iter().chain((0..KEYS).map(|number| format!("key:{number}"))).collect();
+        let names: Vec<String> = ["MGET".to_owned()]
+            .into_iter()
+            .chain((0..KEYS).map(|number| format!("key:{number}")))
+            .collect();
         let values = server.connect().cmd(&names);
         let first = values.items()[0].text();
-        assert!(values.items().iter().all(|value| value.text() == first), "round {round}");
-        assert!(first == before || first.starts_with(letter), "round {round}");
+        assert!(
+            values.items().iter().all(|value| value.text() == first),
+            "round {round}"
+        );
+        assert!(
+            first == before || first.starts_with(letter),
+            "round {round}"
+        );
         interrupted += usize::from(first == before);
     }
     assert!(interrupted > 0);
@@ -166,7 +199,10 @@ fn a_slot_is_consistent_although_clients_write_it() {
     let mut client = server.connect();
     let mut rng = Rng::seeded(2);
     let account = |number| {
-        [format!("SET {{bank}}{number} 100"), format!("RPUSH {{bank}}log an-earlier-transfer-{number}")]
+        [
+            format!("SET {{bank}}{number} 100"),
+            format!("RPUSH {{bank}}log an-earlier-transfer-{number}"),
+        ]
     };
     pipeline(&mut client, (0..ACCOUNTS).flat_map(account));
     client.check("SET {bank}transfers 0", "OK");
@@ -194,7 +230,10 @@ fn a_slot_is_consistent_although_clients_write_it() {
         .into_iter()
         .chain((0..ACCOUNTS).map(|number| format!("{{bank}}{number}")))
         .collect();
-    assert_eq!(client.cmd(&names).items().iter().map(number).sum::<u64>(), 100 * ACCOUNTS);
+    assert_eq!(
+        client.cmd(&names).items().iter().map(number).sum::<u64>(),
+        100 * ACCOUNTS
+    );
     assert_eq!(
         client.line("LLEN {bank}log").integer() as u64,
         ACCOUNTS + number(&client.line("GET {bank}transfers"))
@@ -212,23 +251,29 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
     fs::rename(&data, format!("{dir}/moved")).expect("a rename");
     let error = client.line("SAVE").to_string();
     assert!(
-        error.starts_with(&format!("-ERR cannot save the snapshot {data}/dump.rdb: No such file")),
+        error.starts_with(&format!(
+            "-ERR cannot save the snapshot {data}/dump.rdb: No such file"
+        )),
         "{error}"
     );
     assert_eq!(info(&mut client, "rdb_last_bgsave_status"), "err");
     client.check("SET b 2", "OK");
     assert_eq!(server.terminate().code(), Some(1), "{}", server.output());
     assert_eq!(keys(&start_loaded(&["--dir", &format!("{dir}/moved")])), 1);
-    Server::start(&[])
-        .connect()
-        .check("BGSAVE", "-ERR there is no directory for snapshots: start the server with --dir");
+    Server::start(&[]).connect().check(
+        "BGSAVE",
+        "-ERR there is no directory for snapshots: start the server with --dir",
+    );
 }
 
-/// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
+/// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace.
+/// Returns its path.
 fn with_mounts(dir: &str, line: &str) -> String {
     let script = format!("{dir}/larder");
     let larder = support::program::larder_path();
-    let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");
+    let text = format!(
+        "#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n"
+    );
     tool::write_script(Path::new(&script), &text);
     script
 }
@@ -241,13 +286,16 @@ fn a_full_disk_is_reported() {
     }
     let (_dir, dir) = directory();
     // A limit of the file size stands in for a quota, which needs a file system of the host.
-    for (options, blocks, reason) in
-        [("size=1m", "unlimited", "No space left on device"), ("rw", "1000", "File too large")]
-    {
+    for (options, blocks, reason) in [
+        ("size=1m", "unlimited", "No space left on device"),
+        ("rw", "1000", "File too large"),
+    ] {
         let mount = format!("mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk");
         let script = with_mounts(&dir, &format!("{mount} && ulimit -f {blocks}"));
-        let server =
-            Server::start_program(&script, &["--dir", &format!("{dir}/disk"), "--metrics-port", "0"]);
+        let server = Server::start_program(
+            &script,
+            &["--dir", &format!("{dir}/disk"), "--metrics-port", "0"],
+        );
         let mut client = server.connect();
         fill_with_noise(&mut client, 20_000);
         let error = client.line("SAVE").to_string();
@@ -264,11 +312,25 @@ fn a_read_only_directory_fails_the_start() {
         return;
     }
     let (_dir, dir) = directory();
-    let script = with_mounts(&dir, &format!("mkdir {dir}/disk && mount -t tmpfs -o ro none {dir}/disk"));
-    let flags = ["--dir", &format!("{dir}/disk"), "--port", "0", "--metrics-port", "0"];
+    let script = with_mounts(
+        &dir,
+        &format!("mkdir {dir}/disk && mount -t tmpfs -o ro none {dir}/disk"),
+    );
+    let flags = [
+        "--dir",
+        &format!("{dir}/disk"),
+        "--port",
+        "0",
+        "--metrics-port",
+        "0",
+    ];
     let ended = tool::run(Command::new(script).args(flags), b"");
     let reason = format!("cannot write to {dir}/disk: Read-only file system");
-    assert!(ended.status.code() == Some(1) && ended.all().contains(&reason), "{}", ended.all());
+    assert!(
+        ended.status.code() == Some(1) && ended.all().contains(&reason),
+        "{}",
+        ended.all()
+    );
 }
 
 #[test]
@@ -282,17 +344,38 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
         client.check("SAVE", "OK");
         client.line("EXISTS brief").integer() == 1
     });
-    wait_until("the key expires", || client.line("EXISTS brief").integer() == 0);
-    for (policy, counter) in [("allkeys-lru", "evicted_keys"), ("volatile-lru", "rdb_last_load_keys_skipped")]
-    {
-        let small = start_loaded(&["--dir", &dir, "--maxmemory", "6mb", "--maxmemory-policy", policy]);
+    wait_until("the key expires", || {
+        client.line("EXISTS brief").integer() == 0
+    });
+    for (policy, counter) in [
+        ("allkeys-lru", "evicted_keys"),
+        ("volatile-lru", "rdb_last_load_keys_skipped"),
+    ] {
+        let small = start_loaded(&[
+            "--dir",
+            &dir,
+            "--maxmemory",
+            "6mb",
+            "--maxmemory-policy",
+            policy,
+        ]);
         let mut client = small.connect();
         assert_eq!(info(&mut client, "rdb_last_load_keys_expired"), "1");
         let kept = keys(&small);
         let lost = info(&mut client, counter).parse::<i64>().expect("a number");
-        assert!((10_000..60_000).contains(&kept) && lost >= 40_000, "{policy}: {kept} keys, {lost} lost");
+        assert!(
+            (10_000..60_000).contains(&kept) && lost >= 40_000,
+            "{policy}: {kept} keys, {lost} lost"
+        );
     }
-    let small = start_loaded(&["--dir", &dir, "--maxmemory", "6mb", "--maxmemory-policy", "noeviction"]);
+    let small = start_loaded(&[
+        "--dir",
+        &dir,
+        "--maxmemory",
+        "6mb",
+        "--maxmemory-policy",
+        "noeviction",
+    ]);
     assert_eq!(keys(&small), 100_000);
     assert!(small.connect().line("SET one more").is_error());
 }

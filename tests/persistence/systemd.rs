@@ -13,12 +13,18 @@ fn a_server_is_ready_after_its_load_and_reports_its_stop() {
     assert!(earlier.terminate().success(), "{}", earlier.output());
 
     let mut supervisor = Supervisor::start();
-    let mut server = Server::start_program(&supervisor.program, &["--metrics-port", "0", "--dir", &dir]);
+    let mut server =
+        Server::start_program(&supervisor.program, &["--metrics-port", "0", "--dir", &dir]);
     supervisor.wait_for(1, "READY=1");
     server.connect().check("DBSIZE", "20000");
     supervisor.wait_for(1, "STATUS=running");
     supervisor.wait_for(1, "EXTEND_TIMEOUT_USEC=");
-    assert_eq!(supervisor.count("STOPPING=1"), 0, "{:?}", supervisor.received);
+    assert_eq!(
+        supervisor.count("STOPPING=1"),
+        0,
+        "{:?}",
+        supervisor.received
+    );
 
     server.signal("TERM");
     supervisor.wait_for(1, "STOPPING=1");

@@ -1,4 +1,5 @@
-//! The handbook and the READMEs match the program: generated tables are current, and names exist. `tidy` checks links.
+//! The handbook and the READMEs match the program: generated tables are current, and names exist.
+//! `tidy` checks links.
 //!
 //! `LARDER_TEST_WRITE_README=1 cargo test --test integration docs::` updates the tables.
 
@@ -49,15 +50,19 @@ const NO_PARAMETER_VARIABLES: [&str; 6] = [
     "LARDER_METRICS_SERVICE_HOST",
 ];
 
-// ---- generated tables ------------------------------------------------------------------------------------------
+// ---- generated tables ---------------------------------------------------------------------------
 
 /// The text between the two markers of `part`, with its place in `text`.
 fn between<'a>(page: &str, text: &'a str, part: &str) -> (usize, &'a str) {
     let begin = format!("<!-- {part}: begin");
     let end = format!("<!-- {part}: end -->");
-    let opening = text.find(&begin).unwrap_or_else(|| panic!("{page} has no {begin}"));
+    let opening = text
+        .find(&begin)
+        .unwrap_or_else(|| panic!("{page} has no {begin}"));
     let start = opening + text[opening..].find('\n').map_or(0, |line| line + 1);
-    let length = text[start..].find(&end).unwrap_or_else(|| panic!("{page} has no {end}"));
+    let length = text[start..]
+        .find(&end)
+        .unwrap_or_else(|| panic!("{page} has no {end}"));
     (start, &text[start..start + length])
 }
 
@@ -69,10 +74,15 @@ fn hold(page: &str, part: &str, expected: &str) {
         return;
     }
     if env::var(UPDATE).is_ok() {
-        let written = format!("{}{expected}{}", &text[..start], &text[start + found.len()..]);
+        let written = format!(
+            "{}{expected}{}",
+            &text[..start],
+            &text[start + found.len()..]
+        );
         // Other tests may be reading the page, so it is replaced in one step.
         let new = in_repository(&format!("{page}.new"));
-        let replaced = fs::write(&new, written).and_then(|()| fs::rename(&new, in_repository(page)));
+        let replaced =
+            fs::write(&new, written).and_then(|()| fs::rename(&new, in_repository(page)));
         replaced.unwrap_or_else(|error| panic!("{page}: {error}"));
         return;
     }
@@ -86,12 +96,20 @@ fn hold(page: &str, part: &str, expected: &str) {
 #[test]
 fn parameters_are_as_in_the_table() {
     // Their headings are one level higher on the page.
-    hold("config/README.md", "parameters", &Config::markdown().replace("\n#### ", "\n### "));
+    hold(
+        "config/README.md",
+        "parameters",
+        &Config::markdown().replace("\n#### ", "\n### "),
+    );
 }
 
 #[test]
 fn commands_are_as_in_the_table() {
-    hold("docs/reference/commands.md", "commands", &families::table().markdown());
+    hold(
+        "docs/reference/commands.md",
+        "commands",
+        &families::table().markdown(),
+    );
 }
 
 /// One test for both tables, because two tests that update one page would undo each other's change.
@@ -104,36 +122,53 @@ fn metrics_and_alerts_are_as_in_the_catalogue_and_the_rules() {
 fn metrics_table() -> String {
     let mut text = "\n| metric | kind | labels | what it counts |\n|---|---|---|---|\n".to_owned();
     for metric in METRICS {
-        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
+        let labels: Vec<String> = metric
+            .labels
+            .iter()
+            .map(|label| format!("`{label}`"))
+            .collect();
         let name = metric.name;
         let kind = metric.kind.name();
         let labels = labels.join(", ");
-        text.push_str(&format!("| `{name}` | {kind} | {labels} | {} |\n", metric.help));
+        text.push_str(&format!(
+            "| `{name}` | {kind} | {labels} | {} |\n",
+            metric.help
+        ));
     }
     text.push('\n');
     text
 }
 
 fn alerts_table() -> String {
-    let mut text = "\n| alert | severity | after | what is the matter |\n|---|---|---|---|\n".to_owned();
+    let mut text =
+        "\n| alert | severity | after | what is the matter |\n|---|---|---|---|\n".to_owned();
     for alert in deployed::alerts() {
         let of = |pointer: &str| string(&alert, pointer).to_owned();
-        let after = if of("/for") == "0m" { "at once".to_owned() } else { of("/for") };
+        let after = if of("/for") == "0m" {
+            "at once".to_owned()
+        } else {
+            of("/for")
+        };
         let name = of("/alert");
         let severity = of("/labels/severity");
-        text.push_str(&format!("| `{name}` | {severity} | {after} | {} |\n", of("/annotations/summary")));
+        text.push_str(&format!(
+            "| `{name}` | {severity} | {after} | {} |\n",
+            of("/annotations/summary")
+        ));
     }
     text.push('\n');
     text
 }
 
-// ---- text ------------------------------------------------------------------------------------------------------
+// ---- text ---------------------------------------------------------------------------------------
 
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
     for subcommand in ["cli", "top", "events", "import"] {
-        let words = ["larder", subcommand, "--help"].into_iter().map(OsString::from);
+        let words = ["larder", subcommand, "--help"]
+            .into_iter()
+            .map(OsString::from);
         if let Ok(cli::Invocation::Print(text)) = cli::parse(words, iter::empty()) {
             help += &text;
         }
@@ -143,10 +178,14 @@ fn subcommand_help() -> String {
 
 /// The kind of a name that the program does not have; `None` for other texts.
 fn unknown(span: &str) -> Option<&'static str> {
-    let is_name =
-        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+    let is_name = |byte: u8| {
+        byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_')
+    };
     let span = span.split('=').next().unwrap_or_default();
-    if let Some(variable) = span.strip_prefix("LARDER_DEFAULT_").or(span.strip_prefix("LARDER_")) {
+    if let Some(variable) = span
+        .strip_prefix("LARDER_DEFAULT_")
+        .or(span.strip_prefix("LARDER_"))
+    {
         let is_known = param::find(&variable.to_lowercase().replace('_', "-")).is_some();
         return (!is_known && !NO_PARAMETER_VARIABLES.contains(&span)).then_some("no variable");
     }
@@ -154,7 +193,9 @@ fn unknown(span: &str) -> Option<&'static str> {
         return None;
     }
     if span.starts_with('-') {
-        let is_known = subcommand_help().split([' ', ',', '\n']).any(|word| word == span);
+        let is_known = subcommand_help()
+            .split([' ', ',', '\n'])
+            .any(|word| word == span);
         return (!is_known && !NO_FLAGS.contains(&span)).then_some("no flag");
     }
     if span.starts_with("larder_") {
@@ -171,13 +212,15 @@ fn names_in_the_text_are_those_of_the_program() {
     let mut wrong = Vec::new();
     for page in all_pages() {
         let spans = code_spans(&read(&page));
-        let unknown =
-            spans.iter().filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));
+        let unknown = spans
+            .iter()
+            .filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));
         wrong.extend(unknown);
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     assert_eq!(
-        ["cluster-seed", "larder_hits", "LARDER_PORTS", "--tsl"].map(|name| unknown(name).is_some()),
+        ["cluster-seed", "larder_hits", "LARDER_PORTS", "--tsl"]
+            .map(|name| unknown(name).is_some()),
         [true; 4]
     );
 }
@@ -188,12 +231,17 @@ fn parse(line: &str) -> Result<(), String> {
         "redis.conf" | "larder.toml" => OsString::from("config/larder.toml"),
         word => OsString::from(word),
     });
-    cli::parse(words, iter::empty()).map(drop).map_err(|why| format!("{line}: {why:#}"))
+    cli::parse(words, iter::empty())
+        .map(drop)
+        .map_err(|why| format!("{line}: {why:#}"))
 }
 
 #[test]
 fn command_lines_in_the_text_are_valid() {
-    let lines = all_pages().iter().flat_map(|page| code_spans(&read(page))).collect::<Vec<_>>();
+    let lines = all_pages()
+        .iter()
+        .flat_map(|page| code_spans(&read(page)))
+        .collect::<Vec<_>>();
     let wrong: Vec<String> = lines
         .iter()
         .filter(|line| line.starts_with("larder "))

@@ -52,7 +52,8 @@ const ELSEWHERE: [&str; 5] = [
 /// The block that tests/cluster/e2e/demo.rs runs. It runs until Ctrl-C.
 const DEMO: &str = "larder cluster demo\n";
 
-/// Start of each script: uses the port of the test's server, fails on the first error, and leaves no process.
+/// Start of each script: uses the port of the test's server, fails on the first error, and leaves
+/// no process.
 const PREAMBLE: &str = r#"
 redis-benchmark() { command redis-benchmark -p "$LARDER_PORT" "$@"; }
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
@@ -71,7 +72,10 @@ fn every_page_has_its_commands_run() {
     let listed = [&ON_A_SERVER[..], &ON_A_CLUSTER, &own, &ELSEWHERE].concat();
     let mut others = all_pages();
     others.retain(|page| !listed.contains(&page.as_str()) && !commands(&[page]).is_empty());
-    assert!(others.is_empty(), "add these pages to one of the lists: {others:?}");
+    assert!(
+        others.is_empty(),
+        "add these pages to one of the lists: {others:?}"
+    );
     assert!(ELSEWHERE.iter().all(|page| !read(page).is_empty()));
 }
 
@@ -79,7 +83,10 @@ fn every_page_has_its_commands_run() {
 fn commands(names: &[&str]) -> Vec<String> {
     let texts: Vec<String> = names.iter().map(|page| read(page)).collect();
     let blocks = texts.iter().flat_map(|text| pages::shell_blocks(text));
-    blocks.filter(|block| !is_build(block) && *block != DEMO).map(str::to_owned).collect()
+    blocks
+        .filter(|block| !is_build(block) && *block != DEMO)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The block that forms a cluster, and then those of the pages.
@@ -133,16 +140,24 @@ fn run(blocks: &[String], node_timeout_ms: u32) -> String {
     symlink(larder_path(), programs.join("larder")).expect("a link");
 
     let server = Server::start(&[]);
-    let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
+    let path = format!(
+        "{}:{}",
+        programs.display(),
+        env::var("PATH").unwrap_or_default()
+    );
     let mut command = Command::new("timeout");
     // `timeout` also ends the nodes that the shell has started.
     command.args(["--kill-after=5", &SCRIPT_LIMIT.as_secs().to_string()]);
     command.args(["bash", "-c", &format!("{PREAMBLE}{script}")]);
     command.current_dir(folder.path()).env("PATH", path);
-    command.env("LARDER_PORT", server.port()).env("LARDER_METRICS_PORT", "0");
+    command
+        .env("LARDER_PORT", server.port())
+        .env("LARDER_METRICS_PORT", "0");
     command.env("LARDER_CLUSTER_NODE_TIMEOUT", node_timeout_ms.to_string());
     // No page depends on these waits, and they would double the time.
-    command.env("LARDER_CLUSTER_JOIN_DELAY", "0").env("LARDER_CLUSTER_LINGER", "0");
+    command
+        .env("LARDER_CLUSTER_JOIN_DELAY", "0")
+        .env("LARDER_CLUSTER_LINGER", "0");
     command.env("LARDER_CLUSTER_FAILURE_GRACE", "1");
     let finished = tool::run_for(&mut command, b"", SCRIPT_LIMIT * 2)
         .unwrap_or_else(|output| panic!("the script has not ended:\n{output}"));
@@ -163,9 +178,23 @@ fn commands_on_a_server_work() {
         return;
     }
     let printed = run(&commands(&ON_A_SERVER), PATIENT_MS);
-    assert_printed(&printed, &["loading /home\n", "loading /news\n", "mem_bytes_per_entry:", "PONG\n"]);
-    assert_printed(&printed, &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "queue:\n"]);
-    assert_printed(&printed, &["\nstale\n1.08\n", "keys with EVICT no use more than 50%"]);
+    assert_printed(
+        &printed,
+        &[
+            "loading /home\n",
+            "loading /news\n",
+            "mem_bytes_per_entry:",
+            "PONG\n",
+        ],
+    );
+    assert_printed(
+        &printed,
+        &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "queue:\n"],
+    );
+    assert_printed(
+        &printed,
+        &["\nstale\n1.08\n", "keys with EVICT no use more than 50%"],
+    );
 }
 
 #[test]
@@ -174,15 +203,27 @@ fn commands_that_operate_a_cluster_work() {
         return;
     }
     let printed = run(&commands(&[CLUSTER]), PATIENT_MS);
-    let parts =
-        ["4 nodes serve all slots\n", "hello\n", "changed at 3 nodes", "[OK] All 16384 slots covered."];
+    let parts = [
+        "4 nodes serve all slots\n",
+        "hello\n",
+        "changed at 3 nodes",
+        "[OK] All 16384 slots covered.",
+    ];
     assert_printed(&printed, &parts);
 }
 
 #[test]
 fn commands_for_clients_upgrades_and_backups_work() {
     let printed = run(&on_a_cluster(&ON_A_CLUSTER), PATIENT_MS);
-    assert_printed(&printed, &["1\n2\n3\n", "urgent\njob:1\n", "imported 4 keys\nhello\n", "ada\n"]);
+    assert_printed(
+        &printed,
+        &[
+            "1\n2\n3\n",
+            "urgent\njob:1\n",
+            "imported 4 keys\nhello\n",
+            "ada\n",
+        ],
+    );
     assert_printed(&printed, &["QUEUED\n1\n1\n", "maxmemory-policy\n"]);
     assert_printed(&printed, &["kept\n"]);
 }
@@ -210,5 +251,8 @@ fn commands_that_secure_a_server_work() {
         return;
     }
     let printed = run(&commands(&[SECURITY]), PATIENT_MS);
-    assert_printed(&printed, &["User shop has no permissions to run the 'flushall' command"]);
+    assert_printed(
+        &printed,
+        &["User shop has no permissions to run the 'flushall' command"],
+    );
 }

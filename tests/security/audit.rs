@@ -11,17 +11,30 @@ fn each_dangerous_write_is_audited() {
     let server = Server::start(&["--audit-log", "yes"]);
     let mut client = server.connect();
     let mut missing = Vec::new();
-    for command in families::table().all().iter().filter(|command| command.spec.handler.is_some()) {
+    for command in families::table()
+        .all()
+        .iter()
+        .filter(|command| command.spec.handler.is_some())
+    {
         let spec = command.spec;
-        let is_dangerous_write = spec.has(WRITE) && (spec.categories & DANGEROUS != 0 || !spec.has_keys());
-        assert!(spec.audit != AuditRule::Never || !spec.has(ADMIN), "{}", command.full_name);
+        let is_dangerous_write =
+            spec.has(WRITE) && (spec.categories & DANGEROUS != 0 || !spec.has_keys());
+        assert!(
+            spec.audit != AuditRule::Never || !spec.has(ADMIN),
+            "{}",
+            command.full_name
+        );
         if !is_dangerous_write {
             continue;
         }
         let mut words: Vec<&str> = command.full_name.split('|').collect();
         let name = words.join(" ");
         words.resize(spec.arity.unsigned_abs() as usize, "0");
-        let verb = if client.cmd(&words).is_error() { "failed to run" } else { "ran" };
+        let verb = if client.cmd(&words).is_error() {
+            "failed to run"
+        } else {
+            "ran"
+        };
         // A line is written before the reply.
         if !server.output().contains(&format!("audit: {verb} {name}")) {
             missing.push(name);
@@ -31,7 +44,10 @@ fn each_dangerous_write_is_audited() {
 
     client.line("RESTORE restored 0 private-value");
     let output = server.output();
-    assert!(output.contains("RESTORE restored") && !output.contains("private-value"), "{output}");
+    assert!(
+        output.contains("RESTORE restored") && !output.contains("private-value"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -43,7 +59,11 @@ fn no_flood_of_purges_by_tag_hides_another_purge() {
     client.send_raw(format!("{flood}PURGE PREFIX a:\r\n{flood}PURGE MATCH b:*\r\n").as_bytes());
     assert!((0..2 * FLOOD + 2).all(|_| client.reply().integer() == 0));
     let output = server.output();
-    for line in ["ran PURGE TAG none", "ran PURGE PREFIX a:", "ran PURGE MATCH b:*"] {
+    for line in [
+        "ran PURGE TAG none",
+        "ran PURGE PREFIX a:",
+        "ran PURGE MATCH b:*",
+    ] {
         assert!(output.contains(line), "no {line} in\n{output}");
     }
 }
@@ -55,7 +75,12 @@ fn a_purge_is_audited_although_its_client_leaves() {
     admin.check("DEBUG POPULATE 20000", "OK");
     server.connect().send_line("PURGE PREFIX key:");
     wait_until("the keys are gone", || admin.line("DBSIZE").integer() == 0);
-    assert_eq!(server.output().matches("began PURGE PREFIX key:").count(), 1, "{}", server.output());
+    assert_eq!(
+        server.output().matches("began PURGE PREFIX key:").count(),
+        1,
+        "{}",
+        server.output()
+    );
 }
 
 #[test]
@@ -76,21 +101,41 @@ fn the_log_hides_the_data_of_users_on_request() {
         let mut replica = server.connect();
         replica.check("REPLCONF CAPA EOF", "OK");
         replica.send_line("PSYNC ? -1");
-        wait_until("the replica is noticed", || server.output().contains("hash fields have a TTL"));
+        wait_until("the replica is noticed", || {
+            server.output().contains("hash fields have a TTL")
+        });
         assert!(client.line("AUTH private-password pw").is_error());
         client.check("AUTH ann pw", "OK");
         assert!(
-            client.line("GET private-key").is_error() && client.line("PUBLISH private-channel x").is_error()
+            client.line("GET private-key").is_error()
+                && client.line("PUBLISH private-channel x").is_error()
         );
 
         let output = server.output();
-        for name in ["client", "prefix", "tag", "rule", "list", "hash", "password", "key", "channel"] {
-            assert_eq!(output.contains(&format!("private-{name}")), hides == "no", "{name} in\n{output}");
+        for name in [
+            "client", "prefix", "tag", "rule", "list", "hash", "password", "key", "channel",
+        ] {
+            assert_eq!(
+                output.contains(&format!("private-{name}")),
+                hides == "no",
+                "{name} in\n{output}"
+            );
         }
-        for line in ["ran PURGE PREFIX", "denied the key", "ran ACL SETUSER ann on", "user=ann"] {
+        for line in [
+            "ran PURGE PREFIX",
+            "denied the key",
+            "ran ACL SETUSER ann on",
+            "user=ann",
+        ] {
             assert!(output.contains(line), "no {line} in\n{output}");
         }
-        assert!(server.connect().line("ACL LOG").to_string().contains("private-key"));
+        assert!(
+            server
+                .connect()
+                .line("ACL LOG")
+                .to_string()
+                .contains("private-key")
+        );
     }
 }
 
@@ -108,7 +153,9 @@ fn no_setting_for_tls_is_ignored_without_a_warning() {
     for [flag, _] in settings {
         let name = flag.trim_start_matches('-');
         assert!(
-            output.lines().any(|line| line.contains("WARN") && line.contains(name)),
+            output
+                .lines()
+                .any(|line| line.contains("WARN") && line.contains(name)),
             "{name} in\n{output}"
         );
     }

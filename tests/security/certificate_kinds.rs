@@ -1,4 +1,5 @@
-//! Certificates that Redis takes. Each works, or a message names the cause and the command for a usable one.
+//! Certificates that Redis takes. Each works, or a message names the cause and the command for a
+//! usable one.
 
 use std::fs;
 use std::process::Command;
@@ -32,12 +33,16 @@ struct Folder(TempDir);
 
 impl Folder {
     fn new(script: &str) -> Option<Self> {
-        if !tool::is_installed("openssl", &["version"]) || !tool::is_installed("redis-cli", &["--version"]) {
+        if !tool::is_installed("openssl", &["version"])
+            || !tool::is_installed("redis-cli", &["--version"])
+        {
             return None;
         }
         let folder = Self(TempDir::new().expect("a folder"));
         let made = tool::run(
-            Command::new("sh").args(["-c", &format!("{PREAMBLE}{script}")]).current_dir(&folder.0),
+            Command::new("sh")
+                .args(["-c", &format!("{PREAMBLE}{script}")])
+                .current_dir(&folder.0),
             b"",
         );
         assert!(made.status.success(), "{}", made.all());
@@ -56,15 +61,27 @@ impl Folder {
     fn start(&self, file: &str, more: &[&str]) -> (Server, u16) {
         let port = reserve_port();
         let flags = self.flags(port, file);
-        (Server::start(&[&Vec::from_iter(flags.iter().map(String::as_str)), more].concat()), port)
+        (
+            Server::start(&[&Vec::from_iter(flags.iter().map(String::as_str)), more].concat()),
+            port,
+        )
     }
 
     /// Runs a client whose command line is `line`, and sends PING.
     fn ping(&self, line: &str, port: u16) -> Finished {
         let mut words = line.split(' ');
-        let program = words.next().expect("a program").replace("larder", larder_path());
+        let program = words
+            .next()
+            .expect("a program")
+            .replace("larder", larder_path());
         let mut command = Command::new(program);
-        tool::run(command.args(words).args(["-p", &port.to_string(), "PING"]).current_dir(&self.0), b"")
+        tool::run(
+            command
+                .args(words)
+                .args(["-p", &port.to_string(), "PING"])
+                .current_dir(&self.0),
+            b"",
+        )
     }
 }
 
@@ -75,17 +92,25 @@ fn with_certificate(program: &str, file: &str) -> String {
 #[test]
 fn unusual_certificates_of_a_server_work() {
     // OpenSSL 3.0 makes version 1 without extensions, as Redis's script for test certificates does.
-    let Some(folder) =
-        Folder::new("issue old P-256\nprintf 'friendlyName: \\374\\n' | cat - good.pem > latin.pem")
-    else {
+    let Some(folder) = Folder::new(
+        "issue old P-256\nprintf 'friendlyName: \\374\\n' | cat - good.pem > latin.pem",
+    ) else {
         return;
     };
-    for (server_file, client_file) in
-        [("ca.pem", "ca.pem"), ("old.pem", "good.pem"), ("latin.pem", "latin.pem")]
-    {
+    for (server_file, client_file) in [
+        ("ca.pem", "ca.pem"),
+        ("old.pem", "good.pem"),
+        ("latin.pem", "latin.pem"),
+    ] {
         let (server, port) = folder.start(server_file, &[]);
         let reply = folder.ping(&with_certificate("redis-cli", client_file), port);
-        assert_eq!(reply.stdout, "PONG\n", "{server_file}: {}{}", reply.all(), server.output());
+        assert_eq!(
+            reply.stdout,
+            "PONG\n",
+            "{server_file}: {}{}",
+            reply.all(),
+            server.output()
+        );
     }
 }
 
@@ -95,19 +120,38 @@ fn the_log_has_the_cure_for_a_client_that_cannot_connect() {
                   issue large P-521 -extfile leaf\n\
                   openssl req -x509 $(new_key P-256) -subj /CN=other -keyout other.key -out other.cert\n\
                   cat other.cert other.key > other.pem";
-    let Some(folder) = Folder::new(script) else { return };
+    let Some(folder) = Folder::new(script) else {
+        return;
+    };
     let (server, port) = folder.start("good.pem", &[]);
     for (client, cure) in [
-        (with_certificate("redis-cli", "long.pem"), "openssl x509 -req -sha256"),
-        (with_certificate("redis-cli", "server.pem"), "extendedKeyUsage=serverAuth,clientAuth"),
-        (with_certificate("redis-cli", "large.pem"), "whose key is P-521"),
-        (with_certificate("redis-cli", "other.pem"), "add it to tls-ca-cert-file"),
-        (with_certificate("redis-cli --sni redis:6379", "good.pem"), "without a port"),
+        (
+            with_certificate("redis-cli", "long.pem"),
+            "openssl x509 -req -sha256",
+        ),
+        (
+            with_certificate("redis-cli", "server.pem"),
+            "extendedKeyUsage=serverAuth,clientAuth",
+        ),
+        (
+            with_certificate("redis-cli", "large.pem"),
+            "whose key is P-521",
+        ),
+        (
+            with_certificate("redis-cli", "other.pem"),
+            "add it to tls-ca-cert-file",
+        ),
+        (
+            with_certificate("redis-cli --sni redis:6379", "good.pem"),
+            "without a port",
+        ),
     ] {
         for _ in 0..2 {
             assert_ne!(folder.ping(&client, port).stdout, "PONG\n", "{client}");
         }
-        wait_until(&format!("the log has {cure:?}"), || server.output().contains(cure));
+        wait_until(&format!("the log has {cure:?}"), || {
+            server.output().contains(cure)
+        });
         assert_eq!(server.output().matches(cure).count(), 1);
     }
 }
@@ -116,20 +160,26 @@ fn the_log_has_the_cure_for_a_client_that_cannot_connect() {
 fn the_error_of_an_unusable_file_has_the_command_that_converts_it() {
     let script = "issue large P-521 -extfile leaf\nopenssl x509 -in good.cert -outform der -out good.der\n\
                   openssl pkey -in good.key -aes128 -passout pass:word | cat good.cert - > locked.pem";
-    let Some(folder) = Folder::new(script) else { return };
+    let Some(folder) = Folder::new(script) else {
+        return;
+    };
     for (file, cure) in [
         ("large.pem", "openssl genpkey"),
         ("good.der", "openssl x509 -inform der"),
         ("locked.pem", "openssl pkey -in"),
     ] {
-        let said = refused_start(&Vec::from_iter(folder.flags(1, file).iter().map(String::as_str)));
+        let said = refused_start(&Vec::from_iter(
+            folder.flags(1, file).iter().map(String::as_str),
+        ));
         assert!(said.contains(file) && said.contains(cure), "{said}");
     }
 }
 
 #[test]
 fn the_own_client_connects_with_tls_or_says_how() {
-    let Some(folder) = Folder::new("issue server P-256 -extfile for-servers") else { return };
+    let Some(folder) = Folder::new("issue server P-256 -extfile for-servers") else {
+        return;
+    };
     let (_server, port) = folder.start("server.pem", &["--tls-protocols", "TLSv1.3"]);
     let dir = folder.0.path().display();
     let settings = format!(
@@ -137,13 +187,23 @@ fn the_own_client_connects_with_tls_or_says_how() {
          tls-key-file = '{dir}/server.pem'\ntls-client-cert-file = '{dir}/good.pem'\ntls-client-key-file = '{dir}/good.pem'\n"
     );
     fs::write(folder.0.path().join("new.toml"), &settings).expect("a file");
-    fs::write(folder.0.path().join("old.toml"), settings + "tls-protocols = 'TLSv1.2'\n").expect("a file");
+    fs::write(
+        folder.0.path().join("old.toml"),
+        settings + "tls-protocols = 'TLSv1.2'\n",
+    )
+    .expect("a file");
     for (client, said) in [
         (with_certificate("larder cli", "good.pem").as_str(), "PONG"),
-        ("larder cli --tls --insecure --cert good.pem --key good.pem", "PONG"),
+        (
+            "larder cli --tls --insecure --cert good.pem --key good.pem",
+            "PONG",
+        ),
         ("larder cli --config new.toml", "PONG"),
         ("larder cli --config old.toml", "ProtocolVersion"),
-        ("larder cli --tls --cert good.pem --key good.pem", "--cacert"),
+        (
+            "larder cli --tls --cert good.pem --key good.pem",
+            "--cacert",
+        ),
         ("larder cli --tls --cacert ca.cert", "--cert and --key"),
         ("larder cli", "this port uses TLS"),
     ] {

@@ -16,7 +16,12 @@ fn a_link_or_file_at_a_temporary_path_receives_nothing() {
     let dir = tempfile::tempdir().expect("a folder");
     let victim = write(dir.path(), "victim", "precious");
     let users = write(dir.path(), "users", "");
-    let server = Server::start(&["--dir", &dir.path().display().to_string(), "--aclfile", &users]);
+    let server = Server::start(&[
+        "--dir",
+        &dir.path().display().to_string(),
+        "--aclfile",
+        &users,
+    ]);
     let mut client = server.connect();
     symlink(&victim, dir.path().join("dump.rdb.tmp")).expect("a link");
     symlink(&victim, dir.path().join("users.new")).expect("a link");
@@ -32,7 +37,14 @@ fn secrets_of_flags_and_environment_stay_out_of_the_configuration_file() {
     let dir = tempfile::tempdir().expect("a folder");
     let config = write(dir.path(), "larder.toml", "");
     fs::set_permissions(&config, Permissions::from_mode(0o644)).expect("a mode");
-    let secrets = ["--cluster-secret", "hush-1", "--user", "ann", "on", ">hush-2"];
+    let secrets = [
+        "--cluster-secret",
+        "hush-1",
+        "--user",
+        "ann",
+        "on",
+        ">hush-2",
+    ];
     let server = Server::start(&[&["--config", &config][..], &secrets].concat());
     let mut client = server.connect();
     client.check("CONFIG REWRITE", "OK");
@@ -43,9 +55,18 @@ fn secrets_of_flags_and_environment_stay_out_of_the_configuration_file() {
     assert_eq!(mode(&config), 0o640);
 
     let mut print = Command::new(larder_path());
-    let printed =
-        tool::run(print.arg("--print-config").args(secrets).env("LARDER_REQUIREPASS", "hush-3"), b"").all();
-    assert!(printed.contains("#requirepass = \"(hidden)\"") && !printed.contains("hush"), "{printed}");
+    let printed = tool::run(
+        print
+            .arg("--print-config")
+            .args(secrets)
+            .env("LARDER_REQUIREPASS", "hush-3"),
+        b"",
+    )
+    .all();
+    assert!(
+        printed.contains("#requirepass = \"(hidden)\"") && !printed.contains("hush"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -54,10 +75,21 @@ fn only_regular_files_are_read() {
     let users = write(dir.path(), "users", "");
     let server = Server::start(&["--aclfile", &users]);
     fs::remove_file(&users).expect("the file");
-    assert!(tool::run(Command::new("mkfifo").arg(&users), b"").status.success());
+    assert!(
+        tool::run(Command::new("mkfifo").arg(&users), b"")
+            .status
+            .success()
+    );
     let reply = server.connect().line("ACL LOAD").to_string();
     assert!(reply.contains("not a regular file"), "{reply}");
-    let tls = ["--tls-port", "1", "--tls-cert-file", "/dev/null", "--tls-key-file", &users];
+    let tls = [
+        "--tls-port",
+        "1",
+        "--tls-cert-file",
+        "/dev/null",
+        "--tls-key-file",
+        &users,
+    ];
     let output = refused_start(&[&tls[..], &["--tls-auth-clients", "no"]].concat());
     assert!(output.contains("/dev/null: not a regular file"), "{output}");
 }

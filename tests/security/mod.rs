@@ -20,7 +20,12 @@ use support::program::larder_path;
 /// The output of a start that must fail.
 fn refused_start(flags: &[&str]) -> String {
     let mut command = std::process::Command::new(larder_path());
-    let finished = support::tool::run(command.args(["--port", "0", "--metrics-port", "0"]).args(flags), b"");
+    let finished = support::tool::run(
+        command
+            .args(["--port", "0", "--metrics-port", "0"])
+            .args(flags),
+        b"",
+    );
     assert_eq!(finished.status.code(), Some(1), "{}", finished.all());
     finished.all()
 }

@@ -1,4 +1,5 @@
-//! A login at the page meets the same conditions, and leaves the same records, as one at the client port.
+//! A login at the page meets the same conditions, and leaves the same records, as one at the client
+//! port.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -34,49 +35,87 @@ fn local_page() -> SocketAddr {
 #[test]
 fn logins_are_in_the_audit_log_and_wrong_passwords_in_acl_log() {
     let page = local_page();
-    let flags =
-        ["--metrics-port", &page.port().to_string(), "--audit-log", "yes", "--user", "ann on >pw ~* +@all"];
+    let flags = [
+        "--metrics-port",
+        &page.port().to_string(),
+        "--audit-log",
+        "yes",
+        "--user",
+        "ann on >pw ~* +@all",
+    ];
     let server = Server::start(&flags);
     assert!(!sees_names(page, Some("ann:hush")));
     let denial = server.connect().line("ACL LOG").to_string();
-    for part in
-        [r#""reason", "auth""#, r#""context", "http""#, r#""username", "ann""#, &format!("laddr={page}")]
-    {
+    for part in [
+        r#""reason", "auth""#,
+        r#""context", "http""#,
+        r#""username", "ann""#,
+        &format!("laddr={page}"),
+    ] {
         assert!(denial.contains(part), "no {part} in {denial}");
     }
     const POLLS: usize = 20;
     assert!((0..POLLS).all(|_| sees_names(page, Some("ann:pw"))));
     let output = server.output();
     assert!(
-        output.contains("wrong password for the user ann client=127.0.0.1:") && !output.contains("hush"),
+        output.contains("wrong password for the user ann client=127.0.0.1:")
+            && !output.contains("hush"),
         "{output}"
     );
-    let logins =
-        output.lines().filter(|line| line.contains("audit: authenticated") && line.contains("user=ann"));
+    let logins = output
+        .lines()
+        .filter(|line| line.contains("audit: authenticated") && line.contains("user=ann"));
     assert!((1..POLLS).contains(&logins.count()), "{output}");
 }
 
 #[test]
 fn a_password_does_not_replace_a_client_certificate() {
-    let Some(authority) = Authority::new() else { return };
+    let Some(authority) = Authority::new() else {
+        return;
+    };
     let start = |page: SocketAddr, flags: &[&str]| {
         let mut command = Command::new(larder_path());
-        command.args(["--port", "0", "--requirepass", "pw", "--metrics-port", &page.port().to_string()]);
-        command.args(authority.server_flags(&reserve_port().to_string())).args(flags);
+        command.args([
+            "--port",
+            "0",
+            "--requirepass",
+            "pw",
+            "--metrics-port",
+            &page.port().to_string(),
+        ]);
+        command
+            .args(authority.server_flags(&reserve_port().to_string()))
+            .args(flags);
         Background::start(command.stdout(Stdio::null()))
     };
     for (needs_certificate, has_names) in [("yes", false), ("optional", true)] {
         let page = local_page();
         let _server = start(page, &["--tls-auth-clients", needs_certificate]);
-        assert_eq!(sees_names(page, Some("default:pw")), has_names, "{needs_certificate}");
+        assert_eq!(
+            sees_names(page, Some("default:pw")),
+            has_names,
+            "{needs_certificate}"
+        );
     }
 
     let page = local_page();
     let _server = start(page, &["--tls-metrics", "yes"]);
     let [_, certificate, key] = &authority.files;
     let mut viewer = Command::new("openssl");
-    viewer.args(["s_client", "-quiet", "-connect", &page.to_string(), "-cert", certificate, "-key", key]);
-    let request = format!("GET /overview.json HTTP/1.0\r\n{}\r\n", headers(page, Some("default:pw")));
+    viewer.args([
+        "s_client",
+        "-quiet",
+        "-connect",
+        &page.to_string(),
+        "-cert",
+        certificate,
+        "-key",
+        key,
+    ]);
+    let request = format!(
+        "GET /overview.json HTTP/1.0\r\n{}\r\n",
+        headers(page, Some("default:pw"))
+    );
     let mut reply = String::new();
     wait_until("the page answers", || {
         reply = tool::run(&mut viewer, request.as_bytes()).stdout;
@@ -93,7 +132,12 @@ fn a_remote_viewer_sees_names_only_where_a_client_could_connect() {
         return;
     }
     let network = Network::new(2);
-    let added = tool::run(network.command(0, "ip").args(["address", "add", ELSEWHERE, "dev", "lo"]), b"");
+    let added = tool::run(
+        network
+            .command(0, "ip")
+            .args(["address", "add", ELSEWHERE, "dev", "lo"]),
+        b"",
+    );
     assert!(added.status.success(), "{}", added.all());
     let own = network.address(0).to_string();
     let page = SocketAddr::from((network.address(0), 9121));
@@ -105,12 +149,24 @@ fn a_remote_viewer_sees_names_only_where_a_client_could_connect() {
         ("127.0.0.1", "no", false),
     ] {
         let mut command = network.command(0, larder_path());
-        command.args(["--bind", bind, "--protected-mode", protected_mode, "--metrics-bind", "*"]);
-        command.args(["--user", "ann on >pw ~* +@all"]).stdout(Stdio::null());
+        command.args([
+            "--bind",
+            bind,
+            "--protected-mode",
+            protected_mode,
+            "--metrics-bind",
+            "*",
+        ]);
+        command
+            .args(["--user", "ann on >pw ~* +@all"])
+            .stdout(Stdio::null());
         let _server = Background::start(&mut command);
         for login in [None, Some("ann:pw")] {
             let seen = network.at(1, || sees_names(page, login));
-            assert_eq!(seen, has_names, "bind {bind}, protected-mode {protected_mode}, {login:?}");
+            assert_eq!(
+                seen, has_names,
+                "bind {bind}, protected-mode {protected_mode}, {login:?}"
+            );
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The rule of the sandbox: no script holds a userdata other than `cjson.null`, or a value of another run. The fuzz target
-//! `sandbox` checks it for any mix of stops, errors and full heaps.
+//! The rule of the sandbox: no script holds a userdata other than `cjson.null`, or a value of
+//! another run. The fuzz target `sandbox` checks it for any mix of stops, errors and full heaps.
 
 use support::client::Client;
 use support::server::{Server, wait_until};
 
-/// Defines `with(count, value, f)`, which calls `f` with this many copies of a value. `unpack` ends at 7,997.
+/// Defines `with(count, value, f)`, which calls `f` with this many copies of a value. `unpack` ends
+/// at 7,997.
 const WITH: &str = "local function with(count, value, f, ...) \
       local missing, v = count - select('#', ...), value \
       if missing == count then return with(count, v, f, unpack(copies(v), 1, math.min(count, 7997))) end \
@@ -12,10 +13,13 @@ const WITH: &str = "local function with(count, value, f, ...) \
       if missing > 0 then return with(count, v, f, v, ...) end \
       local result = f(...) return result \
     end";
-const COPIES: &str = "local function copies(v) local t = {} for at = 1, 7997 do t[at] = v end return t end";
+const COPIES: &str =
+    "local function copies(v) local t = {} for at = 1, 7997 do t[at] = v end return t end";
 
 fn eval(client: &mut Client, script: &str) -> String {
-    client.cmd(&["EVAL", &format!("{COPIES} {WITH} {script}"), "0"]).to_string()
+    client
+        .cmd(&["EVAL", &format!("{COPIES} {WITH} {script}"), "0"])
+        .to_string()
 }
 
 #[test]
@@ -48,20 +52,36 @@ fn a_kill_leaves_the_variables_of_a_function_alone() {
     let mut client = server.connect();
     client.cmd(&["FUNCTION", "LOAD", library]);
     client.send_line("FCALL spin 0");
-    wait_until("the function is killed", || !server.connect().line("FUNCTION KILL").is_error());
+    wait_until("the function is killed", || {
+        !server.connect().line("FUNCTION KILL").is_error()
+    });
     assert!(client.reply().to_string().contains("Script killed"));
     client.check("FCALL late 0", "[1, 2, 3, 4]");
 }
 
-/// Counted from the top of the stack, the positions from 10,000 on mean Lua's registry, globals and upvalues.
+/// Counted from the top of the stack, the positions from 10,000 on mean Lua's registry, globals and
+/// upvalues.
 #[test]
 fn functions_refuse_more_arguments_than_they_can_read() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    for function in ["math.max", "rawget", "pairs", "string.rep", "cjson.encode", "cjson.new().decode"] {
+    for function in [
+        "math.max",
+        "rawget",
+        "pairs",
+        "string.rep",
+        "cjson.encode",
+        "cjson.new().decode",
+    ] {
         for count in [8001, 10_000, 10_002, 10_003] {
-            let reply = eval(&mut client, &format!("return with({count}, false, {function})"));
-            assert!(reply.contains("pass up to 7950 at a time"), "{function} with {count}: {reply}");
+            let reply = eval(
+                &mut client,
+                &format!("return with({count}, false, {function})"),
+            );
+            assert!(
+                reply.contains("pass up to 7950 at a time"),
+                "{function} with {count}: {reply}"
+            );
         }
     }
     assert_eq!(eval(&mut client, "return with(7950, '7', math.max)"), "7");
@@ -69,22 +89,40 @@ fn functions_refuse_more_arguments_than_they_can_read() {
 
 #[test]
 fn commands_take_any_number_of_arguments() {
-    for server in [Some(Server::start(&[])), Server::start_redis(&[])].into_iter().flatten() {
+    for server in [Some(Server::start(&[])), Server::start_redis(&[])]
+        .into_iter()
+        .flatten()
+    {
         let mut client = server.connect();
         client.check("SET exists 1", "OK");
         for count in [7000, 7001, 8000, 10_000, 10_003, 12_000] {
             for function in ["redis.call", "redis.pcall"] {
-                let reply = eval(&mut client, &format!("return with({count}, 'exists', {function})"));
+                let reply = eval(
+                    &mut client,
+                    &format!("return with({count}, 'exists', {function})"),
+                );
                 assert_eq!(reply, (count - 1).to_string(), "{function}");
             }
         }
-        assert_eq!(eval(&mut client, "return with(12000, 'exists', redis.acl_check_cmd)"), "1");
+        assert_eq!(
+            eval(
+                &mut client,
+                "return with(12000, 'exists', redis.acl_check_cmd)"
+            ),
+            "1"
+        );
         let ordered = "with(12000, 5, function(...) redis.call('RPUSH', 'list', 'a', 'b', ...) end) \
             return redis.call('LRANGE', 'list', 0, 2)";
         assert_eq!(eval(&mut client, ordered), r#"["a", "b", "5"]"#);
-        for script in ["return with(12000, nil, redis.call)", "return redis.call(cjson.null, {'PING'}, 1)"] {
+        for script in [
+            "return with(12000, nil, redis.call)",
+            "return redis.call(cjson.null, {'PING'}, 1)",
+        ] {
             let reply = eval(&mut client, script);
-            assert!(reply.contains("arguments must be strings or integers"), "{reply}");
+            assert!(
+                reply.contains("arguments must be strings or integers"),
+                "{reply}"
+            );
         }
     }
 }
@@ -94,13 +132,20 @@ fn each_run_has_its_own_keys_and_arguments() {
     let server = Server::start(&["--threads", "1"]);
     let mut client = server.connect();
     let leave = "KEYS.left = ARGV setmetatable(ARGV, {__index = function() return 'left' end})";
-    for reach in ["_G[name]", "rawget(_G, name)", "loadstring('return ' .. name)()"] {
+    for reach in [
+        "_G[name]",
+        "rawget(_G, name)",
+        "loadstring('return ' .. name)()",
+    ] {
         client.cmd(&["EVAL", leave, "1", "secret", "secret"]);
         let look = format!(
             "local function get(name) return {reach} end \
             return {{next(get('KE' .. 'YS')) or 'none', get('AR' .. 'GV')[1] or 'none'}}"
         );
-        assert_eq!(client.cmd(&["EVAL", &look, "0"]).to_string(), r#"["none", "none"]"#);
+        assert_eq!(
+            client.cmd(&["EVAL", &look, "0"]).to_string(),
+            r#"["none", "none"]"#
+        );
     }
 }
 
@@ -112,7 +157,13 @@ fn a_function_never_runs_the_code_of_another_library() {
     let large = "#!lua name=a\nlocal t = {} for at = 1, 2^15 do t[at] = at end \
         redis.register_function('large', function() return #t end)";
     let small = "#!lua name=b\nredis.register_function('small', function() return 1 end)";
-    let payload = larder::rdb::function_dump::write([large.as_bytes(), small.as_bytes()].into_iter());
-    assert_eq!(client.cmd(&[b"FUNCTION".as_slice(), b"RESTORE", &payload]).to_string(), "OK");
+    let payload =
+        larder::rdb::function_dump::write([large.as_bytes(), small.as_bytes()].into_iter());
+    assert_eq!(
+        client
+            .cmd(&[b"FUNCTION".as_slice(), b"RESTORE", &payload])
+            .to_string(),
+        "OK"
+    );
     client.check_all("FCALL large 0 => 32768\nFCALL small 0 => 1\nFCALL large 0 => 32768");
 }

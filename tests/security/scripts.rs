@@ -14,13 +14,20 @@ const NEST: &str =
     "local function nest(depth, f) if depth > 0 then pcall(nest, depth - 1, f) else f() end end";
 
 /// Defines `many`, a list that has the string `long` 7,000 times.
-const MANY: &str = "local long, many = string.rep('0', 2^17), {} for at = 1, 7000 do many[at] = long end";
+const MANY: &str =
+    "local long, many = string.rep('0', 2^17), {} for at = 1, 7000 do many[at] = long end";
 
 /// Sends a script, and waits until it runs.
 fn start(server: &Server, script: &str) -> Client {
     let mut client = server.connect();
     client.send(&["EVAL", script, "0"]);
-    wait_until(script, || server.connect().line("PING").to_string().starts_with("-BUSY"));
+    wait_until(script, || {
+        server
+            .connect()
+            .line("PING")
+            .to_string()
+            .starts_with("-BUSY")
+    });
     client
 }
 
@@ -29,7 +36,10 @@ fn assert_can_be_killed(scripts: &[&str]) {
     for script in scripts {
         let mut client = start(&server, script);
         server.connect().check("SCRIPT KILL", "OK");
-        assert!(client.reply().to_string().contains("Script killed"), "{script}");
+        assert!(
+            client.reply().to_string().contains("Script killed"),
+            "{script}"
+        );
     }
 }
 
@@ -55,8 +65,14 @@ fn short_coroutines_can_be_killed() {
 
 #[test]
 fn loops_over_a_table_with_a_huge_length_can_be_killed() {
-    let fields: String = (0..30).map(|power| format!("[{}] = 1, ", 1 << power)).collect();
-    for call in ["remove(t, 1)", "insert(t, 1, 0)", "foreachi(t, redis.debug)"] {
+    let fields: String = (0..30)
+        .map(|power| format!("[{}] = 1, ", 1 << power))
+        .collect();
+    for call in [
+        "remove(t, 1)",
+        "insert(t, 1, 0)",
+        "foreachi(t, redis.debug)",
+    ] {
         assert_can_be_killed(&[&format!(
             "while true do local t = {{{fields}}} assert(#t == 2^29) table.{call} end"
         )]);
@@ -71,7 +87,8 @@ fn slow_instructions_can_be_killed() {
     ]);
 }
 
-/// Each addition converts 16 MB of digits. The script is too short for a hook that only counts instructions.
+/// Each addition converts 16 MB of digits. The script is too short for a hook that only counts
+/// instructions.
 #[test]
 fn a_few_slow_instructions_can_be_killed() {
     let sums = "sum = s + s ".repeat(300);
@@ -81,7 +98,9 @@ fn a_few_slow_instructions_can_be_killed() {
 #[test]
 fn conversions_of_many_long_arguments_can_be_killed() {
     for function in ["math.max", "math.min", "string.char", "bit.bor"] {
-        assert_can_be_killed(&[&format!("{MANY} while true do {function}(unpack(many)) end")]);
+        assert_can_be_killed(&[&format!(
+            "{MANY} while true do {function}(unpack(many)) end"
+        )]);
     }
 }
 
@@ -94,12 +113,15 @@ fn long_steps_of_a_pattern_can_be_killed() {
     ]);
 }
 
-/// The call of a finalizer fails at the nesting limit. Lua would then run the error handler with its hook off.
+/// The call of a finalizer fails at the nesting limit. Lua would then run the error handler with
+/// its hook off.
 #[test]
 fn an_error_handler_at_the_nesting_limit_can_be_killed() {
     let body = "for _ = 1, 100 do pcall(string.rep) end \
         xpcall(function() for _ = 1, 1e5 do local _ = {} end end, function() while true do end end)";
-    assert_can_be_killed(&[&format!("{NEST} while true do nest(196, function() {body} end) end")]);
+    assert_can_be_killed(&[&format!(
+        "{NEST} while true do nest(196, function() {body} end) end"
+    )]);
 }
 
 /// Lua ends the process if an allocation fails outside of a protected call.
@@ -119,29 +141,51 @@ fn each_function_survives_a_full_heap() {
     let server = Server::start(&["--lua-memory-limit", "1mb"]);
     let mut client = server.connect();
     let names = client.cmd(&["EVAL", NAMES, "0"]).text();
-    assert!(names.contains("_G.pcall") && names.contains("coroutine.resume"), "{names}");
-    let digest = client.cmd(&["SCRIPT", "LOAD", include_str!("full_heap.lua")]).text();
-    // A script starts at depth 2, and Lua's limit is 200. So the calls are at depths 2, 199 and 200.
+    assert!(
+        names.contains("_G.pcall") && names.contains("coroutine.resume"),
+        "{names}"
+    );
+    let digest = client
+        .cmd(&["SCRIPT", "LOAD", include_str!("full_heap.lua")])
+        .text();
+    // A script starts at depth 2, and Lua's limit is 200. So the calls are at depths 2, 199
+    // and 200.
     for (depth, how) in [("0", "direct"), ("196", "pcall"), ("198", "direct")] {
         let mut replies = Vec::new();
         for (library, name) in names.split(' ').filter_map(|name| name.split_once('.')) {
             for case in ["1", "2", "3", "4", "5"] {
                 client.send(&["EVALSHA", &digest, "0", library, name, depth, case, how]);
                 let reply = client.try_receive();
-                let reply =
-                    reply.unwrap_or_else(|error| panic!("{library}.{name} at depth {depth}: {error}"));
+                let reply = reply
+                    .unwrap_or_else(|error| panic!("{library}.{name} at depth {depth}: {error}"));
                 replies.push(reply.to_string());
             }
         }
-        assert!(replies.iter().any(|reply| reply == "1"), "no call succeeded at depth {depth}");
-        assert!(replies.iter().any(|reply| reply.contains("not enough memory")), "depth {depth}");
-        let panicked = replies.iter().find(|reply| reply.contains("internal error"));
+        assert!(
+            replies.iter().any(|reply| reply == "1"),
+            "no call succeeded at depth {depth}"
+        );
+        assert!(
+            replies
+                .iter()
+                .any(|reply| reply.contains("not enough memory")),
+            "depth {depth}"
+        );
+        let panicked = replies
+            .iter()
+            .find(|reply| reply.contains("internal error"));
         assert_eq!(panicked, None, "depth {depth}");
     }
-    assert_eq!(client.cmd(&["EVAL", "return #string.rep('x', 100000)", "0"]).integer(), 100_000);
+    assert_eq!(
+        client
+            .cmd(&["EVAL", "return #string.rep('x', 100000)", "0"])
+            .integer(),
+        100_000
+    );
 }
 
-/// Runs each script under a memory limit of 8 MB, and checks its reply and the memory of the process.
+/// Runs each script under a memory limit of 8 MB, and checks its reply and the memory of the
+/// process.
 fn assert_bounded(cases: &[(&str, &str)]) -> Server {
     let server = Server::start(&["--lua-memory-limit", "8mb"]);
     let mut client = server.connect();
@@ -150,7 +194,10 @@ fn assert_bounded(cases: &[(&str, &str)]) -> Server {
         let reply = client.cmd(&["EVAL", script, "0"]).to_string();
         assert!(reply.contains(expected), "{script}: {reply:.200}");
         let grown_bytes = peak_bytes(&server) - before_bytes;
-        assert!(grown_bytes < GROWTH_MAX_BYTES, "{script}: {grown_bytes} bytes");
+        assert!(
+            grown_bytes < GROWTH_MAX_BYTES,
+            "{script}: {grown_bytes} bytes"
+        );
     }
     server
 }
@@ -168,28 +215,48 @@ fn one_string_as_many_arguments_is_not_copied_without_bound() {
         "long:gsub('.', function() return long end)",
     ];
     let scripts = calls.map(|call| format!("{MANY} {call}"));
-    assert_bounded(&scripts.each_ref().map(|script| (script.as_str(), "not enough memory")));
+    assert_bounded(
+        &scripts
+            .each_ref()
+            .map(|script| (script.as_str(), "not enough memory")),
+    );
 }
 
 #[test]
 fn replies_of_each_type_respect_the_limit_of_clients() {
     let server = Server::start(&["--maxmemory-clients", "16mb"]);
     let before_bytes = peak_bytes(&server);
-    for element in ["{err=s}", "{ok=s}", "{big_number=s}", "{verbatim_string={format='txt', string=s}}"] {
-        let script =
-            format!("local s, t = ('1'):rep(2^21), {{}} for i = 1, 100 do t[i] = {element} end return t");
+    for element in [
+        "{err=s}",
+        "{ok=s}",
+        "{big_number=s}",
+        "{verbatim_string={format='txt', string=s}}",
+    ] {
+        let script = format!(
+            "local s, t = ('1'):rep(2^21), {{}} for i = 1, 100 do t[i] = {element} end return t"
+        );
         let mut client = server.connect().hello3();
         client.send(&["EVAL_RO", &script, "0"]);
         // The server replies with an error, or evicts the client.
-        assert!(client.try_receive().ok().is_none_or(|reply| reply.is_error()), "{element}");
+        assert!(
+            client
+                .try_receive()
+                .ok()
+                .is_none_or(|reply| reply.is_error()),
+            "{element}"
+        );
         let grown_bytes = peak_bytes(&server) - before_bytes;
-        assert!(grown_bytes < GROWTH_MAX_BYTES, "{element}: {grown_bytes} bytes");
+        assert!(
+            grown_bytes < GROWTH_MAX_BYTES,
+            "{element}: {grown_bytes} bytes"
+        );
     }
 }
 
 #[test]
 fn a_long_log_line_is_cut() {
-    let script = format!("{MANY} redis.log(0, unpack(many)) redis.log(3, unpack(many)) return 'done'");
+    let script =
+        format!("{MANY} redis.log(0, unpack(many)) redis.log(3, unpack(many)) return 'done'");
     let server = assert_bounded(&[(&script, "done")]);
     let line = format!("script: {}...", "0".repeat(4096));
     wait_until("the line is logged", || server.output().contains(&line));
@@ -205,7 +272,11 @@ fn memory_outside_of_the_heap_does_not_add_up() {
         local function f() return _G[name] end for _ = 1, 3000 do pcall(f) end return 'done'";
     let long_error =
         "local name = ('x'):rep(2^20) for _ = 1, 400 do pcall(function() return _G[name] end) end";
-    assert_bounded(&[(nested, "done"), (caught, "done"), (long_error, "more than 64 KB")]);
+    assert_bounded(&[
+        (nested, "done"),
+        (caught, "done"),
+        (long_error, "more than 64 KB"),
+    ]);
 }
 
 /// Caught errors leave garbage with finalizers, whose calls fail at the nesting limit.
@@ -242,7 +313,10 @@ fn a_reply_of_emptied_tables_has_a_time_limit() {
     let mut client = server.connect();
     // The limit is one of CPU time, which passes slowly on a busy machine.
     client.limit_reading(REPLY_LIMIT * 4);
-    assert_eq!(client.cmd(&["EVAL", script, "0"]).to_string(), "-ERR the script's reply is too large");
+    assert_eq!(
+        client.cmd(&["EVAL", script, "0"]).to_string(),
+        "-ERR the script's reply is too large"
+    );
 }
 
 #[test]
@@ -255,29 +329,52 @@ fn compressed_payloads_count_with_their_full_size() {
         let before_bytes = peak_bytes(&server);
         let bomb = compressed_payload(STRING, 400);
         let restore: [&[u8]; 4] = [b"RESTORE", b"key", b"0", &bomb];
-        assert!(client.cmd(&restore).to_string().starts_with("-OOM"), "{policy}");
+        assert!(
+            client.cmd(&restore).to_string().starts_with("-OOM"),
+            "{policy}"
+        );
         client.check("MULTI", "OK");
         client.cmd(&restore);
-        assert!(client.line("EXEC").to_string().starts_with("[-OOM"), "{policy}");
-        let refused = client.cmd(&[b"FUNCTION".as_slice(), b"RESTORE", &compressed_payload(FUNCTION, 400)]);
-        assert!(refused.to_string().contains("raise lua-memory-limit"), "{refused}");
-        assert!(peak_bytes(&server) - before_bytes < GROWTH_MAX_BYTES, "{policy}");
+        assert!(
+            client.line("EXEC").to_string().starts_with("[-OOM"),
+            "{policy}"
+        );
+        let refused = client.cmd(&[
+            b"FUNCTION".as_slice(),
+            b"RESTORE",
+            &compressed_payload(FUNCTION, 400),
+        ]);
+        assert!(
+            refused.to_string().contains("raise lua-memory-limit"),
+            "{refused}"
+        );
+        assert!(
+            peak_bytes(&server) - before_bytes < GROWTH_MAX_BYTES,
+            "{policy}"
+        );
         let fitting = compressed_payload(STRING, 10);
-        assert_eq!(client.cmd(&[b"RESTORE".as_slice(), b"key", b"0", &fitting]).to_string(), "OK");
+        assert_eq!(
+            client
+                .cmd(&[b"RESTORE".as_slice(), b"key", b"0", &fitting])
+                .to_string(),
+            "OK"
+        );
     }
 }
 
-/// A server with a snapshot directory, whose only worker has got stuck in the last of these commands.
+/// A server with a snapshot directory, whose only worker has got stuck in the last of these
+/// commands.
 fn stuck_server(lines: &[&str]) -> (Server, Client) {
-    let flags =
-        "--dir . --threads 1 --busy-reply-threshold 1 --shutdown-timeout 0 --enable-debug-command yes";
+    let flags = "--dir . --threads 1 --busy-reply-threshold 1 --shutdown-timeout 0 --enable-debug-command yes";
     let server = Server::start(&flags.split(' ').collect::<Vec<_>>());
     let mut client = server.connect();
     client.check("SET key value", "OK");
     for line in lines {
         client.send_line(line);
     }
-    wait_until("the command holds its thread", || server.output().contains("a new thread continues"));
+    wait_until("the command holds its thread", || {
+        server.output().contains("a new thread continues")
+    });
     (server, client)
 }
 
@@ -285,14 +382,23 @@ fn stuck_server(lines: &[&str]) -> (Server, Client) {
 fn a_shutdown_saves_without_a_worker_that_is_stuck() {
     let (mut server, _client) = stuck_server(&["DEBUG SLEEP 3600"]);
     assert!(server.terminate().success(), "{}", server.output());
-    assert!(server.output().contains("saved 1 key ("), "{}", server.output());
+    assert!(
+        server.output().contains("saved 1 key ("),
+        "{}",
+        server.output()
+    );
 }
 
 #[test]
 fn a_shutdown_fails_if_a_stuck_worker_holds_keys() {
-    let (mut server, _client) = stuck_server(&["MULTI", "SET key other", "DEBUG SLEEP 3600", "EXEC"]);
+    let (mut server, _client) =
+        stuck_server(&["MULTI", "SET key other", "DEBUG SLEEP 3600", "EXEC"]);
     assert_eq!(server.terminate().code(), Some(1));
-    assert!(server.output().contains("exiting without a snapshot"), "{}", server.output());
+    assert!(
+        server.output().contains("exiting without a snapshot"),
+        "{}",
+        server.output()
+    );
 }
 
 #[test]
@@ -300,14 +406,37 @@ fn a_compilation_has_a_time_limit() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     let chain = format!("if a then {} end", "elseif a then ".repeat(400_000));
-    assert!(client.cmd(&["SCRIPT", "LOAD", &chain]).to_string().contains("takes too long to compile"));
-    let long = format!("local sum = 0\n{} return sum + #KEYS", "sum = sum + 1\n".repeat(10_000));
+    assert!(
+        client
+            .cmd(&["SCRIPT", "LOAD", &chain])
+            .to_string()
+            .contains("takes too long to compile")
+    );
+    let long = format!(
+        "local sum = 0\n{} return sum + #KEYS",
+        "sum = sum + 1\n".repeat(10_000)
+    );
     assert_eq!(client.cmd(&["EVAL", &long, "1", "key"]).integer(), 10_001);
-    let errors =
-        [&long, "local sum"].map(|start| client.cmd(&["EVAL", &format!("{start} ("), "0"]).to_string());
-    assert!(errors[0].contains("user_script:10002: ") && errors[1].contains("user_script:1: "), "{errors:?}");
-    let escape = client.cmd(&["EVAL", &format!("--{}\nreturn debug", "x".repeat(10_000)), "0"]).to_string();
-    assert!(escape.contains("nonexistent global variable 'debug'"), "{escape}");
+    let errors = [&long, "local sum"].map(|start| {
+        client
+            .cmd(&["EVAL", &format!("{start} ("), "0"])
+            .to_string()
+    });
+    assert!(
+        errors[0].contains("user_script:10002: ") && errors[1].contains("user_script:1: "),
+        "{errors:?}"
+    );
+    let escape = client
+        .cmd(&[
+            "EVAL",
+            &format!("--{}\nreturn debug", "x".repeat(10_000)),
+            "0",
+        ])
+        .to_string();
+    assert!(
+        escape.contains("nonexistent global variable 'debug'"),
+        "{escape}"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The subcommands and REPLICAOF against a server that they must not trust: its certificate, its texts and its address.
+//! The subcommands and REPLICAOF against a server that they must not trust: its certificate, its
+//! texts and its address.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -22,12 +23,16 @@ const HOSTILE: &str = "\x1b]52;c;bait\x07\u{9b}2K\u{202e}";
 fn larder(line: &str, variables: &[(&str, &str)], input: &[u8]) -> Finished {
     let mut command = Command::new(larder_path());
     tool::run(
-        command.args(line.split(' ')).env_remove("REDISCLI_AUTH").envs(variables.iter().copied()),
+        command
+            .args(line.split(' '))
+            .env_remove("REDISCLI_AUTH")
+            .envs(variables.iter().copied()),
         input,
     )
 }
 
-/// Starts a server that gives each request the same reply. Returns its port, and the requests that it gets.
+/// Starts a server that gives each request the same reply. Returns its port, and the requests that
+/// it gets.
 fn impostor(reply: String) -> (u16, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -49,39 +54,87 @@ fn impostor(reply: String) -> (u16, Receiver<String>) {
     (port, receiver)
 }
 
-/// Starts a server with a certificate of this CA for 127.0.0.1 and `cache.test`. Returns its TLS port, too.
+/// Starts a server with a certificate of this CA for 127.0.0.1 and `cache.test`. Returns its TLS
+/// port, too.
 fn start_with_names(authority: &Authority) -> (Server, u16) {
-    write(authority.dir.path(), "names", "subjectAltName=IP:127.0.0.1,DNS:cache.test");
+    write(
+        authority.dir.path(),
+        "names",
+        "subjectAltName=IP:127.0.0.1,DNS:cache.test",
+    );
     authority.openssl("x509 -req -in request -CA ca -CAkey ca.key -extfile names -out cert");
     let port = reserve_port();
     let text = port.to_string();
-    (Server::start(&[&authority.server_flags(&text)[..], &["--tls-auth-clients", "no"]].concat()), port)
+    (
+        Server::start(
+            &[
+                &authority.server_flags(&text)[..],
+                &["--tls-auth-clients", "no"],
+            ]
+            .concat(),
+        ),
+        port,
+    )
 }
 
 #[test]
 fn a_named_ca_excludes_those_of_the_system() {
-    let (Some(public), Some(private)) = (Authority::new(), Authority::new()) else { return };
+    let (Some(public), Some(private)) = (Authority::new(), Authority::new()) else {
+        return;
+    };
     let (server, port) = start_with_names(&public);
     server.connect().check("SET key value", "OK");
     let target = Server::start(&[]);
     let system = ("SSL_CERT_FILE", public.files[0].as_str());
     let configured = ("LARDER_TLS_CA_CERT_FILE", private.files[0].as_str());
-    let [public_dir, private_dir] = [&public, &private].map(|authority| authority.dir.path().display());
+    let [public_dir, private_dir] =
+        [&public, &private].map(|authority| authority.dir.path().display());
     let client = format!("redis-cli --tls -p {port}");
-    let import = format!("import rediss://127.0.0.1:{port} -p {} --cut-over --pause 0", target.port());
+    let import = format!(
+        "import rediss://127.0.0.1:{port} -p {} --cut-over --pause 0",
+        target.port()
+    );
     for (line, variables, is_trusted) in [
         (format!("{client} PING"), &[system][..], true),
-        (format!("{client} --cacert {private_dir}/ca PING"), &[system], false),
+        (
+            format!("{client} --cacert {private_dir}/ca PING"),
+            &[system],
+            false,
+        ),
         (format!("{client} --sni cache.test PING"), &[system], true),
         (format!("{client} --sni other.test PING"), &[system], false),
-        (format!("{client} --cacertdir {private_dir} PING"), &[system], false),
-        (format!("{client} --cacertdir {public_dir} --sni other.test PING"), &[configured], true),
+        (
+            format!("{client} --cacertdir {private_dir} PING"),
+            &[system],
+            false,
+        ),
+        (
+            format!("{client} --cacertdir {public_dir} --sni other.test PING"),
+            &[configured],
+            true,
+        ),
         (format!("{client} PING"), &[system, configured], false),
-        (format!("status --tls -p {port} --cacert {private_dir}/ca"), &[system], false),
+        (
+            format!("status --tls -p {port} --cacert {private_dir}/ca"),
+            &[system],
+            false,
+        ),
         (import.clone(), &[system, configured], false),
-        (format!("{import} --source-cacert {private_dir}/ca"), &[system], false),
-        (format!("{import} --source-cacert {public_dir}/ca"), &[configured], true),
-        (format!("{import} --source-cacert="), &[system, configured], true),
+        (
+            format!("{import} --source-cacert {private_dir}/ca"),
+            &[system],
+            false,
+        ),
+        (
+            format!("{import} --source-cacert {public_dir}/ca"),
+            &[configured],
+            true,
+        ),
+        (
+            format!("{import} --source-cacert="),
+            &[system, configured],
+            true,
+        ),
     ] {
         target.connect().check("FLUSHALL", "OK");
         let finished = larder(&line, variables, b"");
@@ -96,11 +149,21 @@ fn a_named_ca_excludes_those_of_the_system() {
     let own = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
     let log = private.dir.path().join("log");
     let mut command = Command::new(larder_path());
-    command.args(["--port", &own.port().to_string(), "--metrics-port", "0", "--tls-replication", "yes"]);
-    command.args(["--replicaof", "127.0.0.1", &port.to_string(), "--logfile"]).arg(&log);
+    command.args([
+        "--port",
+        &own.port().to_string(),
+        "--metrics-port",
+        "0",
+        "--tls-replication",
+        "yes",
+    ]);
+    command
+        .args(["--replicaof", "127.0.0.1", &port.to_string(), "--logfile"])
+        .arg(&log);
     let _replica = Background::start(command.envs([system, configured]).current_dir(&private.dir));
-    let has_key =
-        || Client::connect(own).is_ok_and(|mut client| client.line("EXISTS key").to_string() == "1");
+    let has_key = || {
+        Client::connect(own).is_ok_and(|mut client| client.line("EXISTS key").to_string() == "1")
+    };
     wait_until("the replica refuses the certificate", || {
         assert!(!has_key());
         std::fs::read_to_string(&log).is_ok_and(|text| text.contains("invalid peer certificate"))
@@ -109,12 +172,21 @@ fn a_named_ca_excludes_those_of_the_system() {
 
 #[test]
 fn a_pipe_reads_replies_while_it_writes_with_tls() {
-    let Some(authority) = Authority::new() else { return };
+    let Some(authority) = Authority::new() else {
+        return;
+    };
     let (_server, port) = start_with_names(&authority);
     let input = format!("*2\r\n$4\r\nECHO\r\n$50000\r\n{}\r\n", "x".repeat(50_000)).repeat(400);
-    let line = format!("redis-cli --tls --cacert {} -p {port} --pipe", authority.files[0]);
+    let line = format!(
+        "redis-cli --tls --cacert {} -p {port} --pipe",
+        authority.files[0]
+    );
     let finished = larder(&line, &[], input.as_bytes());
-    assert!(finished.stdout.ends_with("errors: 0, replies: 400\n"), "{}", finished.all());
+    assert!(
+        finished.stdout.ends_with("errors: 0, replies: 400\n"),
+        "{}",
+        finished.all()
+    );
 }
 
 #[test]
@@ -132,11 +204,20 @@ fn no_text_of_a_server_controls_the_terminal() {
     for tool in ["status", "events", "advise", "top"] {
         lines.extend(["", " --json"].map(|flag| format!("{tool} -p {with_overview}{flag}")));
     }
-    for tool in ["status", "healthcheck", "cluster status", "cli --scan", "redis-cli -a x --bigkeys"] {
+    for tool in [
+        "status",
+        "healthcheck",
+        "cluster status",
+        "cli --scan",
+        "redis-cli -a x --bigkeys",
+    ] {
         lines.push(format!("{tool} -p {with_error}"));
     }
     lines.push(format!("cli -p {with_error} PING"));
-    lines.push(format!("import redis://127.0.0.1:{with_error} -p {}", server.port()));
+    lines.push(format!(
+        "import redis://127.0.0.1:{with_error} -p {}",
+        server.port()
+    ));
     for line in lines {
         let finished = larder(&line, &[], b"");
         let said = finished.all();
@@ -158,21 +239,43 @@ fn the_password_of_the_configuration_goes_only_to_its_server() {
     let elsewhere = format!("connect 127.0.0.1 {other_port}\nPING\n");
     for (line, bind, input, is_sent) in [
         ("redis-cli PING".to_owned(), "127.0.0.1", "", true),
-        ("redis-cli -h localhost PING".to_owned(), "127.0.0.1", "", true),
+        (
+            "redis-cli -h localhost PING".to_owned(),
+            "127.0.0.1",
+            "",
+            true,
+        ),
         ("redis-cli -h 127.0.0.1 PING".to_owned(), "*", "", true),
-        ("redis-cli -h 127.0.0.1 PING".to_owned(), "127.0.0.2", "", false),
+        (
+            "redis-cli -h 127.0.0.1 PING".to_owned(),
+            "127.0.0.2",
+            "",
+            false,
+        ),
         ("status -h 127.0.0.1".to_owned(), "127.0.0.2", "", false),
-        (format!("redis-cli -u redis://127.0.0.1:{port} PING"), "127.0.0.2", "", false),
+        (
+            format!("redis-cli -u redis://127.0.0.1:{port} PING"),
+            "127.0.0.2",
+            "",
+            false,
+        ),
         (format!("redis-cli -p {other_port} PING"), "*", "", false),
         ("redis-cli --user ann PING".to_owned(), "*", "", false),
         ("redis-cli".to_owned(), "*", &elsewhere, true),
     ] {
-        let variables = [("LARDER_REQUIREPASS", "hush"), ("LARDER_PORT", &own_port), ("LARDER_BIND", bind)];
+        let variables = [
+            ("LARDER_REQUIREPASS", "hush"),
+            ("LARDER_PORT", &own_port),
+            ("LARDER_BIND", bind),
+        ];
         let finished = larder(&line, &variables, input.as_bytes());
         let [own, other] =
             [&requests, &other_requests].map(|requests| requests.try_iter().collect::<String>());
         assert!(own.len() + other.len() > 0, "{line}: {}", finished.all());
-        assert!(own.contains("hush") == is_sent && !other.contains("hush"), "{line}: {own}{other}");
+        assert!(
+            own.contains("hush") == is_sent && !other.contains("hush"),
+            "{line}: {own}{other}"
+        );
     }
 }
 
@@ -181,7 +284,11 @@ fn a_script_cannot_redirect_the_password() {
     let server = Server::start(&["--requirepass", "hush"]);
     let (port, requests) = impostor("+OK\r\n".to_owned());
     let script = format!("EVAL \"return redis.error_reply('MOVED 1 127.0.0.1:{port}')\" 0\nPING\n");
-    let finished = larder(&format!("redis-cli -c -a hush -p {}", server.port()), &[], script.as_bytes());
+    let finished = larder(
+        &format!("redis-cli -c -a hush -p {}", server.port()),
+        &[],
+        script.as_bytes(),
+    );
     assert_eq!(requests.try_iter().collect::<String>(), "");
     assert!(
         finished.stdout.starts_with("MOVED") && finished.stdout.ends_with("PONG\n"),

@@ -1,9 +1,9 @@
-//! Redis tools and client libraries with one server: redis-cli, redis-benchmark, redis-py, node-redis and
-//! ioredis.
+//! Redis tools and client libraries with one server: redis-cli, redis-benchmark, redis-py,
+//! node-redis and ioredis.
 //!
-//! They must exit with status 0 and print nothing on standard error. Only the relevant parts of their output
-//! are checked, because figures and layouts may change. `.ci/run` installs these programs; without `CI=true`
-//! a test with a missing program is skipped.
+//! They must exit with status 0 and print nothing on standard error. Only the relevant parts of
+//! their output are checked, because figures and layouts may change. `.ci/run` installs these
+//! programs; without `CI=true` a test with a missing program is skipped.
 
 use std::env;
 use std::fs;
@@ -20,14 +20,20 @@ fn has_cli() -> bool {
 
 fn cli(server: &Server, arguments: &[&str], input: &[u8]) -> Finished {
     let mut command = Command::new("redis-cli");
-    command.args(["-h", "127.0.0.1", "-p", &server.port()]).args(arguments);
+    command
+        .args(["-h", "127.0.0.1", "-p", &server.port()])
+        .args(arguments);
     tool::run(&mut command, input)
 }
 
 /// The output of a run that succeeded without standard error.
 #[track_caller]
 fn clean(what: &str, finished: Finished) -> String {
-    assert!(finished.status.success() && finished.stderr.is_empty(), "{what}: {}", finished.all());
+    assert!(
+        finished.status.success() && finished.stderr.is_empty(),
+        "{what}: {}",
+        finished.all()
+    );
     finished.stdout
 }
 
@@ -63,12 +69,27 @@ fn redis_cli_runs_single_commands() {
     assert_eq!(out(&["-n", "3", "DBSIZE"]), "0\n");
     assert_eq!(out(&["-r", "3", "INCR", "n"]), "2\n3\n4\n");
     assert_eq!(out(&["--csv", "MGET", "k", "none"]), "\"a b\",NULL\n");
-    assert_has("json", &out(&["--json", "CONFIG", "GET", "hz"]), &["{\"hz\":\"10\"}"]);
-    assert_has("info", &out(&["INFO", "server"]), &["redis_version:7.", "tcp_port:"]);
+    assert_has(
+        "json",
+        &out(&["--json", "CONFIG", "GET", "hz"]),
+        &["{\"hz\":\"10\"}"],
+    );
+    assert_has(
+        "info",
+        &out(&["INFO", "server"]),
+        &["redis_version:7.", "tcp_port:"],
+    );
     let failed = cli(&server, &["-e", "INCR", "k"], b"");
     assert!(!failed.status.success());
-    assert_has("error", &failed.all(), &["ERR value is not an integer or out of range"]);
-    let piped = clean("stdin", cli(&server, &["-x", "SET", "from-stdin"], b"value"));
+    assert_has(
+        "error",
+        &failed.all(),
+        &["ERR value is not an integer or out of range"],
+    );
+    let piped = clean(
+        "stdin",
+        cli(&server, &["-x", "SET", "from-stdin"], b"value"),
+    );
     assert_eq!(piped, "OK\n");
 }
 
@@ -82,7 +103,10 @@ fn redis_cli_works_interactively() {
     for protocol in ["-2", "-3"] {
         let shell = format!("redis-cli -h 127.0.0.1 -p {} {protocol}", server.port());
         let mut command = Command::new("script");
-        command.args(["-qec", &shell, "/dev/null"]).env("TERM", "dumb").env("HOME", server.dir());
+        command
+            .args(["-qec", &shell, "/dev/null"])
+            .env("TERM", "dumb")
+            .env("HOME", server.dir());
         let text = clean("shell", tool::run(&mut command, b"PING\nHELP SET\nQUIT\n"));
         assert_has("shell", &text, &["PONG", "summary:", "since:"]);
     }
@@ -103,10 +127,25 @@ fn redis_cli_scans_the_keyspace() {
     keys.dedup();
     assert_eq!(keys.len(), 2000);
     assert_eq!(out(&["--scan", "--pattern", "key:77?"]).lines().count(), 10);
-    assert_has("bigkeys", &out(&["--bigkeys"]), &["Sampled 2000 keys in the keyspace!", "2000 strings"]);
-    assert_has("memkeys", &out(&["--memkeys"]), &["Sampled 2000 keys in the keyspace!"]);
-    assert_eq!(out(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]), "OK\n");
-    assert_has("hotkeys", &out(&["--hotkeys"]), &["Sampled 2000 keys in the keyspace!"]);
+    assert_has(
+        "bigkeys",
+        &out(&["--bigkeys"]),
+        &["Sampled 2000 keys in the keyspace!", "2000 strings"],
+    );
+    assert_has(
+        "memkeys",
+        &out(&["--memkeys"]),
+        &["Sampled 2000 keys in the keyspace!"],
+    );
+    assert_eq!(
+        out(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]),
+        "OK\n"
+    );
+    assert_has(
+        "hotkeys",
+        &out(&["--hotkeys"]),
+        &["Sampled 2000 keys in the keyspace!"],
+    );
 }
 
 #[test]
@@ -136,7 +175,9 @@ impl Display {
         let output = NamedTempFile::new().expect("a file");
         // Output to a file would otherwise stay in the program's buffer.
         let mut command = Command::new("stdbuf");
-        command.args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &server.port()]).args(arguments);
+        command
+            .args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &server.port()])
+            .args(arguments);
         let _process = Background::start(command.stdout(output.reopen().expect("the file")));
         Self { output, _process }
     }
@@ -160,7 +201,10 @@ fn redis_cli_shows_statistics() {
     let statistics = Display::start(&server, &["-i", "0.1", "--stat"]);
     statistics.wait_for(&["keys", "100 "]);
     let latency = clean("latency", cli(&server, &["-i", "0.5", "--latency"], b""));
-    let figures: Vec<f64> = latency.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    let figures: Vec<f64> = latency
+        .split_whitespace()
+        .filter_map(|word| word.parse().ok())
+        .collect();
     assert!(figures.len() >= 4, "latency: {latency}");
 }
 
@@ -182,19 +226,43 @@ fn redis_benchmark_ends_without_error_or_warning() {
         return;
     }
     let server = Server::start(&[]);
-    let common = ["-h", "127.0.0.1", "-p", &server.port(), "-n", "20000", "-q", "--csv"];
+    let common = [
+        "-h",
+        "127.0.0.1",
+        "-p",
+        &server.port(),
+        "-n",
+        "20000",
+        "-q",
+        "--csv",
+    ];
     for options in [
         vec!["-t", "ping,set,get,incr,mset", "-P", "16"],
         vec!["-t", "set,get", "--threads", "2", "-P", "16", "-r", "1000"],
         vec!["-t", "set,get", "-3", "-d", "1000"],
-        vec!["-r", "1000", "-P", "4", "setrange", "k:__rand_int__", "3", "abc"],
+        vec![
+            "-r",
+            "1000",
+            "-P",
+            "4",
+            "setrange",
+            "k:__rand_int__",
+            "3",
+            "abc",
+        ],
     ] {
         let mut command = Command::new("redis-benchmark");
         command.args(common).args(&options);
         let text = clean(&options.join(" "), tool::run(&mut command, b""));
         assert!(!text.to_lowercase().contains("warn"), "{options:?}: {text}");
-        assert!(!text.to_lowercase().contains("error"), "{options:?}: {text}");
-        let rates = text.lines().filter(|line| line.starts_with('"') && !line.contains("\"rps\"")).count();
+        assert!(
+            !text.to_lowercase().contains("error"),
+            "{options:?}: {text}"
+        );
+        let rates = text
+            .lines()
+            .filter(|line| line.starts_with('"') && !line.contains("\"rps\""))
+            .count();
         assert!(rates >= 1, "{options:?}: {text}");
     }
 }
@@ -207,7 +275,10 @@ fn redis_py_works() {
     }
     let server = Server::start(&[]);
     for script in ["redis_py.py", "redis_py_events.py"] {
-        let script = format!("{}/tests/server/clients/{script}", env!("CARGO_MANIFEST_DIR"));
+        let script = format!(
+            "{}/tests/server/clients/{script}",
+            env!("CARGO_MANIFEST_DIR")
+        );
         for protocol in ["2", "3"] {
             let mut command = Command::new(&python);
             command.args([&script, &server.port(), protocol]);
@@ -223,7 +294,10 @@ fn node_redis_and_ioredis_work() {
         return;
     }
     let server = Server::start(&[]);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/clients/node_events.js");
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/server/clients/node_events.js"
+    );
     for (client, protocol) in [("redis", "2"), ("redis", "3"), ("ioredis", "2")] {
         let mut command = Command::new("node");
         command.args([script, client, &server.port(), protocol]);

@@ -1,4 +1,5 @@
-//! Parameters from the file, the environment, flags and CONFIG SET, with their precedence and error messages.
+//! Parameters from the file, the environment, flags and CONFIG SET, with their precedence and error
+//! messages.
 
 use std::ffi::OsString;
 use std::fs;
@@ -42,9 +43,8 @@ fn other_value(param: &Param) -> String {
         "cluster-announce-hostname" => "cache-0.cache",
         "cluster-announce-external-host" => "cache.example.net",
         "dir" => "/var/lib/larder",
-        "dbfilename" | "masteruser" | "aclfile" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
-            "other"
-        }
+        "dbfilename" | "masteruser" | "aclfile" | "tls-cert-file" | "tls-key-file"
+        | "tls-ca-cert-file" => "other",
         // The start reads these files.
         name if name.ends_with("-file") => "LICENSE",
         "user" => "ann on nopass",
@@ -62,32 +62,44 @@ fn other_value(param: &Param) -> String {
     match (param.kind, param.default) {
         (ValueKind::Integer { max, .. }, default) => {
             let default: i64 = default.parse().expect("an integer");
-            let other = if default == max { default - 1 } else { default + 1 };
+            let other = if default == max {
+                default - 1
+            } else {
+                default + 1
+            };
             other.to_string()
         }
         (ValueKind::Memory { .. }, _) => String::from("3145728"),
         (ValueKind::Only { value, .. }, _) => String::from(value),
         (ValueKind::Typed, "yes") => String::from("no"),
         (ValueKind::Typed, "no") => String::from("yes"),
-        (ValueKind::Typed, default) => panic!("{}: give a value other than {default:?}", param.name),
+        (ValueKind::Typed, default) => {
+            panic!("{}: give a value other than {default:?}", param.name)
+        }
     }
 }
 
 fn words(list: &[&str]) -> impl Iterator<Item = OsString> {
-    let list: Vec<OsString> =
-        std::iter::once("larder").chain(list.iter().copied()).map(OsString::from).collect();
+    let list: Vec<OsString> = std::iter::once("larder")
+        .chain(list.iter().copied())
+        .map(OsString::from)
+        .collect();
     list.into_iter()
 }
 
 fn variables(list: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)> {
-    let list: Vec<(OsString, OsString)> =
-        list.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    let list: Vec<(OsString, OsString)> = list
+        .iter()
+        .map(|&(name, value)| (name.into(), value.into()))
+        .collect();
     list.into_iter()
 }
 
 /// The configuration that results from these arguments and variables.
 pub fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStore, String> {
-    match cli::parse(words(arguments), variables(environment)).map_err(|error| format!("{error:#}"))? {
+    match cli::parse(words(arguments), variables(environment))
+        .map_err(|error| format!("{error:#}"))?
+    {
         Invocation::Serve(store) => Ok(*store),
         _ => panic!("{arguments:?} does not serve"),
     }
@@ -96,7 +108,9 @@ pub fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Config
 pub fn value(store: &ConfigStore, name: &str) -> String {
     let mut found = store.get(&[name.as_bytes()]);
     assert_eq!(found.len(), 1, "CONFIG GET {name}");
-    let secret = PARAMS.iter().find(|param| param.name == name && param.secret);
+    let secret = PARAMS
+        .iter()
+        .find(|param| param.name == name && param.secret);
     secret.map_or(found.remove(0).1, |param| param.print(&store.load()))
 }
 
@@ -137,7 +151,10 @@ fn every_parameter_works_in_all_sources() {
         assert_eq!(set.is_ok(), param.mutable, "CONFIG SET {name}: {set:?}");
         if param.mutable {
             // At the start, `save` also chooses a `dir`.
-            let expected = Config { dir: String::new(), ..Config::clone(&by_flag.load()) };
+            let expected = Config {
+                dir: String::new(),
+                ..Config::clone(&by_flag.load())
+            };
             assert_eq!(*by_set.load(), expected, "CONFIG SET {name}");
         }
     }
@@ -146,9 +163,14 @@ fn every_parameter_works_in_all_sources() {
 #[test]
 fn config_set_accepts_the_output_of_config_get() {
     let store = ConfigStore::new(Config::default(), None);
-    for param in PARAMS.iter().filter(|param| param.mutable && param.name != "maxmemory") {
+    for param in PARAMS
+        .iter()
+        .filter(|param| param.mutable && param.name != "maxmemory")
+    {
         let shown = value(&store, param.name);
-        store.set(&[(param.name.as_bytes(), shown.as_bytes())]).expect(param.name);
+        store
+            .set(&[(param.name.as_bytes(), shown.as_bytes())])
+            .expect(param.name);
     }
     assert_eq!(*store.load(), Config::default());
 }
@@ -159,7 +181,11 @@ fn flags_override_environment_file_and_default() {
     let path = folder.path().join("larder.toml");
     fs::write(&path, "hz = 20\ntimeout = 21\nmaxclients = 22\n").expect("a file");
     let path = path.to_str().expect("UTF-8");
-    let environment = [("LARDER_HZ", "30"), ("LARDER_TIMEOUT", "31"), ("LARDER_CONFIG", path)];
+    let environment = [
+        ("LARDER_HZ", "30"),
+        ("LARDER_TIMEOUT", "31"),
+        ("LARDER_CONFIG", path),
+    ];
     let store = served(&["--hz", "40"], &environment).expect("three sources");
     let all = ["hz", "timeout", "maxclients", "databases"].map(|name| value(&store, name));
     assert_eq!(all, ["40", "31", "22", "16"]);
@@ -179,7 +205,10 @@ fn flags_work_as_in_redis_server() {
         ("maxmemory", "67108864"),
         ("bind", "127.0.0.1 -::1"),
         ("slowlog-log-slower-than", "-1"),
-        ("client-output-buffer-limit", "normal 1 2 3 slave 7 8 9 pubsub 4 5 6"),
+        (
+            "client-output-buffer-limit",
+            "normal 1 2 3 slave 7 8 9 pubsub 4 5 6",
+        ),
         ("hz", "50"),
         ("hash-max-listpack-entries", "9"),
         ("save", ""),
@@ -196,10 +225,16 @@ fn the_sample_configuration_is_up_to_date() {
     assert!(printed.status.success());
     let kept = fs::read_to_string("config/larder.toml").expect("config/larder.toml");
     let printed = String::from_utf8(printed.stdout).expect("UTF-8");
-    assert!(printed == kept, "run: cargo run -- --print-config > config/larder.toml");
+    assert!(
+        printed == kept,
+        "run: cargo run -- --print-config > config/larder.toml"
+    );
     let settings = file::parse("larder.toml", &kept).expect("our own file");
     let startup = sources::configure(&settings, Dialect::Larder).expect("our own values");
-    assert_eq!((startup.config, startup.without_effect), (Config::default(), None));
+    assert_eq!(
+        (startup.config, startup.without_effect),
+        (Config::default(), None)
+    );
     let checked = larder(&["--check-config", "config/larder.toml"]);
     assert!(checked.status.success());
 }
@@ -208,7 +243,11 @@ fn the_sample_configuration_is_up_to_date() {
 fn errors_are_one_line_with_exit_status_one() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("wrong.toml");
-    fs::write(&path, "# first\nhz = 10\nmaxmemory-polcy = \"allkeys-lru\"\n").expect("a file");
+    fs::write(
+        &path,
+        "# first\nhz = 10\nmaxmemory-polcy = \"allkeys-lru\"\n",
+    )
+    .expect("a file");
     let wrong = path.to_str().expect("UTF-8");
     let cases: [(&[&str], &str); 17] = [
         (
@@ -216,20 +255,53 @@ fn errors_are_one_line_with_exit_status_one() {
             "wrong.toml:3: unknown parameter 'maxmemory-polcy'; did you mean 'maxmemory-policy'?",
         ),
         (&[wrong], "wrong.toml:3: unknown parameter"),
-        (&["--config", wrong, "--port", "1"], "wrong.toml:3: unknown parameter"),
-        (&["--prot", "1"], "--prot: unknown parameter 'prot'; did you mean 'port'?"),
-        (&["--port", "x"], "--port: expected an integer from 0 to 65535, got 'x'"),
-        (&["--port"], "--port: missing value; expected an integer from 0 to 65535"),
-        (&["--maxmemory", "1x"], "--maxmemory: expected `auto`, a memory size"),
+        (
+            &["--config", wrong, "--port", "1"],
+            "wrong.toml:3: unknown parameter",
+        ),
+        (
+            &["--prot", "1"],
+            "--prot: unknown parameter 'prot'; did you mean 'port'?",
+        ),
+        (
+            &["--port", "x"],
+            "--port: expected an integer from 0 to 65535, got 'x'",
+        ),
+        (
+            &["--port"],
+            "--port: missing value; expected an integer from 0 to 65535",
+        ),
+        (
+            &["--maxmemory", "1x"],
+            "--maxmemory: expected `auto`, a memory size",
+        ),
         (&["--requirepass"], "--requirepass: missing value"),
-        (&["/nonexistent.toml"], "cannot read the configuration file /nonexistent.toml"),
+        (
+            &["/nonexistent.toml"],
+            "cannot read the configuration file /nonexistent.toml",
+        ),
         (&["--hz", "5", "6"], "--hz: expected one value, got 2"),
-        (&["stauts"], "unknown command 'stauts'; did you mean 'status'?"),
-        (&["ping", "-p", "1"], "unknown command 'ping'; use `larder cli PING`"),
-        (&["version"], "unknown command 'version'; use `larder --version`"),
+        (
+            &["stauts"],
+            "unknown command 'stauts'; did you mean 'status'?",
+        ),
+        (
+            &["ping", "-p", "1"],
+            "unknown command 'ping'; use `larder cli PING`",
+        ),
+        (
+            &["version"],
+            "unknown command 'version'; use `larder --version`",
+        ),
         (&["--print-config", "status"], "status"),
-        (&["import", "127.0.0.1:6379"], "write it as redis://host:port"),
-        (&["cluster", "drain"], "were not provided: <NODE>; see `larder help cluster`"),
+        (
+            &["import", "127.0.0.1:6379"],
+            "write it as redis://host:port",
+        ),
+        (
+            &["cluster", "drain"],
+            "were not provided: <NODE>; see `larder help cluster`",
+        ),
         (&["-q"], "unexpected argument '-q'"),
     ];
     for (arguments, expected) in cases {
@@ -241,13 +313,16 @@ fn errors_are_one_line_with_exit_status_one() {
         assert!(output.stdout.is_empty());
     }
     let why = served(&[], &[("LARDER_DATABASES", "0")]).expect_err("out of range");
-    assert_eq!(why, "LARDER_DATABASES: expected an integer from 1 to 16, got '0'");
+    assert_eq!(
+        why,
+        "LARDER_DATABASES: expected an integer from 1 to 16, got '0'"
+    );
 }
 
 #[test]
 fn a_wrong_password_value_is_never_shown() {
-    let why =
-        served(&[], &[("LARDER_REQUIREPASS", "hush")]).map(|store| format!("{:?} {:?}", store, store.load()));
+    let why = served(&[], &[("LARDER_REQUIREPASS", "hush")])
+        .map(|store| format!("{:?} {:?}", store, store.load()));
     assert!(!why.expect("a password").contains("hush"));
 }
 
@@ -261,11 +336,22 @@ fn help_lists_every_flag() {
     let text = printed("--help");
     let all = printed("--help-all");
     for param in PARAMS {
-        assert_eq!(all.contains(&format!("--{} ", param.name)), param.listed, "{}", param.name);
+        assert_eq!(
+            all.contains(&format!("--{} ", param.name)),
+            param.listed,
+            "{}",
+            param.name
+        );
     }
     assert_eq!(text, printed("-h"));
-    assert!(text.lines().count() <= 64 && text.contains("--help-all"), "{text}");
-    assert!(text.contains("--maxmemory ") && !text.contains("No effect"), "{text}");
+    assert!(
+        text.lines().count() <= 64 && text.contains("--help-all"),
+        "{text}"
+    );
+    assert!(
+        text.contains("--maxmemory ") && !text.contains("No effect"),
+        "{text}"
+    );
     assert!(!all.contains("--print-parameters"), "{all}");
 }
 
@@ -273,7 +359,11 @@ fn help_lists_every_flag() {
 fn each_subcommand_has_its_help_its_completions_and_its_part_of_the_manual() {
     let printed = |words: &[&str]| {
         let output = larder(words);
-        assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{words:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let manual = printed(&["man"]);
@@ -282,11 +372,23 @@ fn each_subcommand_has_its_help_its_completions_and_its_part_of_the_manual() {
     while let Some((path, command)) = commands.pop() {
         let words: Vec<&str> = path.iter().map(String::as_str).collect();
         let name = [&["larder"], &words[..]].concat().join(" ");
-        assert!(printed(&[&words[..], &["--help"]].concat()).contains(&format!("Usage: {name}")), "{name}");
-        assert!(command.has_subcommands() || manual.contains(&format!(".SS \"{name}\"")), "{name}");
+        assert!(
+            printed(&[&words[..], &["--help"]].concat()).contains(&format!("Usage: {name}")),
+            "{name}"
+        );
+        assert!(
+            command.has_subcommands() || manual.contains(&format!(".SS \"{name}\"")),
+            "{name}"
+        );
         for below in command.get_subcommands() {
-            assert!(completions.contains(&format!(",{})", below.get_name())), "{name}");
-            commands.push(([&path[..], &[below.get_name().to_owned()]].concat(), below.clone()));
+            assert!(
+                completions.contains(&format!(",{})", below.get_name())),
+                "{name}"
+            );
+            commands.push((
+                [&path[..], &[below.get_name().to_owned()]].concat(),
+                below.clone(),
+            ));
         }
     }
     assert!(manual.contains("maxmemory\\-policy") && completions.contains("--maxmemory-policy"));
@@ -298,11 +400,25 @@ fn config_set_loglevel_changes_the_running_log() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("log");
     let path = path.to_str().expect("UTF-8");
-    let store =
-        served(&["--loglevel", "warning", "--logformat", "json", "--logfile", path], &[]).expect("flags");
+    let store = served(
+        &[
+            "--loglevel",
+            "warning",
+            "--logformat",
+            "json",
+            "--logfile",
+            path,
+        ],
+        &[],
+    )
+    .expect("flags");
     let log = logging::start(&store.load()).expect("a log");
     store.on_change(log.listener());
-    let level = |name: &str| store.set(&[(b"loglevel", name.as_bytes())]).expect("a level");
+    let level = |name: &str| {
+        store
+            .set(&[(b"loglevel", name.as_bytes())])
+            .expect("a level")
+    };
     tracing::info!("first");
     level("notice");
     tracing::info!(number = 2, "second");
@@ -311,19 +427,31 @@ fn config_set_loglevel_changes_the_running_log() {
     level("debug");
     tracing::trace!("fourth");
     let text = fs::read_to_string(path).expect("lines");
-    // The log is that of the whole process, so the embedded servers of other tests write to it, too.
-    let messages = ["first", "second", "third", "fourth"].map(|word| format!("\"message\":\"{word}\""));
+    // The log is that of the whole process, so the embedded servers of other tests write to it,
+    // too.
+    let messages =
+        ["first", "second", "third", "fourth"].map(|word| format!("\"message\":\"{word}\""));
     let is_own = |line: &&str| messages.iter().any(|message| line.contains(message));
     let lines: Vec<&str> = text.lines().filter(is_own).collect();
     assert_eq!(lines.len(), 2, "{text}");
-    assert!(lines[0].contains("\"message\":\"second\",\"number\":2"), "{text}");
-    assert!(lines[1].contains("\"level\":\"TRACE\"") && lines[1].contains("fourth"), "{text}");
+    assert!(
+        lines[0].contains("\"message\":\"second\",\"number\":2"),
+        "{text}"
+    );
+    assert!(
+        lines[1].contains("\"level\":\"TRACE\"") && lines[1].contains("fourth"),
+        "{text}"
+    );
 }
 
 #[test]
 fn ping_and_healthcheck_return_an_exit_status() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
-    let port = listener.local_addr().expect("an address").port().to_string();
+    let port = listener
+        .local_addr()
+        .expect("an address")
+        .port()
+        .to_string();
     let server = std::thread::spawn(move || {
         for _ in 0..2 {
             let (mut stream, _) = listener.accept().expect("a client");
@@ -335,12 +463,18 @@ fn ping_and_healthcheck_return_an_exit_status() {
         }
     });
     let pong = larder(&["cli", "-h", "127.0.0.1", "-p", &port, "PING"]);
-    assert_eq!((pong.status.code(), pong.stdout.as_slice()), (Some(0), b"PONG\n".as_slice()));
+    assert_eq!(
+        (pong.status.code(), pong.stdout.as_slice()),
+        (Some(0), b"PONG\n".as_slice())
+    );
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("larder.toml");
     fs::write(&path, format!("port = {port}\nmetrics-port = 0\n")).expect("a file");
     let healthy = larder(&["healthcheck", "--config", path.to_str().expect("UTF-8")]);
-    assert_eq!((healthy.status.code(), healthy.stdout.as_slice()), (Some(0), b"".as_slice()));
+    assert_eq!(
+        (healthy.status.code(), healthy.stdout.as_slice()),
+        (Some(0), b"".as_slice())
+    );
     server.join().expect("two clients");
     let gone = larder(&["healthcheck", "--port", &port]);
     assert_eq!(gone.status.code(), Some(1));

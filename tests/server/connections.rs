@@ -1,5 +1,5 @@
-//! Limits of connections: clients that do not read, send partial requests, are too many, idle, killed or
-//! paused. Each one may use only bounded memory and must not affect other clients.
+//! Limits of connections: clients that do not read, send partial requests, are too many, idle,
+//! killed or paused. Each one may use only bounded memory and must not affect other clients.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -13,8 +13,8 @@ use support::program::larder_path;
 use support::server::{Server, wait_until};
 use support::tool;
 
-/// The value of `client-output-high-watermark` in these tests. With more unsent bytes, the server executes no
-/// further commands of the client.
+/// The value of `client-output-high-watermark` in these tests. With more unsent bytes, the server
+/// executes no further commands of the client.
 const OUTPUT_PAUSE: usize = 1 << 20;
 
 /// The client id of a connection.
@@ -25,7 +25,9 @@ fn id_of(client: &mut Client) -> i64 {
 /// A field of client `id` in CLIENT LIST; `None` if it is disconnected.
 fn field(observer: &mut Client, id: i64, name: &str) -> Option<String> {
     let line = observer.line(&format!("CLIENT LIST ID {id}")).text();
-    let value = line.split_whitespace().find_map(|pair| pair.strip_prefix(&format!("{name}=")))?;
+    let value = line
+        .split_whitespace()
+        .find_map(|pair| pair.strip_prefix(&format!("{name}=")))?;
     Some(value.to_owned())
 }
 
@@ -36,7 +38,9 @@ fn number(observer: &mut Client, id: i64, name: &str) -> usize {
 
 /// A client that sent `count` GETs for a value of `size` bytes and reads no reply.
 fn client_without_reading(server: &Server, count: usize, size: usize) -> (Client, i64) {
-    server.connect().cmd(&[b"SET".as_slice(), b"big", &vec![b'v'; size]]);
+    server
+        .connect()
+        .cmd(&[b"SET".as_slice(), b"big", &vec![b'v'; size]]);
     let mut client = server.connect();
     let id = id_of(&mut client);
     client.send_raw(&encode(&["GET", "big"]).repeat(count));
@@ -59,7 +63,9 @@ fn unread_replies_use_bounded_memory_and_are_never_lost() {
     let server = Server::start(&["--threads", "1", "--client-output-high-watermark", "1mb"]);
     let (mut deaf, id) = client_without_reading(&server, COUNT, SIZE);
     let mut observer = server.connect();
-    wait_until("replies accumulate", || number(&mut observer, id, "omem") > OUTPUT_PAUSE);
+    wait_until("replies accumulate", || {
+        number(&mut observer, id, "omem") > OUTPUT_PAUSE
+    });
     for _ in 0..200 {
         // The limit may be exceeded by one reply and by the waiting requests.
         assert!(number(&mut observer, id, "omem") <= OUTPUT_PAUSE + 2 * SIZE);
@@ -71,7 +77,9 @@ fn unread_replies_use_bounded_memory_and_are_never_lost() {
         assert!(matches!(deaf.reply(), Frame::Bulk(value) if value.len() == SIZE));
     }
     deaf.check("PING", "PONG");
-    wait_until("the buffers are released", || number(&mut observer, id, "tot-mem") < 64 << 10);
+    wait_until("the buffers are released", || {
+        number(&mut observer, id, "tot-mem") < 64 << 10
+    });
 }
 
 #[test]
@@ -79,9 +87,13 @@ fn a_client_that_does_not_read_can_be_killed() {
     let server = Server::start(&["--threads", "1"]);
     let (deaf, id) = client_without_reading(&server, 20_000, 10_000);
     let mut observer = server.connect();
-    wait_until("replies accumulate", || number(&mut observer, id, "omem") > 0);
+    wait_until("replies accumulate", || {
+        number(&mut observer, id, "omem") > 0
+    });
     observer.check(&format!("CLIENT KILL ID {id}"), "1");
-    wait_until("the client is disconnected", || field(&mut observer, id, "id").is_none());
+    wait_until("the client is disconnected", || {
+        field(&mut observer, id, "id").is_none()
+    });
     assert!(is_cut_off(deaf));
 }
 
@@ -91,7 +103,9 @@ fn the_output_buffer_limit_disconnects_clients() {
     let server = Server::start(&["--client-output-buffer-limit", limits]);
     let (deaf, id) = client_without_reading(&server, 1, 64 << 20);
     let mut observer = server.connect();
-    wait_until("the client is disconnected", || field(&mut observer, id, "id").is_none());
+    wait_until("the client is disconnected", || {
+        field(&mut observer, id, "id").is_none()
+    });
     assert!(is_cut_off(deaf));
     observer.check("STRLEN big", &(64 << 20).to_string());
 }
@@ -103,11 +117,15 @@ fn partial_requests_reserve_no_memory_and_delay_no_other_client() {
     let mut slow = server.connect();
     let id = id_of(&mut slow);
     slow.send_raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$500000000\r\nabc");
-    wait_until("the half has come", || number(&mut observer, id, "qbuf") > 0);
+    wait_until("the half has come", || {
+        number(&mut observer, id, "qbuf") > 0
+    });
     assert!(number(&mut observer, id, "tot-mem") < 256 << 10);
     observer.check("SET other x", "OK");
     drop(slow);
-    wait_until("the client is disconnected", || field(&mut observer, id, "id").is_none());
+    wait_until("the client is disconnected", || {
+        field(&mut observer, id, "id").is_none()
+    });
     observer.check("STRLEN k", "0");
 }
 
@@ -120,7 +138,9 @@ fn a_command_runs_once_it_is_complete() {
     let request = encode(&["APPEND", "k", "0123456789"]);
     for cut in 1..request.len() {
         client.send_raw(&request[..cut]);
-        wait_until("the first part has come", || number(&mut observer, id, "qbuf") == cut);
+        wait_until("the first part has come", || {
+            number(&mut observer, id, "qbuf") == cut
+        });
         client.send_raw(&request[cut..]);
         assert_eq!(client.reply().integer(), 10 * cut as i64);
     }
@@ -140,7 +160,13 @@ fn the_query_buffer_limit_disconnects_clients() {
     assert!(client.is_closed_by_server());
     server.connect().check("STRLEN k", "0");
     let mut client = server.connect();
-    client.send_raw(&[b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000000\r\n".as_slice(), &[b'x'; 1 << 20]].concat());
+    client.send_raw(
+        &[
+            b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000000\r\n".as_slice(),
+            &[b'x'; 1 << 20],
+        ]
+        .concat(),
+    );
     assert_eq!(
         client.receive().to_string(),
         "-ERR Protocol error: unprocessed requests exceed the maximum size (client-query-buffer-limit)"
@@ -166,14 +192,23 @@ fn clients_above_maxclients_are_rejected() {
     let server = Server::start(&["--maxclients", "3"]);
     let mut observer = server.connect();
     // The connection that waited for the server's start may still be open.
-    wait_until("alone", || observer.line("CLIENT LIST").text().lines().count() == 1);
+    wait_until("alone", || {
+        observer.line("CLIENT LIST").text().lines().count() == 1
+    });
     let others = [server.connect(), server.connect()];
-    wait_until("all clients are connected", || observer.line("CLIENT LIST").text().lines().count() == 3);
+    wait_until("all clients are connected", || {
+        observer.line("CLIENT LIST").text().lines().count() == 3
+    });
     let mut fourth = server.connect();
-    assert_eq!(fourth.receive().to_string(), "-ERR max number of clients reached");
+    assert_eq!(
+        fourth.receive().to_string(),
+        "-ERR max number of clients reached"
+    );
     assert!(fourth.is_closed_by_server());
     drop(others);
-    wait_until("there is room", || observer.line("CLIENT LIST").text().lines().count() == 1);
+    wait_until("there is room", || {
+        observer.line("CLIENT LIST").text().lines().count() == 1
+    });
     server.connect().check("PING", "PONG");
 }
 
@@ -191,10 +226,19 @@ fn maxclients_follows_the_limit_of_open_files() {
         "-ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is not able to \
          handle the specified number of clients, try with 28",
     );
-    wait_until("alone", || observer.line("CLIENT LIST").text().lines().count() == 1);
+    wait_until("alone", || {
+        observer.line("CLIENT LIST").text().lines().count() == 1
+    });
     let mut others: Vec<Client> = (0..27).map(|_| server.connect()).collect();
-    assert!(others.iter_mut().all(|client| client.line("PING").text() == "PONG"));
-    assert_eq!(server.connect().receive().to_string(), "-ERR max number of clients reached");
+    assert!(
+        others
+            .iter_mut()
+            .all(|client| client.line("PING").text() == "PONG")
+    );
+    assert_eq!(
+        server.connect().receive().to_string(),
+        "-ERR max number of clients reached"
+    );
     observer.check("CONFIG SET maxclients 20", "OK");
     observer.check("CONFIG SET maxclients 28", "OK");
 }
@@ -215,7 +259,8 @@ fn idle_clients_are_disconnected_except_monitors() {
 #[test]
 fn busy_clients_are_not_idle() {
     fn advance(control: &mut Client, ms: u64) {
-        // The server notices activity when it looks at a client, which it would otherwise do once a second.
+        // The server notices activity when it looks at a client, which it would otherwise do once a
+        // second.
         control.line("CLIENT LIST");
         control.advance_clock(ms);
     }
@@ -226,10 +271,16 @@ fn busy_clients_are_not_idle() {
     let mut reader = server.connect();
     let reader_id = reader.line("CLIENT ID").integer();
     reader.send_line("XREAD BLOCK 0 STREAMS stream $");
-    wait_until("both clients wait", || control.line("INFO clients").text().contains("blocked_clients:2"));
+    wait_until("both clients wait", || {
+        control
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:2")
+    });
     let mut uploader = server.connect();
     uploader.send_raw(b"*2\r\n$4\r\nECHO\r\n$6\r\n");
-    // Each step takes a second. The end of an idle client shows that the server has checked all clients.
+    // Each step takes a second. The end of an idle client shows that the server has checked all
+    // clients.
     let mut idle = Vec::new();
     for _ in 0..6 {
         idle.push(server.connect());
@@ -267,16 +318,25 @@ fn client_kill_supports_every_filter() {
     killer.check(&format!("CLIENT KILL {address}"), "-ERR No such client");
 
     let (mut one, id) = victim(&server);
-    killer.check(&format!("CLIENT KILL ID {id} USER default MAXAGE 100000"), "0");
+    killer.check(
+        &format!("CLIENT KILL ID {id} USER default MAXAGE 100000"),
+        "0",
+    );
     killer.check(&format!("CLIENT KILL ID {id} TYPE pubsub"), "0");
-    killer.check(&format!("CLIENT KILL ID {id} LADDR {} TYPE normal", server.address()), "1");
+    killer.check(
+        &format!("CLIENT KILL ID {id} LADDR {} TYPE normal", server.address()),
+        "1",
+    );
     assert!(one.is_closed_by_server());
 
     let mut many: Vec<Client> = (0..20).map(|_| server.connect()).collect();
     for client in &mut many {
         client.check("PING", "PONG");
     }
-    assert_eq!(killer.line("CLIENT KILL TYPE normal SKIPME yes").integer(), 20);
+    assert_eq!(
+        killer.line("CLIENT KILL TYPE normal SKIPME yes").integer(),
+        20
+    );
     assert!(many.iter_mut().all(Client::is_closed_by_server));
     killer.check("CLIENT KILL TYPE normal SKIPME no", "1");
     assert!(killer.is_closed_by_server());
@@ -296,11 +356,16 @@ fn monitors_see_no_passwords_and_no_admin_commands() {
     client.check_all("MULTI => OK\nINCR n => QUEUED\nEXEC => [1]");
     client.line("GET k");
     let mut seen = Vec::new();
-    while seen.last().is_none_or(|line: &String| !line.ends_with("\"GET\" \"k\"")) {
+    while seen
+        .last()
+        .is_none_or(|line: &String| !line.ends_with("\"GET\" \"k\""))
+    {
         seen.push(monitor.receive().text());
     }
-    let bodies: Vec<&str> =
-        seen.iter().filter_map(|line| line.split_once("] ").map(|(_, body)| body)).collect();
+    let bodies: Vec<&str> = seen
+        .iter()
+        .filter_map(|line| line.split_once("] ").map(|(_, body)| body))
+        .collect();
     assert_eq!(
         bodies,
         [
@@ -315,7 +380,11 @@ fn monitors_see_no_passwords_and_no_admin_commands() {
         ]
     );
     let (time, rest) = seen[1].split_once(' ').expect("a time");
-    assert!(time.split_once('.').is_some_and(|(s, us)| s.parse::<u64>().is_ok() && us.len() == 6), "{time}");
+    assert!(
+        time.split_once('.')
+            .is_some_and(|(s, us)| s.parse::<u64>().is_ok() && us.len() == 6),
+        "{time}"
+    );
     assert!(rest.starts_with("[3 127.0.0.1:"), "{rest}");
     monitor.check("RESET", "RESET");
     client.line("GET k");
@@ -343,13 +412,24 @@ fn a_monitor_that_does_not_read_is_disconnected() {
 
 #[test]
 fn a_disconnected_client_executes_no_further_command() {
-    let server = Server::start(&["--threads", "1", "--client-output-buffer-limit", "normal 100kb 0 0"]);
+    let server = Server::start(&[
+        "--threads",
+        "1",
+        "--client-output-buffer-limit",
+        "normal 100kb 0 0",
+    ]);
     let mut observer = server.connect();
     let value = "v".repeat(60_000);
     observer.check(&format!("SET big {value}"), "OK");
     let mut greedy = server.connect();
     let id = id_of(&mut greedy);
-    greedy.send_raw(&[encode(&["GET", "big"]).repeat(3), encode(&["SET", "after", "1"])].concat());
+    greedy.send_raw(
+        &[
+            encode(&["GET", "big"]).repeat(3),
+            encode(&["SET", "after", "1"]),
+        ]
+        .concat(),
+    );
     assert!(greedy.is_closed_by_server(), "without a reply");
     assert!(field(&mut observer, id, "id").is_none());
     observer.check("EXISTS after", "0");
@@ -406,7 +486,9 @@ fn a_pause_times_out_and_does_not_keep_killed_clients() {
         field(&mut admin, id, "flags").is_some_and(|flags| flags.contains('b'))
     });
     drop(leaving);
-    wait_until("the client is disconnected", || field(&mut admin, id, "id").is_none());
+    wait_until("the client is disconnected", || {
+        field(&mut admin, id, "id").is_none()
+    });
     admin.check("CLIENT UNPAUSE", "OK");
     admin.check("GET k", "nil");
     admin.check("CLIENT PAUSE 50", "OK");
@@ -426,9 +508,9 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
         }
         let removed = |client: &mut Client| {
             let text = client.line("INFO stats").text();
-            let removed = text
-                .lines()
-                .filter(|line| line.starts_with("expired_keys:") || line.starts_with("evicted_keys:"));
+            let removed = text.lines().filter(|line| {
+                line.starts_with("expired_keys:") || line.starts_with("evicted_keys:")
+            });
             removed.map(str::to_owned).collect::<Vec<_>>()
         };
         let before = removed(&mut admin);
@@ -436,7 +518,10 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
         let script = [
             "MULTI".to_owned(),
             // Other threads would evict as soon as `maxmemory` is lower, so the pause comes first.
-            format!("CLIENT PAUSE {} {kind}", if kind == "WRITE" { 1_000_000 } else { 1_500 }),
+            format!(
+                "CLIENT PAUSE {} {kind}",
+                if kind == "WRITE" { 1_000_000 } else { 1_500 }
+            ),
             "SET soon v PX 1".to_owned(),
             "SET later v PX 400".to_owned(),
             "CONFIG SET maxmemory 1mb".to_owned(),
@@ -445,9 +530,14 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
         for line in &script {
             admin.line(line);
         }
-        assert_eq!(admin.line("EXEC").items().last().map(Frame::text), Some("v".to_owned()));
+        assert_eq!(
+            admin.line("EXEC").items().last().map(Frame::text),
+            Some("v".to_owned())
+        );
         if kind == "WRITE" {
-            wait_until("both keys have expired", || admin.line("EXISTS soon later").integer() == 0);
+            wait_until("both keys have expired", || {
+                admin.line("EXISTS soon later").integer() == 0
+            });
             admin.check("GET soon", "nil");
             admin.check("DBSIZE", "2002");
             assert_eq!(removed(&mut admin), before);
@@ -456,7 +546,9 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
             // These replies arrive after the pause, which no client could end early.
             admin.check("EXISTS soon later", "0");
         }
-        wait_until("the excess keys are evicted", || admin.line("DBSIZE").integer() < 1500);
+        wait_until("the excess keys are evicted", || {
+            admin.line("DBSIZE").integer() < 1500
+        });
     }
 }
 
@@ -477,8 +569,16 @@ fn client_reply_suppresses_replies() {
     ] {
         client.send(command);
     }
-    assert_eq!(client.reply().to_string(), "OK", "the answer to the first CLIENT REPLY ON");
-    assert_eq!(client.reply().to_string(), "OK", "and to the second, which SKIP does not skip");
+    assert_eq!(
+        client.reply().to_string(),
+        "OK",
+        "the answer to the first CLIENT REPLY ON"
+    );
+    assert_eq!(
+        client.reply().to_string(),
+        "OK",
+        "and to the second, which SKIP does not skip"
+    );
     assert_eq!(client.reply().to_string(), "[\"1\", \"1\"]");
 }
 
@@ -496,7 +596,10 @@ fn a_protocol_error_follows_earlier_replies_and_disconnects() {
 #[test]
 fn http_requests_are_disconnected_before_their_body_runs() {
     let server = Server::start(&[]);
-    for head in ["POST / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n"] {
+    for head in [
+        "POST / HTTP/1.1\r\n",
+        "GET / HTTP/1.1\r\nHost: localhost\r\n",
+    ] {
         let mut browser = server.connect();
         browser.send_raw(format!("{head}\r\nSET stolen 1\r\n").as_bytes());
         assert!(browser.is_closed_by_server());
@@ -555,13 +658,23 @@ fn a_pipeline_of_slow_commands_does_not_starve_other_clients() {
     busy.send_raw(&encode(&["BITCOUNT", "bits"]).repeat(COUNT));
     let mut counted = || {
         let stats = observer.line("INFO commandstats").text();
-        let row = stats.lines().find_map(|line| line.strip_prefix("cmdstat_bitcount:calls="));
-        row.map_or(0, |row| row.split(',').next().and_then(|calls| calls.parse().ok()).expect("a number"))
+        let row = stats
+            .lines()
+            .find_map(|line| line.strip_prefix("cmdstat_bitcount:calls="));
+        row.map_or(0, |row| {
+            row.split(',')
+                .next()
+                .and_then(|calls| calls.parse().ok())
+                .expect("a number")
+        })
     };
     wait_until("it has begun", || counted() > 0);
     let seen: Vec<usize> = (0..10).map(|_| counted()).collect();
     let is_soon = |pair: &[usize]| pair[1] < COUNT && pair[1] - pair[0] < SOON;
-    assert!(seen.windows(2).any(is_soon), "{seen:?} of {COUNT} were executed");
+    assert!(
+        seen.windows(2).any(is_soon),
+        "{seen:?} of {COUNT} were executed"
+    );
     for _ in 0..COUNT {
         busy.reply();
     }
@@ -586,10 +699,15 @@ fn unauthenticated_clients_are_restricted() {
          GET k => nil",
     );
     client.check("CLIENT PAUSE 100000 ALL", "OK");
-    server.connect().check("GET k", "-NOAUTH Authentication required.");
+    server
+        .connect()
+        .check("GET k", "-NOAUTH Authentication required.");
     let mut hostile = server.connect();
     hostile.send_raw(b"*100\r\n");
-    assert_eq!(hostile.receive().to_string(), "-ERR Protocol error: unauthenticated multibulk length");
+    assert_eq!(
+        hostile.receive().to_string(),
+        "-ERR Protocol error: unauthenticated multibulk length"
+    );
     assert!(hostile.is_closed_by_server());
 }
 
@@ -599,13 +717,23 @@ fn the_unix_socket_works_and_is_removed_at_exit() {
     let path = dir.path().join("larder.sock");
     let name = path.to_str().expect("UTF-8");
     let mut server = Server::start(&["--unixsocket", name, "--unixsocketperm", "700"]);
-    let mode = std::fs::metadata(&path).expect("the socket listens").permissions().mode();
+    let mode = std::fs::metadata(&path)
+        .expect("the socket listens")
+        .permissions()
+        .mode();
     assert_eq!(mode & 0o777, 0o700);
     let mut socket = UnixStream::connect(&path).expect("connects");
-    socket.write_all(b"SET k v\r\nCLIENT INFO\r\nQUIT\r\n").expect("sends");
+    socket
+        .write_all(b"SET k v\r\nCLIENT INFO\r\nQUIT\r\n")
+        .expect("sends");
     let mut text = String::new();
-    socket.read_to_string(&mut text).expect("replies, then the end");
-    assert!(text.starts_with("+OK\r\n$") && text.ends_with("+OK\r\n"), "{text}");
+    socket
+        .read_to_string(&mut text)
+        .expect("replies, then the end");
+    assert!(
+        text.starts_with("+OK\r\n$") && text.ends_with("+OK\r\n"),
+        "{text}"
+    );
     assert!(
         text.contains(&format!(" addr={name}:0 laddr={name}:0 ")) && text.contains(" flags=U "),
         "{text}"

@@ -80,7 +80,13 @@ const SCRIPT: &str = "clear\n# don't stop here\nMULTI\nSET a \"b c\"\n\nINCR a\n
 /// Runs a line of the shell in a terminal of 120 columns.
 fn in_terminal(line: &str) -> Command {
     let mut command = Command::new("script");
-    command.args(["-qec", &format!("stty cols 120 rows 40; {line}"), "/dev/null"]).env("TERM", "xterm");
+    command
+        .args([
+            "-qec",
+            &format!("stty cols 120 rows 40; {line}"),
+            "/dev/null",
+        ])
+        .env("TERM", "xterm");
     command
 }
 
@@ -93,8 +99,13 @@ pub fn link(dir: &TempDir) -> String {
 
 pub fn run(program: &str, server: &Server, arguments: &[&str], input: &str) -> tool::Finished {
     let mut command = Command::new(program);
-    command.args((program == larder_path()).then_some("cli")).args(["-p", &server.port()]);
-    tool::run(command.args(arguments).env_remove("REDISCLI_AUTH"), input.as_bytes())
+    command
+        .args((program == larder_path()).then_some("cli"))
+        .args(["-p", &server.port()]);
+    tool::run(
+        command.args(arguments).env_remove("REDISCLI_AUTH"),
+        input.as_bytes(),
+    )
 }
 
 #[test]
@@ -105,21 +116,43 @@ fn output_and_exit_code_are_those_of_redis_cli() {
     let dir = TempDir::new().expect("a folder");
     let ours = link(&dir);
     let server = Server::start(&[]);
-    for mode in ["--raw", "--no-raw", "-3 --raw", "-3 --no-raw", "-3 --csv", "--json", "-2 --quoted-json"] {
+    for mode in [
+        "--raw",
+        "--no-raw",
+        "-3 --raw",
+        "-3 --no-raw",
+        "-3 --csv",
+        "--json",
+        "-2 --quoted-json",
+    ] {
         let lines = [LINES, if mode == "--raw" { FLAG_LINES } else { "" }].concat();
         let mode = &Vec::from_iter(mode.split(' '))[..];
         let [real, own] = ["redis-cli", &ours].map(|program| {
             server.connect().check("FLUSHALL", "OK");
             let mut seen = Vec::new();
             for line in lines.lines().skip(1) {
-                let arguments: Vec<String> =
-                    split(line).iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-                let arguments = [mode, &Vec::from_iter(arguments.iter().map(String::as_str))].concat();
+                let arguments: Vec<String> = split(line)
+                    .iter()
+                    .map(|word| String::from_utf8_lossy(word).into_owned())
+                    .collect();
+                let arguments =
+                    [mode, &Vec::from_iter(arguments.iter().map(String::as_str))].concat();
                 let finished = run(program, &server, &arguments, "return\n'input'");
-                seen.push(format!("{mode:?}{line}: {}\n{}", finished.status, finished.stdout));
+                seen.push(format!(
+                    "{mode:?}{line}: {}\n{}",
+                    finished.status, finished.stdout
+                ));
             }
             for pushes in ["yes", "no"] {
-                seen.push(run(program, &server, &[mode, &["--show-pushes", pushes]].concat(), SCRIPT).all());
+                seen.push(
+                    run(
+                        program,
+                        &server,
+                        &[mode, &["--show-pushes", pushes]].concat(),
+                        SCRIPT,
+                    )
+                    .all(),
+                );
             }
             seen
         });
@@ -136,8 +169,15 @@ fn logins_and_urls_are_those_of_redis_cli() {
     }
     let dir = TempDir::new().expect("a folder");
     let ours = link(&dir);
-    let server = Server::start(&["--requirepass", "secret", "--user", "probe on nopass ~* +@all"]);
-    server.connect().check_all("AUTH secret => OK\nSELECT 2 => OK\nSET key two => OK");
+    let server = Server::start(&[
+        "--requirepass",
+        "secret",
+        "--user",
+        "probe on nopass ~* +@all",
+    ]);
+    server
+        .connect()
+        .check_all("AUTH secret => OK\nSELECT 2 => OK\nSET key two => OK");
     let port = server.port();
     let closed = reserve_port();
     for (line, input) in [
@@ -148,17 +188,41 @@ fn logins_and_urls_are_those_of_redis_cli() {
         ("--json PING".to_owned(), ""),
         ("-n 2".to_owned(), "GET key\nAUTH secret\nGET key\n"),
         ("-e -a secret".to_owned(), "NOSUCH\nPING\n"),
-        (format!("-u redis://probe:@localhost:{port}/2?health_check_interval=30 GET key"), ""),
-        (format!("-p {closed} -n 1 -u REDIS://default:secret@localhost:{port}/2 GET key"), ""),
-        (format!("-u redis://default:wrong@localhost:{closed}/1 -p {port} -a secret -n 2 GET key"), ""),
-        ("-u redis://default:secret@localhost/2 GET key".to_owned(), ""),
+        (
+            format!("-u redis://probe:@localhost:{port}/2?health_check_interval=30 GET key"),
+            "",
+        ),
+        (
+            format!("-p {closed} -n 1 -u REDIS://default:secret@localhost:{port}/2 GET key"),
+            "",
+        ),
+        (
+            format!(
+                "-u redis://default:wrong@localhost:{closed}/1 -p {port} -a secret -n 2 GET key"
+            ),
+            "",
+        ),
+        (
+            "-u redis://default:secret@localhost/2 GET key".to_owned(),
+            "",
+        ),
         (format!("-p {closed} PING"), ""),
-        (format!("-p {closed} -a secret"), &format!("PING\nconnect 127.0.0.1 {port}\nPING\n")),
+        (
+            format!("-p {closed} -a secret"),
+            &format!("PING\nconnect 127.0.0.1 {port}\nPING\n"),
+        ),
     ] {
-        let words: Vec<String> =
-            split(&line).iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-        let words = [vec!["--no-auth-warning"], words.iter().map(String::as_str).collect()].concat();
-        let [real, own] = ["redis-cli", &ours].map(|program| run(program, &server, &words, input).all());
+        let words: Vec<String> = split(&line)
+            .iter()
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect();
+        let words = [
+            vec!["--no-auth-warning"],
+            words.iter().map(String::as_str).collect(),
+        ]
+        .concat();
+        let [real, own] =
+            ["redis-cli", &ours].map(|program| run(program, &server, &words, input).all());
         assert_eq!(own, real, "{line}");
     }
     // Here redis-cli would flush database 0.
@@ -171,28 +235,69 @@ fn logins_and_urls_are_those_of_redis_cli() {
 #[test]
 fn under_its_own_name_an_error_is_the_exit_code() {
     let dir = TempDir::new().expect("a folder");
-    let server = Server::start(&["--requirepass", "secret", "--user", "ann on >hers ~* +get +select"]);
+    let server = Server::start(&[
+        "--requirepass",
+        "secret",
+        "--user",
+        "ann on >hers ~* +get +select",
+    ]);
     let url = format!("redis://ann:hers@localhost:{}/2", server.port());
     for (arguments, input, code, said) in [
         (&["PING"][..], "", 1, "NOAUTH"),
         (&["-a", "wrong", "PING"], "", 1, "AUTH failed: WRONGPASS"),
-        (&["-a", "secret", "-n", "2", "SET", "key", "value"], "", 0, "OK"),
-        (&["-a", "secret", "-n", "99", "FLUSHDB"], "", 1, "SELECT 99 failed"),
+        (
+            &["-a", "secret", "-n", "2", "SET", "key", "value"],
+            "",
+            0,
+            "OK",
+        ),
+        (
+            &["-a", "secret", "-n", "99", "FLUSHDB"],
+            "",
+            1,
+            "SELECT 99 failed",
+        ),
         (&["-u", &url, "GET", "key"], "", 0, "value"),
-        (&["--user", "ann", "-a", "hers", "DEL", "key"], "", 1, "NOPERM"),
-        (&["-a", "secret"], "NOSUCH\nFLUSHALL\n", 1, "unknown command"),
-        (&["-a", "secret"], "SET a \"b\nFLUSHALL\n", 1, "line 1: Invalid argument(s)"),
+        (
+            &["--user", "ann", "-a", "hers", "DEL", "key"],
+            "",
+            1,
+            "NOPERM",
+        ),
+        (
+            &["-a", "secret"],
+            "NOSUCH\nFLUSHALL\n",
+            1,
+            "unknown command",
+        ),
+        (
+            &["-a", "secret"],
+            "SET a \"b\nFLUSHALL\n",
+            1,
+            "line 1: Invalid argument(s)",
+        ),
         (&["-a", "secret", "-n", "2", "DBSIZE"], "", 0, "\n1\n"),
         (&["--nosuch"], "", 1, "see `larder help cli`"),
         (&["--cacert", "file", "PING"], "", 1, "need --tls"),
     ] {
         let finished = run(larder_path(), &server, arguments, input);
-        assert!(finished.status.code() == Some(code) && finished.all().contains(said), "{}", finished.all());
+        assert!(
+            finished.status.code() == Some(code) && finished.all().contains(said),
+            "{}",
+            finished.all()
+        );
     }
     // Health checks without the password rely on this.
     assert!(run(&link(&dir), &server, &["ping"], "").status.success());
-    assert!(run(larder_path(), &server, &["-a", "secret", "SHUTDOWN"], "").status.success());
-    assert_eq!(run(larder_path(), &server, &["PING"], "").status.code(), Some(1));
+    assert!(
+        run(larder_path(), &server, &["-a", "secret", "SHUTDOWN"], "")
+            .status
+            .success()
+    );
+    assert_eq!(
+        run(larder_path(), &server, &["PING"], "").status.code(),
+        Some(1)
+    );
 }
 
 #[test]
@@ -201,13 +306,28 @@ fn the_prompt_shows_the_state_and_survives_a_lost_connection() {
         return;
     }
     let server = Server::start(&[]);
-    let mut command = in_terminal(&format!("{larder} cli -p {}", server.port(), larder = larder_path()));
+    let mut command = in_terminal(&format!(
+        "{larder} cli -p {}",
+        server.port(),
+        larder = larder_path()
+    ));
     command.env("TERM", "dumb");
     let typed = "SELECT 2\nMULTI\nSET key 1\nEXEC\nCLIENT KILL SKIPME no TYPE normal\nPING\nINCR key\nQUIT\n";
     let finished = tool::run(&mut command, typed.as_bytes());
     assert!(finished.status.success(), "{}", finished.all());
-    for part in ["[2]> ", "[2](TX)> ", "1) OK", "Error: ", "not connected> ", "(integer) 2"] {
-        assert!(finished.stdout.contains(part), "no {part:?} in {}", finished.all());
+    for part in [
+        "[2]> ",
+        "[2](TX)> ",
+        "1) OK",
+        "Error: ",
+        "not connected> ",
+        "(integer) 2",
+    ] {
+        assert!(
+            finished.stdout.contains(part),
+            "no {part:?} in {}",
+            finished.all()
+        );
     }
 }
 
@@ -223,9 +343,18 @@ fn help_has_the_syntax_and_needs_no_server() {
         (&["nosuch"], "There is no command 'nosuch'"),
         (&[], "Tab completes"),
     ] {
-        let own =
-            tool::run(Command::new(larder_path()).args(["cli", "-s", "/none", "help"]).args(words), b"");
-        let borrowed = tool::run(Command::new(&ours).args(["-s", "/none", "help"]).args(words), b"");
+        let own = tool::run(
+            Command::new(larder_path())
+                .args(["cli", "-s", "/none", "help"])
+                .args(words),
+            b"",
+        );
+        let borrowed = tool::run(
+            Command::new(&ours)
+                .args(["-s", "/none", "help"])
+                .args(words),
+            b"",
+        );
         let typed = format!("help {}\n", words.join(" "));
         let from_input = tool::run(Command::new(&ours).args(["-s", "/none"]), typed.as_bytes());
         for finished in [own, borrowed, from_input] {
@@ -243,8 +372,11 @@ fn tab_completes_commands_subcommands_and_options() {
     let output = NamedTempFile::new().expect("a file");
     let dir = TempDir::new().expect("a folder");
     let mut command = in_terminal(&format!("{} -p {}", link(&dir), server.port()));
-    let mut client =
-        Background::start(command.stdin(Stdio::piped()).stdout(output.reopen().expect("a file")));
+    let mut client = Background::start(
+        command
+            .stdin(Stdio::piped())
+            .stdout(output.reopen().expect("a file")),
+    );
     let mut keyboard = client.0.stdin.take().expect("a pipe");
     let printed = || fs::read_to_string(&output).expect("the output");
     // The editor has the terminal only while it shows a prompt.
@@ -255,8 +387,14 @@ fn tab_completes_commands_subcommands_and_options() {
         ("object enc\t number\r", "\"int\""),
         ("help getle\t\r", "GETLEASE key "),
     ] {
-        keyboard.write_all(typed.as_bytes()).expect("the client runs");
-        wait_until(reply, || printed().split_once(reply).is_some_and(|(_, rest)| rest.contains("> ")));
+        keyboard
+            .write_all(typed.as_bytes())
+            .expect("the client runs");
+        wait_until(reply, || {
+            printed()
+                .split_once(reply)
+                .is_some_and(|(_, rest)| rest.contains("> "))
+        });
     }
 }
 
@@ -267,23 +405,40 @@ fn prefix_stats_is_a_table_only_in_a_terminal() {
     }
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&[]);
-    server.connect().check_all("PREFIX SET page: TTL 900 => OK\nGET page:1 => nil\nSET page:1 v => OK");
+    server
+        .connect()
+        .check_all("PREFIX SET page: TTL 900 => OK\nGET page:1 => nil\nSET page:1 v => OK");
     let shown = |program: &str| {
         let line = format!("{program} -p {} prefix stats", server.port());
         tool::run(&mut in_terminal(&line), b"").stdout
     };
     for protocol in ["-2", "-3"] {
         let table = shown(&format!("{larder} cli {protocol}", larder = larder_path()));
-        let cells: Vec<Vec<&str>> =
-            table.lines().map(|line| line.split_whitespace().take(5).collect()).collect();
-        let expected = [["prefix", "source", "hits", "misses", "keys"], ["\"page:\"", "rule", "0", "1", "1"]];
+        let cells: Vec<Vec<&str>> = table
+            .lines()
+            .map(|line| line.split_whitespace().take(5).collect())
+            .collect();
+        let expected = [
+            ["prefix", "source", "hits", "misses", "keys"],
+            ["\"page:\"", "rule", "0", "1", "1"],
+        ];
         assert_eq!(cells[..2], expected, "{table}");
     }
-    for program in [link(&dir), format!("{larder} cli --no-raw", larder = larder_path())] {
+    for program in [
+        link(&dir),
+        format!("{larder} cli --no-raw", larder = larder_path()),
+    ] {
         assert!(shown(&program).contains("1) \"prefix\""), "{program}");
     }
-    assert!(shown(&format!("{larder} cli --raw", larder = larder_path())).contains("prefix\r\npage:\r\n"));
-    assert!(run(larder_path(), &server, &["PREFIX", "STATS"], "").stdout.starts_with("prefix\npage:\n"));
+    assert!(
+        shown(&format!("{larder} cli --raw", larder = larder_path()))
+            .contains("prefix\r\npage:\r\n")
+    );
+    assert!(
+        run(larder_path(), &server, &["PREFIX", "STATS"], "")
+            .stdout
+            .starts_with("prefix\npage:\n")
+    );
 }
 
 #[test]
@@ -292,18 +447,28 @@ fn a_terminal_gets_control_characters_only_with_raw() {
         return;
     }
     let server = Server::start(&[]);
-    server.connect().check(r#"SET key "\x1b]0;title\x07\xc2\x9b""#, "OK");
+    server
+        .connect()
+        .check(r#"SET key "\x1b]0;title\x07\xc2\x9b""#, "OK");
     let shown = |words: &str| {
         tool::run(
-            &mut in_terminal(&format!("{larder} cli -p {} {words}", server.port(), larder = larder_path())),
+            &mut in_terminal(&format!(
+                "{larder} cli -p {} {words}",
+                server.port(),
+                larder = larder_path()
+            )),
             b"",
         )
         .stdout
     };
-    let as_reply = |kind: &str| format!("EVAL 'return {{{kind}=redis.call(\"get\", KEYS[1])}}' 1 key");
+    let as_reply =
+        |kind: &str| format!("EVAL 'return {{{kind}=redis.call(\"get\", KEYS[1])}}' 1 key");
     for words in [as_reply("ok"), as_reply("err"), "--json GET key".to_owned()] {
         let text = shown(&words);
-        assert!(text.contains("title") && !text.contains(['\x1b', '\x07', '\u{9b}']), "{words}: {text:?}");
+        assert!(
+            text.contains("title") && !text.contains(['\x1b', '\x07', '\u{9b}']),
+            "{words}: {text:?}"
+        );
     }
     assert!(shown("--raw GET key").contains("\x1b]0;title\x07\u{9b}"));
 }
@@ -314,10 +479,21 @@ fn a_subscription_prints_its_messages() {
     for protocol in ["-2", "-3"] {
         let output = NamedTempFile::new().expect("a file");
         let mut command = Command::new(larder_path());
-        command.args(["cli", protocol, "-p", &server.port(), "SUBSCRIBE", &format!("news{protocol}")]);
+        command.args([
+            "cli",
+            protocol,
+            "-p",
+            &server.port(),
+            "SUBSCRIBE",
+            &format!("news{protocol}"),
+        ]);
         let _subscriber = Background::start(command.stdout(output.reopen().expect("a file")));
         wait_until("the client listens", || {
-            server.connect().line(&format!("PUBLISH news{protocol} hello")).to_string() == "1"
+            server
+                .connect()
+                .line(&format!("PUBLISH news{protocol} hello"))
+                .to_string()
+                == "1"
         });
         let expected = format!("subscribe\nnews{protocol}\n1\nmessage\nnews{protocol}\nhello\n");
         wait_until("it prints the message", || {

@@ -10,7 +10,10 @@ use support::tool;
 
 #[track_caller]
 fn assert_counted(client: &mut Client, expected: &[(&str, u64)], what: &str) {
-    let expected: ErrorStats = expected.iter().map(|(code, count)| ((*code).to_owned(), *count)).collect();
+    let expected: ErrorStats = expected
+        .iter()
+        .map(|(code, count)| ((*code).to_owned(), *count))
+        .collect();
     assert_eq!(error_stats(client), expected, "{what}");
     client.check("CONFIG RESETSTAT", "OK");
 }
@@ -20,17 +23,35 @@ fn errors_of_transactions_and_scripts_count_as_in_redis() {
     let failing = "redis.pcall('LPOP', 'text')";
     let eval = |script: &str| format!("EVAL \"{script}\" 0");
     let cases: [(String, &[(&str, u64)]); 9] = [
-        ("NOSUCH; GET; LPOP text".into(), &[("ERR", 2), ("WRONGTYPE", 1)]),
-        ("MULTI; LPOP text; GET text; INCR text; EXEC".into(), &[("ERR", 1), ("WRONGTYPE", 1)]),
+        (
+            "NOSUCH; GET; LPOP text".into(),
+            &[("ERR", 2), ("WRONGTYPE", 1)],
+        ),
+        (
+            "MULTI; LPOP text; GET text; INCR text; EXEC".into(),
+            &[("ERR", 1), ("WRONGTYPE", 1)],
+        ),
         ("MULTI; GET; EXEC".into(), &[("ERR", 1), ("EXECABORT", 1)]),
         ("MULTI; EXEC surplus".into(), &[("EXECABORT", 1)]),
-        (eval("return redis.call('LPOP', 'text')"), &[("WRONGTYPE", 1)]),
+        (
+            eval("return redis.call('LPOP', 'text')"),
+            &[("WRONGTYPE", 1)],
+        ),
         (eval(&format!("return {failing}")), &[("WRONGTYPE", 1)]),
         (eval(&format!("{failing} return 1")), &[("WRONGTYPE", 1)]),
-        (eval(&format!("{failing} return {{err = 'WRONGTYPE again'}}")), &[("WRONGTYPE", 2)]),
-        (eval(&format!("return {{1, {{{{err = 'OWN x'}}, {failing}}}}}")), &[("OWN", 1), ("WRONGTYPE", 1)]),
+        (
+            eval(&format!("{failing} return {{err = 'WRONGTYPE again'}}")),
+            &[("WRONGTYPE", 2)],
+        ),
+        (
+            eval(&format!("return {{1, {{{{err = 'OWN x'}}, {failing}}}}}")),
+            &[("OWN", 1), ("WRONGTYPE", 1)],
+        ),
     ];
-    for server in [Some(Server::start(&[])), Server::start_redis(&[])].into_iter().flatten() {
+    for server in [Some(Server::start(&[])), Server::start_redis(&[])]
+        .into_iter()
+        .flatten()
+    {
         let mut client = server.connect();
         client.check_all("SET text a => OK\nCONFIG RESETSTAT => OK");
         for (requests, expected) in &cases {
@@ -57,16 +78,24 @@ fn errors_outside_of_commands_count() {
     );
     client.check("ACL SETUSER app -get", "OK");
     assert!(other.line("EXEC").items()[0].is_error());
-    assert_counted(&mut client, &[("NOPERM", 1)], "a permission that has ended before EXEC");
+    assert_counted(
+        &mut client,
+        &[("NOPERM", 1)],
+        "a permission that has ended before EXEC",
+    );
 
     let unblock = format!("CLIENT UNBLOCK {} ERROR", other.line("CLIENT ID"));
     other.send_line("BLPOP queue 0");
-    wait_until("the client is unblocked", || client.line(&unblock).integer() == 1);
+    wait_until("the client is unblocked", || {
+        client.line(&unblock).integer() == 1
+    });
     assert!(other.reply().is_error());
     assert_counted(&mut client, &[("UNBLOCKED", 1)], "the end of a wait");
 
     client.check("CONFIG SET maxclients 2", "OK");
-    server.connect().expect("-ERR max number of clients reached");
+    server
+        .connect()
+        .expect("-ERR max number of clients reached");
     assert_counted(&mut client, &[("ERR", 1)], "a rejected connection");
 }
 
@@ -80,7 +109,9 @@ fn errors_that_no_client_gets_do_not_count() {
     assert_counted(&mut client, &[("ERR", 1)], "dropped replies");
 
     let mut command = Command::new(larder_path());
-    command.args(["healthcheck", "-p", &server.port()]).env("LARDER_METRICS_PORT", "0");
+    command
+        .args(["healthcheck", "-p", &server.port()])
+        .env("LARDER_METRICS_PORT", "0");
     let finished = tool::run(&mut command, b"");
     assert!(finished.status.success(), "{}", finished.all());
     assert_counted(&mut client, &[], "a health check");

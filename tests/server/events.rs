@@ -13,9 +13,16 @@ fn events_with(server: &Server, kind: EventKind) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     wait_until("the event is listed", || {
         let mut command = Command::new(larder_path());
-        let finished = tool::run(command.args(["events", "--json", "--port", &server.port()]), b"");
+        let finished = tool::run(
+            command.args(["events", "--json", "--port", &server.port()]),
+            b"",
+        );
         assert!(finished.status.success(), "{}", finished.all());
-        events = finished.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect();
+        events = finished
+            .stdout
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("an event"))
+            .collect();
         events.iter().any(|event| event.kind == kind)
     });
     events
@@ -42,23 +49,43 @@ fn commands_are_events_without_secrets_and_with_names_only_in_the_details() {
     client.check("FLUSHALL", "OK");
     let expected = [
         ("cache-1 started with version ", ""),
-        ("PURGE at cache-1 removed 2 keys in ", "PREFIX page:, by the user default from 127.0.0.1:"),
-        ("CONFIG SET at cache-1 changed 2 parameters", "masterauth, timeout 300, by the user default"),
+        (
+            "PURGE at cache-1 removed 2 keys in ",
+            "PREFIX page:, by the user default from 127.0.0.1:",
+        ),
+        (
+            "CONFIG SET at cache-1 changed 2 parameters",
+            "masterauth, timeout 300, by the user default",
+        ),
         ("PREFIX SET at cache-1 set 1 rule", "page: TTL 5, by"),
         ("PREFIX DEL at cache-1 removed 1 rule", "page:, by"),
         ("ACL SETUSER at cache-1 set 1 user", "ann, by"),
         ("ACL DELUSER at cache-1 removed 1 user", "ann, by"),
-        ("FLUSHALL at cache-1 removed 1 key in ", "by the user default"),
+        (
+            "FLUSHALL at cache-1 removed 1 key in ",
+            "by the user default",
+        ),
     ];
     let events = events_with(&server, EventKind::Flushed);
     assert_eq!(events.len(), expected.len(), "{events:#?}");
     for (event, (text, details)) in events.iter().zip(expected) {
-        assert!(event.text.starts_with(text) && event.details.starts_with(details), "{event}");
+        assert!(
+            event.text.starts_with(text) && event.details.starts_with(details),
+            "{event}"
+        );
         assert!(event.node == "cache-1" && !event.is_warning, "{event:?}");
     }
     let log = server.output();
-    assert!(events[1..].iter().all(|event| log.contains(&event.to_string())), "{log}");
-    assert!(log.contains(", named deploy)") && !log.contains("hunter2"), "{log}");
+    assert!(
+        events[1..]
+            .iter()
+            .all(|event| log.contains(&event.to_string())),
+        "{log}"
+    );
+    assert!(
+        log.contains(", named deploy)") && !log.contains("hunter2"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -71,7 +98,10 @@ fn a_flood_of_purges_is_summed() {
     assert!(server.terminate().success());
     let log = server.output();
     assert_eq!(log.matches("removed 1 key in ").count(), 10, "{log}");
-    assert!(log.contains("removed 190 keys in the last ") && log.contains("in 190 more calls"), "{log}");
+    assert!(
+        log.contains("removed 190 keys in the last ") && log.contains("in 190 more calls"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -83,12 +113,25 @@ fn clients_that_are_cut_off_are_named() {
     client.check(&format!("CLIENT KILL ID {id}"), "1");
     client.check_all("CLIENT SETNAME greedy => OK\nSETRANGE large 30000000 x => 30000001");
     client.send(&["GET", "large"]);
-    let has_line =
-        |parts: &[&str]| server.output().lines().any(|line| parts.iter().all(|part| line.contains(part)));
+    let has_line = |parts: &[&str]| {
+        server
+            .output()
+            .lines()
+            .any(|line| parts.iter().all(|part| line.contains(part)))
+    };
     wait_until("the limit warns", || {
-        has_line(&["WARN", "client-output-buffer-limit at", "cut off 1 client", "greedy"])
+        has_line(&[
+            "WARN",
+            "client-output-buffer-limit at",
+            "cut off 1 client",
+            "greedy",
+        ])
     });
-    assert!(has_line(&["INFO", "CLIENT KILL at", "cut off 1 client"]), "{}", server.output());
+    assert!(
+        has_line(&["INFO", "CLIENT KILL at", "cut off 1 client"]),
+        "{}",
+        server.output()
+    );
 }
 
 #[test]

@@ -16,7 +16,9 @@ fn said(words: &[&str]) -> String {
 
 #[test]
 fn each_tool_says_that_a_redis_is_not_a_larder() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     let dir = TempDir::new().expect("a folder");
     let file = dir.path().join("dump.rdb").display().to_string();
     let source = Server::start(&[]);
@@ -24,8 +26,10 @@ fn each_tool_says_that_a_redis_is_not_a_larder() {
     let exported = said(&["export", &file, "-p", &source.port()]);
     assert!(exported.starts_with("exported 1 key ("), "{exported}");
     let snapshot = fs::read(&file).expect("the file");
-    let expected =
-        format!("larder: {} is not a Larder server; name one with --host and --port\n", redis.address());
+    let expected = format!(
+        "larder: {} is not a Larder server; name one with --host and --port\n",
+        redis.address()
+    );
     for words in [
         &["status"][..],
         &["top"],
@@ -42,7 +46,11 @@ fn each_tool_says_that_a_redis_is_not_a_larder() {
         &["cluster", "move-database", "1", "a"],
         &["cluster", "config", "set", "timeout", "1"],
     ] {
-        assert_eq!(said(&[words, &["-p", &redis.port()]].concat()), expected, "{words:?}");
+        assert_eq!(
+            said(&[words, &["-p", &redis.port()]].concat()),
+            expected,
+            "{words:?}"
+        );
     }
     redis.connect().check("DBSIZE", "0");
     assert_eq!(fs::read(&file).expect("the file"), snapshot);
@@ -53,18 +61,36 @@ fn the_command_that_top_suggests_connects() {
     let server = Server::start(&["--requirepass", "secret"]);
     let report = said(&["top", "-p", &server.port(), "-a", "secret"]);
     let (_, rest) = report.split_once(" larder cli ").expect("a command");
-    let flags = rest.lines().next().expect("a line").replace("PASSWORD", "secret");
-    assert_eq!(said(&Vec::from_iter(format!("cli {flags} PING").split(' '))), "PONG\n");
+    let flags = rest
+        .lines()
+        .next()
+        .expect("a line")
+        .replace("PASSWORD", "secret");
+    assert_eq!(
+        said(&Vec::from_iter(format!("cli {flags} PING").split(' '))),
+        "PONG\n"
+    );
 }
 
 #[test]
 fn the_help_and_the_log_lead_to_guard_and_to_the_page() {
     let help = said(&["--help"]);
-    assert!(help.contains("--guard") && help.contains("live page"), "{help}");
+    assert!(
+        help.contains("--guard") && help.contains("live page"),
+        "{help}"
+    );
     let port = reserve_port().to_string();
     let server = Server::start(&["--metrics-port", &port]);
-    wait_until("the log has the start", || server.output().contains("ready to serve"));
-    assert!(server.output().contains(&format!("http://127.0.0.1:{port}/ ")), "{}", server.output());
+    wait_until("the log has the start", || {
+        server.output().contains("ready to serve")
+    });
+    assert!(
+        server
+            .output()
+            .contains(&format!("http://127.0.0.1:{port}/ ")),
+        "{}",
+        server.output()
+    );
 }
 
 #[test]
@@ -76,8 +102,14 @@ fn config_set_names_the_command_that_changes_an_immutable_parameter() {
         ("user a", "ACL SETUSER"),
         ("cluster-replicas 2", "CLUSTER SET-REPLICAS"),
     ] {
-        let reply = server.connect().line(&format!("CONFIG SET {setting}")).to_string();
-        assert!(reply.contains("immutable config; use ") && reply.contains(command), "{reply}");
+        let reply = server
+            .connect()
+            .line(&format!("CONFIG SET {setting}"))
+            .to_string();
+        assert!(
+            reply.contains("immutable config; use ") && reply.contains(command),
+            "{reply}"
+        );
     }
 }
 
@@ -87,13 +119,25 @@ fn a_quiet_server_has_no_hot_key_and_says_how_full_it_is() {
     let mut client = server.connect();
     client.cmd(&["SET", "key", &"v".repeat(26 << 20)]);
     client.check_all("STRLEN other => 0\nEXISTS key => 1\nGET other => nil");
-    let seen = overview_when(&mut client, "the key is seen", |seen| !seen.largest_keys.is_empty());
+    let seen = overview_when(&mut client, "the key is seen", |seen| {
+        !seen.largest_keys.is_empty()
+    });
     assert_eq!(seen.hot_keys, []);
     assert!(said(&["top", "-p", &server.port()]).contains("no key is hot"));
     let advice = || said(&["advise", "-p", &server.port()]);
-    wait_until("the reads are counted", || advice().contains("It has had 3 reads in the last hour."));
+    wait_until("the reads are counted", || {
+        advice().contains("It has had 3 reads in the last hour.")
+    });
     let text = advice();
-    let percent = text.strip_prefix("The cache is ").and_then(|rest| rest.split_once(" % full: "));
-    assert!(percent.is_some_and(|(number, _)| (10..20).contains(&number.parse().unwrap_or(0))), "{text}");
-    assert!(text.contains(" of 256 MB. More memory would gain nothing now.\n"), "{text}");
+    let percent = text
+        .strip_prefix("The cache is ")
+        .and_then(|rest| rest.split_once(" % full: "));
+    assert!(
+        percent.is_some_and(|(number, _)| (10..20).contains(&number.parse().unwrap_or(0))),
+        "{text}"
+    );
+    assert!(
+        text.contains(" of 256 MB. More memory would gain nothing now.\n"),
+        "{text}"
+    );
 }

@@ -1,8 +1,11 @@
-//! Large requests and replies: keys give way to them, up to half of `maxmemory`, and then the largest clients do.
+//! Large requests and replies: keys give way to them, up to half of `maxmemory`, and then the
+//! largest clients do.
 
 use support::client::{Client, encode};
 use support::documents::count;
-use support::full_cache::{assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline};
+use support::full_cache::{
+    assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline,
+};
 use support::server::{Server, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
@@ -42,7 +45,10 @@ fn a_request_or_reply_of_an_eighth_of_the_limit_stays_within_the_bound() {
     let keys: Vec<String> = (0..PARTS).map(|number| format!("k{number}")).collect();
 
     for request in [
-        ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &part])).collect(),
+        ["MSET"]
+            .into_iter()
+            .chain(keys.iter().flat_map(|key| [key.as_str(), &part]))
+            .collect(),
         vec!["SET", "part", &part],
         [vec!["MGET"], vec!["part"; PARTS]].concat(),
         vec!["SET", "string", &value],
@@ -70,7 +76,10 @@ fn a_value_above_the_margin_evicts_keys_only_as_it_arrives() {
     let mut writer = server.connect();
     writer.send_raw(&request[..BEGINNING_BYTES]);
     wait_until("the beginning has arrived", || {
-        observer.line("CLIENT LIST").text().contains(&format!(" qbuf={BEGINNING_BYTES} "))
+        observer
+            .line("CLIENT LIST")
+            .text()
+            .contains(&format!(" qbuf={BEGINNING_BYTES} "))
     });
     // The last write may have left an excess.
     assert!(observer.line("DBSIZE").integer() >= keys - 2);
@@ -78,7 +87,10 @@ fn a_value_above_the_margin_evicts_keys_only_as_it_arrives() {
     writer.send_raw(&request[BEGINNING_BYTES..]);
     writer.expect("OK");
     writer.check("EXISTS key", "1");
-    assert!(observer.line("DBSIZE").integer() > keys * 45 / 100, "the value has counted twice");
+    assert!(
+        observer.line("DBSIZE").integer() > keys * 45 / 100,
+        "the value has counted twice"
+    );
 }
 
 /// A server whose memory is full of values of 10 KB, and a request that reads `megabytes` of them.
@@ -89,19 +101,30 @@ fn full_server(megabytes: usize) -> (Server, Vec<u8>) {
         client.check(&format!("SETRANGE key:{number} 9999 x"), "10000");
     }
     client.check("TOUCH key:6999", "1");
-    (server, encode(&[vec!["MGET"], vec!["key:6999"; 100 * megabytes]].concat()))
+    (
+        server,
+        encode(&[vec!["MGET"], vec!["key:6999"; 100 * megabytes]].concat()),
+    )
 }
 
 #[test]
 fn readers_of_one_large_value_are_not_charged_for_it() {
     let server = Server::start(&["--maxmemory", "32mb", "--compression", "no"]);
-    assert_eq!(server.connect().cmd(&["SET", "key", &"x".repeat(10 * MEGABYTE)]).text(), "OK");
+    assert_eq!(
+        server
+            .connect()
+            .cmd(&["SET", "key", &"x".repeat(10 * MEGABYTE)])
+            .text(),
+        "OK"
+    );
     let mut readers: Vec<Client> = (0..20).map(|_| server.connect()).collect();
     for reader in &mut readers {
         reader.send_line("GET key");
     }
     let mut observer = server.connect();
-    wait_until("all have their reply", || count(&mut observer, "keyspace_hits") == 20);
+    wait_until("all have their reply", || {
+        count(&mut observer, "keyspace_hits") == 20
+    });
     assert!(count(&mut observer, "mem_ledger_clients") < MEGABYTE);
     observer.check("DEL key", "1");
     wait_until("the value counts once", || {
@@ -117,14 +140,25 @@ fn a_reply_above_the_margin_takes_its_memory_from_the_keys() {
     let (server, request) = full_server(30);
     let mut client = server.connect();
     client.send_raw(
-        &[b"MULTI\r\n".as_slice(), &b"GET key:6999\r\n".repeat(3000), b"EXEC\r\n", &request].concat(),
+        &[
+            b"MULTI\r\n".as_slice(),
+            &b"GET key:6999\r\n".repeat(3000),
+            b"EXEC\r\n",
+            &request,
+        ]
+        .concat(),
     );
     for _ in 0..=3000 {
         client.receive();
     }
     for _ in 0..2 {
         assert_eq!(
-            client.receive().items().iter().map(|value| value.text().len()).sum::<usize>(),
+            client
+                .receive()
+                .items()
+                .iter()
+                .map(|value| value.text().len())
+                .sum::<usize>(),
             30_000_000
         );
     }
@@ -138,7 +172,10 @@ fn what_can_never_fit_gets_an_error_and_changes_nothing() {
     for request in [read, set_request("key", 33 * MEGABYTE)] {
         client.send_raw(&request);
         let reply = client.receive().to_string();
-        assert!(reply.starts_with("-OOM") && reply.contains("maxmemory-clients"), "{reply}");
+        assert!(
+            reply.starts_with("-OOM") && reply.contains("maxmemory-clients"),
+            "{reply}"
+        );
     }
     assert!(server.connect().line("DBSIZE").integer() >= keys - 2);
 }
@@ -149,14 +186,19 @@ fn input_that_turns_out_too_long_gets_the_error_and_does_not_run() {
     let server = Server::start(&["--maxmemory", "64mb"]);
     let value = "x".repeat(10_000);
     let arguments = encode(&[vec!["RPUSH", "key"], vec![&value; 7000]].concat());
-    let transaction =
-        [encode(&["MULTI"]), set_request("key", 10_000).repeat(7000), encode(&["EXEC"])].concat();
+    let transaction = [
+        encode(&["MULTI"]),
+        set_request("key", 10_000).repeat(7000),
+        encode(&["EXEC"]),
+    ]
+    .concat();
 
     for input in [arguments, transaction] {
         let mut client = server.connect();
         client.send_raw(&input);
-        let error =
-            std::iter::repeat_with(|| client.reply()).find(|reply| reply.is_error()).expect("an error");
+        let error = std::iter::repeat_with(|| client.reply())
+            .find(|reply| reply.is_error())
+            .expect("an error");
         assert!(error.to_string().contains("'maxmemory-clients'"), "{error}");
         assert!(client.is_closed_by_server());
         server.connect().check("DBSIZE", "0");
@@ -171,7 +213,10 @@ fn without_eviction_a_request_above_the_margin_gets_an_error() {
     for request in [read, set_request("key", 30 * MEGABYTE)] {
         client.send_raw(&request);
         let reply = client.receive().to_string();
-        assert!(reply.starts_with("-OOM") && reply.contains("maxmemory-clients"), "{reply}");
+        assert!(
+            reply.starts_with("-OOM") && reply.contains("maxmemory-clients"),
+            "{reply}"
+        );
     }
 }
 
@@ -185,18 +230,29 @@ fn unread_replies_cost_half_of_the_keys_and_then_their_connections() {
     for client in &mut deaf {
         client.send_raw(&request);
     }
-    wait_until("the log names the limit", || server.output().contains("maxmemory-clients"));
-    wait_until("clients are disconnected", || count(&mut observer, "evicted_clients") > 0);
+    wait_until("the log names the limit", || {
+        server.output().contains("maxmemory-clients")
+    });
+    wait_until("clients are disconnected", || {
+        count(&mut observer, "evicted_clients") > 0
+    });
 
     let kept_percent = observer.line("DBSIZE").integer() * 100 / keys;
-    assert!((40..70).contains(&kept_percent), "{kept_percent} % of the keys are left");
+    assert!(
+        (40..70).contains(&kept_percent),
+        "{kept_percent} % of the keys are left"
+    );
 }
 
 #[test]
 fn the_limit_for_scripts_grows_with_maxmemory() {
     let server = Server::start(&["--maxmemory", "1gb"]);
-    let script = "local kept = {} for at = 1, 100 do kept[at] = ('x'):rep(1e6 + at) end return #kept";
-    assert_eq!(server.connect().cmd(&["EVAL", script, "0"]).to_string(), "100");
+    let script =
+        "local kept = {} for at = 1, 100 do kept[at] = ('x'):rep(1e6 + at) end return #kept";
+    assert_eq!(
+        server.connect().cmd(&["EVAL", script, "0"]).to_string(),
+        "100"
+    );
 }
 
 #[test]

@@ -16,7 +16,11 @@ use crate::server::config::{larder, served, value};
 /// The names and values of CONFIG GET *.
 fn parameters_of(server: &Server) -> Vec<(String, String)> {
     let reply = server.connect().line("CONFIG GET *");
-    reply.items().chunks(2).map(|pair| (pair[0].text(), pair[1].text())).collect()
+    reply
+        .items()
+        .chunks(2)
+        .map(|pair| (pair[0].text(), pair[1].text()))
+        .collect()
 }
 
 fn write(dir: &Path, name: &str, text: &str) -> String {
@@ -33,25 +37,39 @@ fn start_as_redis(dir: &Path, flags: &[&str]) -> Server {
     }
     let own = ["--bind", "127.0.0.1", "--dir", dir.to_str().expect("UTF-8")];
     let server = Server::start_program(link.to_str().expect("UTF-8"), &[&own, flags].concat());
-    wait_until("the keys are loaded", || server.connect().line("PING").to_string() == "PONG");
+    wait_until("the keys are loaded", || {
+        server.connect().line("PING").to_string() == "PONG"
+    });
     server
 }
 
 #[test]
 fn each_parameter_of_redis_and_valkey_is_taken_noted_or_refused() {
-    let (Some(redis), Some(valkey)) = (Server::start_redis(&[]), Server::start_valkey(&[])) else { return };
+    let (Some(redis), Some(valkey)) = (Server::start_redis(&[]), Server::start_valkey(&[])) else {
+        return;
+    };
     let parameters = [parameters_of(&redis), parameters_of(&valkey)].concat();
     assert!(parameters.len() > 400, "{}", parameters.len());
     for (name, default) in parameters {
         let flag = format!("--{name}");
-        let store = served(&[&flag, &default], &[]).unwrap_or_else(|why| panic!("{flag} {default:?}: {why}"));
+        let store = served(&[&flag, &default], &[])
+            .unwrap_or_else(|why| panic!("{flag} {default:?}: {why}"));
         let is_taken = param::find(&name).is_some_and(|param| param.effective);
-        let is_renamed =
-            ["commandlog-execution-slower-than", "commandlog-slow-execution-max-len"].contains(&&*name);
+        let is_renamed = [
+            "commandlog-execution-slower-than",
+            "commandlog-slow-execution-max-len",
+        ]
+        .contains(&&*name);
         let said = [store.warnings(), store.notes()].concat().join("\n");
-        assert!(is_taken || is_renamed || said.contains(&name), "{flag} is ignored in silence");
+        assert!(
+            is_taken || is_renamed || said.contains(&name),
+            "{flag} is ignored in silence"
+        );
         if let Err(why) = served(&[&flag, "7"], &[]) {
-            assert!(!why.contains("unknown parameter") && why.lines().count() == 1, "{why}");
+            assert!(
+                !why.contains("unknown parameter") && why.lines().count() == 1,
+                "{why}"
+            );
         }
     }
 }
@@ -60,16 +78,48 @@ fn each_parameter_of_redis_and_valkey_is_taken_noted_or_refused() {
 fn common_command_lines_start_the_server() {
     for (line, name, expected) in [
         (&["--requirepass pw"][..], "requirepass", "pw"),
-        (&["--requirepass \"a b\"", "--maxmemory 1mb"], "requirepass", "a b"),
+        (
+            &["--requirepass \"a b\"", "--maxmemory 1mb"],
+            "requirepass",
+            "a b",
+        ),
         (&["--save 60 1 --maxmemory 64Mi"], "maxmemory", "67108864"),
-        (&["/usr/local/bin/redis-server", "--bind", "localhost"], "bind", "127.0.0.1 -::1"),
-        (&["valkey-server", "--log-format", "legacy", "--hz", "1000"], "logformat", "text"),
-        (&["--maxmemory-policy", "allkeys-lrm"], "maxmemory-policy", "allkeys-lru"),
-        (&["--notify-keyspace-events", "KEAoc"], "notify-keyspace-events", "AKE"),
-        (&["--daemonize", "yes", "--daemonize", "no", "-p", "7000"], "port", "7000"),
-        (&["--bind", "0.0.0.0", "--bind", "127.0.0.1"], "bind", "127.0.0.1"),
+        (
+            &["/usr/local/bin/redis-server", "--bind", "localhost"],
+            "bind",
+            "127.0.0.1 -::1",
+        ),
+        (
+            &["valkey-server", "--log-format", "legacy", "--hz", "1000"],
+            "logformat",
+            "text",
+        ),
+        (
+            &["--maxmemory-policy", "allkeys-lrm"],
+            "maxmemory-policy",
+            "allkeys-lru",
+        ),
+        (
+            &["--notify-keyspace-events", "KEAoc"],
+            "notify-keyspace-events",
+            "AKE",
+        ),
+        (
+            &["--daemonize", "yes", "--daemonize", "no", "-p", "7000"],
+            "port",
+            "7000",
+        ),
+        (
+            &["--bind", "0.0.0.0", "--bind", "127.0.0.1"],
+            "bind",
+            "127.0.0.1",
+        ),
         (&["--databases", "1000"], "databases", "16"),
-        (&["--tls-protocols", "TLSv1.1 TLSv1.3"], "tls-protocols", "TLSv1.3"),
+        (
+            &["--tls-protocols", "TLSv1.1 TLSv1.3"],
+            "tls-protocols",
+            "TLSv1.3",
+        ),
     ] {
         let store = served(line, &[]).unwrap_or_else(|why| panic!("{line:?}: {why}"));
         assert_eq!(value(&store, name), expected, "{line:?}");
@@ -88,18 +138,31 @@ fn a_setting_that_protects_the_server_is_never_ignored() {
         ("include", "/missing.conf", "cannot read"),
     ] {
         let why = served(&[&format!("--{name}"), text], &[]).expect_err(name);
-        assert!(why.starts_with(&format!("--{name}")) && why.contains(cure), "{why}");
+        assert!(
+            why.starts_with(&format!("--{name}")) && why.contains(cure),
+            "{why}"
+        );
     }
     let why = served(&["--min-slaves-to-write", "1"], &[]).expect_err("a single server");
-    assert!(why.contains("min-replicas-to-write: ") && why.contains("use a cluster"), "{why}");
+    assert!(
+        why.contains("min-replicas-to-write: ") && why.contains("use a cluster"),
+        "{why}"
+    );
 }
 
 #[test]
 fn no_message_has_a_secret() {
     let dir = TempDir::new().expect("a folder");
-    let files = ["requirepass a hush", "requirepass \"hush", "requirepass = hush", "tls-key-file-pass hush"];
-    let files: Vec<String> =
-        (0..).zip(files).map(|(at, text)| write(dir.path(), &format!("{at}.conf"), text)).collect();
+    let files = [
+        "requirepass a hush",
+        "requirepass \"hush",
+        "requirepass = hush",
+        "tls-key-file-pass hush",
+    ];
+    let files: Vec<String> = (0..)
+        .zip(files)
+        .map(|(at, text)| write(dir.path(), &format!("{at}.conf"), text))
+        .collect();
     let mut lines: Vec<Vec<&str>> = vec![
         vec!["--requirpass hush"],
         vec!["--requirpass=hush"],
@@ -111,7 +174,16 @@ fn no_message_has_a_secret() {
         vec!["--maxmemory", "1gb --requirepass hush"],
         vec!["--save", "60", "1", "requirepass", "hush"],
         vec!["--requirepass:hush"],
-        vec!["--port", "0", "--metrics-port", "0", "--user", "ann", "on", "hush"],
+        vec![
+            "--port",
+            "0",
+            "--metrics-port",
+            "0",
+            "--user",
+            "ann",
+            "on",
+            "hush",
+        ],
         vec!["--replicaof", "redis://:hush@primary"],
         vec!["import", ":hush@primary:6379"],
         vec!["cli", "-u", "http://:hush@primary"],
@@ -120,7 +192,10 @@ fn no_message_has_a_secret() {
     for line in lines {
         let output = larder(&line);
         let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(1) && !said.contains("hush"), "{line:?}: {said}");
+        assert!(
+            output.status.code() == Some(1) && !said.contains("hush"),
+            "{line:?}: {said}"
+        );
     }
 }
 
@@ -135,19 +210,32 @@ fn the_disk_gets_what_redis_would_write() {
         ("--dir /d --save --save-on-shutdown yes", ["/d", "", "yes"]),
         ("--save 60 1 --save 10 5", [".", "60 1 10 5", "yes"]),
         ("redis-server --save --appendonly yes", [".", "60 1", "yes"]),
-        ("redis-server --appendonly yes --appendonly no", [".", redis_points, "yes"]),
-        ("redis-server --shutdown-on-sigterm nosave now", [".", redis_points, "no"]),
+        (
+            "redis-server --appendonly yes --appendonly no",
+            [".", redis_points, "yes"],
+        ),
+        (
+            "redis-server --shutdown-on-sigterm nosave now",
+            [".", redis_points, "no"],
+        ),
         ("redis-server --cluster-enabled yes", ["", "", "yes"]),
     ] {
         let store = served(&line.split_whitespace().collect::<Vec<_>>(), &[]).expect(line);
-        assert_eq!(["dir", "save", "save-on-shutdown"].map(|name| value(&store, name)), expected, "{line}");
+        assert_eq!(
+            ["dir", "save", "save-on-shutdown"].map(|name| value(&store, name)),
+            expected,
+            "{line}"
+        );
     }
     let store = served(&["redis-server"], &[]).expect("no flags");
     store.set(&[(b"save", b"")]).expect("no save points");
     assert_eq!(value(&store, "save-on-shutdown"), "no");
     let store = served(&["--appendonly", "yes"], &[]).expect("a flag");
     store.set(&[(b"save", b"")]).expect("no save points");
-    assert_eq!(["save", "save-on-shutdown"].map(|name| value(&store, name)), ["60 1", "yes"]);
+    assert_eq!(
+        ["save", "save-on-shutdown"].map(|name| value(&store, name)),
+        ["60 1", "yes"]
+    );
 }
 
 #[test]
@@ -169,28 +257,54 @@ fn keys_survive_a_restart_unless_save_is_empty() {
 
     let mut server = start_as_redis(dir.path(), &["--appendonly yes"]);
     server.connect().check("SET key value", "OK");
-    assert_eq!(server.output().matches("maxmemory-policy is not set").count(), 1, "{}", server.output());
+    assert_eq!(
+        server
+            .output()
+            .matches("maxmemory-policy is not set")
+            .count(),
+        1,
+        "{}",
+        server.output()
+    );
     assert!(server.terminate().success());
-    start_as_redis(dir.path(), &["--appendonly yes"]).connect().check("GET key", "\"value\"");
+    start_as_redis(dir.path(), &["--appendonly yes"])
+        .connect()
+        .check("GET key", "\"value\"");
 }
 
 #[test]
 fn an_append_only_file_that_is_ahead_of_the_snapshot_ends_the_start() {
     let dir = TempDir::new().expect("a folder");
-    let flags = ["--appendonly", "yes", "--dir", dir.path().to_str().expect("UTF-8")];
-    let Some(mut redis) = Server::start_redis(&flags) else { return };
+    let flags = [
+        "--appendonly",
+        "yes",
+        "--dir",
+        dir.path().to_str().expect("UTF-8"),
+    ];
+    let Some(mut redis) = Server::start_redis(&flags) else {
+        return;
+    };
     redis.connect().check("SET key value", "OK");
     assert!(redis.terminate().success());
     let why = served(&flags, &[]).expect_err("the keys are in that file only");
-    assert!(why.contains("appendonlydir may have changes") && why.contains("SHUTDOWN SAVE"), "{why}");
+    assert!(
+        why.contains("appendonlydir may have changes") && why.contains("SHUTDOWN SAVE"),
+        "{why}"
+    );
 
     let mut redis = Server::start_program("redis-server", &flags);
-    wait_until("Redis has loaded", || redis.connect().line("PING").to_string() == "PONG");
+    wait_until("Redis has loaded", || {
+        redis.connect().line("PING").to_string() == "PONG"
+    });
     redis.connect().send_line("SHUTDOWN SAVE");
     assert!(redis.wait_exit().success());
     let server = start_as_redis(dir.path(), &["--appendonly", "yes"]);
     server.connect().check("GET key", "\"value\"");
-    assert!(server.output().contains("is no longer kept up to date"), "{}", server.output());
+    assert!(
+        server.output().contains("is no longer kept up to date"),
+        "{}",
+        server.output()
+    );
 }
 
 #[test]
@@ -198,8 +312,16 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     let dir = TempDir::new().expect("a folder");
     let folder = dir.path().display();
     fs::create_dir(dir.path().join("conf.d")).expect("a folder");
-    write(dir.path(), "conf.d/1.conf", "requirepass first\nuser ann on >a\n");
-    write(dir.path(), "conf.d/.2.conf", "requirepass \"the second\"\r\nuser bob on >b\n");
+    write(
+        dir.path(),
+        "conf.d/1.conf",
+        "requirepass first\nuser ann on >a\n",
+    );
+    write(
+        dir.path(),
+        "conf.d/.2.conf",
+        "requirepass \"the second\"\r\nuser bob on >b\n",
+    );
     let text = format!(
         "# Redis\nbind 0.0.0.0\nactiverehashing yes\nhz 10\ndir {folder}\nlogfile redis.log\npidfile /run/redis.pid\n\
          include conf.d/[!2].conf\ninclude conf.d/.*.conf\ninclude missing/*.conf\n"
@@ -211,14 +333,31 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     assert_eq!(value(&read, "logfile"), format!("{folder}/redis.log"));
 
     let converted = larder(&["--import-config", &path]);
-    let toml = write(dir.path(), "larder.toml", &String::from_utf8_lossy(&converted.stdout));
-    assert_eq!(*served(&[&toml], &[]).expect("the converted file").load(), *read.load());
+    let toml = write(
+        dir.path(),
+        "larder.toml",
+        &String::from_utf8_lossy(&converted.stdout),
+    );
+    assert_eq!(
+        *served(&[&toml], &[]).expect("the converted file").load(),
+        *read.load()
+    );
     let notes = String::from_utf8_lossy(&converted.stderr).replace(&path, "");
     let replaced = format!("{folder}/conf.d/.2.conf:1: requirepass: this replaces the password");
-    let beginnings =
-        ["maxmemory-policy is not set", ":7: pidfile is ignored", &replaced, "Larder needs none of these"];
+    let beginnings = [
+        "maxmemory-policy is not set",
+        ":7: pidfile is ignored",
+        &replaced,
+        "Larder needs none of these",
+    ];
     assert_eq!(notes.lines().count(), beginnings.len(), "{notes}");
-    assert!(notes.lines().zip(beginnings).all(|(line, start)| line.starts_with(start)), "{notes}");
+    assert!(
+        notes
+            .lines()
+            .zip(beginnings)
+            .all(|(line, start)| line.starts_with(start)),
+        "{notes}"
+    );
     assert!(notes.ends_with("activerehashing, hz\n"), "{notes}");
 
     write(dir.path(), "conf.d/3.conf", "include redis.conf\n");
@@ -243,8 +382,10 @@ fn the_files_that_redis_and_valkey_rewrite_are_read() {
             .current_dir(&dir);
         let _server = tool::Background::start(&mut command);
         let cli = |line: &str| {
-            let words =
-                [&["cli", "-s", socket.to_str().expect("UTF-8")][..], &Vec::from_iter(line.split(' '))];
+            let words = [
+                &["cli", "-s", socket.to_str().expect("UTF-8")][..],
+                &Vec::from_iter(line.split(' ')),
+            ];
             larder(&words.concat()).status.success()
         };
         wait_until("the server listens", || cli("PING"));
@@ -252,7 +393,13 @@ fn the_files_that_redis_and_valkey_rewrite_are_read() {
         assert!(cli("CONFIG SET maxmemory 100mb") && cli("CONFIG REWRITE"));
         let store = served(&[&path], &[]).unwrap_or_else(|why| panic!("{program}: {why}"));
         assert_eq!(value(&store, "maxmemory"), "104857600");
-        let users = store.load().user.0.iter().map(|line| format!("--user={line}")).collect::<Vec<_>>();
+        let users = store
+            .load()
+            .user
+            .0
+            .iter()
+            .map(|line| format!("--user={line}"))
+            .collect::<Vec<_>>();
         let server = Server::start(&users.iter().map(String::as_str).collect::<Vec<_>>());
         server.connect().check("AUTH app secret", "OK");
     }

@@ -1,7 +1,7 @@
 //! The store at its memory limit, with concurrent writers and changing value sizes.
 //!
-//! The published counters equal a recount, and memory stays within a fixed distance of the limit. Unused
-//! slabs are released, and every write ends.
+//! The published counters equal a recount, and memory stays within a fixed distance of the limit.
+//! Unused slabs are released, and every write ends.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
@@ -19,7 +19,13 @@ const LONGEST: usize = 60_000;
 const DEADLINE: Duration = Duration::from_secs(300);
 
 fn keyspace(shard_bits: u32, limit_bytes: u64, policy: Policy) -> Keyspace {
-    Keyspace::new(ShardMap::seeded(shard_bits, 5), policy, limit_bytes, 5, NOW_MS)
+    Keyspace::new(
+        ShardMap::seeded(shard_bits, 5),
+        policy,
+        limit_bytes,
+        5,
+        NOW_MS,
+    )
 }
 
 /// Writes like a command: it reserves memory first, then locks the shard.
@@ -31,20 +37,37 @@ fn set(
     due: ExpiryUpdate,
 ) -> Result<(), OutOfMemory> {
     let key = keyspace.shard_map().key(key);
-    keyspace.reclaimer(key.shard).before_write(key.bytes.len() + value.len() + 32)?;
+    keyspace
+        .reclaimer(key.shard)
+        .before_write(key.bytes.len() + value.len() + 32)?;
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(db);
     let found = db.find(&key, NOW_MS);
-    db.set_string(&key, found, NewString { bytes: value, raw: false }, due, NOW_MS).map_err(|_| OutOfMemory)
+    db.set_string(
+        &key,
+        found,
+        NewString {
+            bytes: value,
+            raw: false,
+        },
+        due,
+        NOW_MS,
+    )
+    .map_err(|_| OutOfMemory)
 }
 
 /// Used and reusable bytes, counted shard by shard.
 fn recount(keyspace: &Keyspace) -> (u64, u64) {
     (0..keyspace.shards()).fold((0, 0), |(used, reusable), number| {
         let shard = keyspace.lock(number);
-        shard.dbs().fold((used, reusable), |(used, reusable), (_, db)| {
-            (used + db.used_bytes() as u64, reusable + db.reusable_bytes() as u64)
-        })
+        shard
+            .dbs()
+            .fold((used, reusable), |(used, reusable), (_, db)| {
+                (
+                    used + db.used_bytes() as u64,
+                    reusable + db.reusable_bytes() as u64,
+                )
+            })
     })
 }
 
@@ -80,7 +103,11 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
                 }
             }
             _ if rng.below(1000) == 0 => {
-                for mut shard in keyspace.all_shards().into_iter().map(|number| keyspace.lock(number)) {
+                for mut shard in keyspace
+                    .all_shards()
+                    .into_iter()
+                    .map(|number| keyspace.lock(number))
+                {
                     shard.swap_dbs(0, 1, 0);
                     if let Some(taken) = shard.take_db(2) {
                         keyspace.drop_db(taken);
@@ -98,9 +125,10 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
 fn concurrent_writers_keep_counters_exact_and_memory_bounded() {
     const THREADS: u64 = 4;
     const LIMIT_BYTES: u64 = 16 << 20;
-    // Free cells of slabs may exceed the limit, and so may writes that each thread has reserved but not
-    // published.
-    const BOUND_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 16 + THREADS * (LONGEST as u64 * 2) + (1 << 20);
+    // Free cells of slabs may exceed the limit, and so may writes that each thread has reserved but
+    // not published.
+    const BOUND_BYTES: u64 =
+        LIMIT_BYTES + LIMIT_BYTES / 16 + THREADS * (LONGEST as u64 * 2) + (1 << 20);
     let (done, finished) = channel();
     let watched = std::thread::spawn(move || {
         let keyspace = keyspace(4, LIMIT_BYTES, Policy::AllkeysLru);
@@ -128,18 +156,28 @@ fn concurrent_writers_keep_counters_exact_and_memory_bounded() {
             stop.store(true, Ordering::Relaxed);
             watcher.join().expect("the observer succeeds")
         });
-        assert_eq!(recount(&keyspace), (keyspace.used_bytes(), keyspace.reusable_bytes()));
+        assert_eq!(
+            recount(&keyspace),
+            (keyspace.used_bytes(), keyspace.reusable_bytes())
+        );
         assert!(highest <= BOUND_BYTES, "{highest} of {LIMIT_BYTES}");
-        assert!(keyspace.used_bytes() > LIMIT_BYTES / 2, "{} of {LIMIT_BYTES}", keyspace.used_bytes());
+        assert!(
+            keyspace.used_bytes() > LIMIT_BYTES / 2,
+            "{} of {LIMIT_BYTES}",
+            keyspace.used_bytes()
+        );
         let _ = done.send(());
     });
     let ended = finished.recv_timeout(DEADLINE);
-    assert!(watched.is_finished() || ended.is_ok(), "the threads do not end");
+    assert!(
+        watched.is_finished() || ended.is_ok(),
+        "the threads do not end"
+    );
     watched.join().expect("the threads succeed");
 }
 
-/// Writes `rounds` values of these sizes and checks the limit. Returns the fraction of the limit that entries
-/// use.
+/// Writes `rounds` values of these sizes and checks the limit. Returns the fraction of the limit
+/// that entries use.
 fn churn(keyspace: &Keyspace, rng: &mut Rng, rounds: usize, sizes: std::ops::Range<u64>) -> f64 {
     let limit = keyspace.limit_bytes();
     let value = vec![1; LONGEST];
@@ -147,13 +185,22 @@ fn churn(keyspace: &Keyspace, rng: &mut Rng, rounds: usize, sizes: std::ops::Ran
     for round in 0..rounds {
         let key = format!("key:{}", rng.below(1_000_000));
         let length = sizes.start + rng.below(sizes.end - sizes.start);
-        set(keyspace, 0, key.as_bytes(), &value[..length as usize], ExpiryUpdate::Clear)
-            .expect("something can be evicted");
+        set(
+            keyspace,
+            0,
+            key.as_bytes(),
+            &value[..length as usize],
+            ExpiryUpdate::Clear,
+        )
+        .expect("something can be evicted");
         if round % 100 == 0 {
             let shard = rng.below(keyspace.shards() as u64) as usize;
             slices += usize::from(keyspace.maintain(shard, NOW_MS, true) != Backlog::None);
             let used = keyspace.used_bytes();
-            assert!(used * 10 <= limit * 11, "{used} used of {limit} in round {round} of sizes {sizes:?}");
+            assert!(
+                used * 10 <= limit * 11,
+                "{used} used of {limit} in round {round} of sizes {sizes:?}"
+            );
         }
     }
     let resting = finish_maintenance(keyspace);
@@ -187,8 +234,9 @@ fn payload_bytes(keyspace: &Keyspace) -> usize {
         let key = format!("key:{number}");
         let key = keyspace.shard_map().key(key.as_bytes());
         let shard = keyspace.lock(key.shard);
-        let found =
-            shard.dbs().find_map(|(_, db)| Some(db.string(db.peek(&key)?)?.len() + key.bytes.len() + 13));
+        let found = shard
+            .dbs()
+            .find_map(|(_, db)| Some(db.string(db.peek(&key)?)?.len() + key.bytes.len() + 13));
         found.unwrap_or(0)
     };
     (0..1_000_000).map(bytes).sum()
@@ -209,19 +257,34 @@ fn drift(shard_bits: u32, limit_bytes: u64) {
     let mut rng = Rng::seeded(6);
     println!("{} shards, {limit_bytes} bytes", keyspace.shards());
     // Every phase replaces about three times the content of the memory limit.
-    for sizes in [60..61, 100..101, 20..200, 20..1000, 3000..3001, 20..4000, 40..44, 20..LONGEST as u64] {
+    for sizes in [
+        60..61,
+        100..101,
+        20..200,
+        20..1000,
+        3000..3001,
+        20..4000,
+        40..44,
+        20..LONGEST as u64,
+    ] {
         let mean = (sizes.start + sizes.end) / 2 + 45;
         let rounds = (limit_bytes / mean * 3) as usize;
         let entries = churn(&keyspace, &mut rng, rounds, sizes.clone());
-        assert!(entries > 0.8, "only {entries:.3} of the limit is keys and values with sizes {sizes:?}");
+        assert!(
+            entries > 0.8,
+            "only {entries:.3} of the limit is keys and values with sizes {sizes:?}"
+        );
     }
-    assert_eq!(recount(&keyspace), (keyspace.used_bytes(), keyspace.reusable_bytes()));
+    assert_eq!(
+        recount(&keyspace),
+        (keyspace.used_bytes(), keyspace.reusable_bytes())
+    );
 }
 
 #[test]
 fn overhead_per_entry_is_as_documented() {
-    // Sizes that leave much or little of a slab unused, and counts that are not powers of two. Expiration
-    // times take five bytes here, and the index is at its least efficient.
+    // Sizes that leave much or little of a slab unused, and counts that are not powers of two.
+    // Expiration times take five bytes here, and the index is at its least efficient.
     for (entries, value_bytes, due, most) in [
         (100_000, 8, ExpiryUpdate::Clear, 20.5),
         (110_000, 32, ExpiryUpdate::At(NOW_MS + 1), 29.0),
@@ -235,9 +298,13 @@ fn overhead_per_entry_is_as_documented() {
             set(&keyspace, 0, key.as_bytes(), &value, due).expect("there is no limit");
         }
         finish_maintenance(&keyspace);
-        let bytes = (keyspace.used_bytes() - before) as f64 / entries as f64 - 16.0 - value_bytes as f64;
+        let bytes =
+            (keyspace.used_bytes() - before) as f64 / entries as f64 - 16.0 - value_bytes as f64;
         println!("{entries} entries of {value_bytes} bytes: {bytes:.2} bytes beside key and value");
-        assert!(bytes < most, "{bytes:.2} bytes beside key and value of {value_bytes} bytes");
+        assert!(
+            bytes < most,
+            "{bytes:.2} bytes beside key and value of {value_bytes} bytes"
+        );
     }
 }
 
@@ -247,8 +314,16 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
     // Key, header and index of an entry.
     const KEY_BYTES: usize = 28;
     let limit = LIMIT_BYTES.to_string();
-    // The share counts the bytes of the values as they were written, and leaves no room for the buffers of a training.
-    let server = Server::start(&["--maxmemory", &limit, "--threads", "2", "--compression", "no"]);
+    // The share counts the bytes of the values as they were written, and leaves no room for the
+    // buffers of a training.
+    let server = Server::start(&[
+        "--maxmemory",
+        &limit,
+        "--threads",
+        "2",
+        "--compression",
+        "no",
+    ]);
     let mut client = server.connect();
     let mut rng = Rng::seeded(7);
     let value = vec![b'v'; LONGEST];
@@ -284,7 +359,10 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
 fn the_program_brings_its_settings_of_the_allocator() {
     let server = Server::start(&[]);
     let report = server.connect().line("MEMORY MALLOC-STATS").text();
-    for setting in ["opt.cache_oblivious: false", "opt.oversize_threshold: 262144"] {
+    for setting in [
+        "opt.cache_oblivious: false",
+        "opt.oversize_threshold: 262144",
+    ] {
         assert!(report.contains(setting), "no {setting} in\n{report}");
     }
 }

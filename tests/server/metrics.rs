@@ -45,7 +45,12 @@ fn used_server() -> EmbeddedServer {
     }
     let hub = &server.hub;
     hub.rules.load().all()[0].stats.record_cost(200);
-    assert!(hub.security.reloads.record(Reloaded::Users, Err::<(), ()>(())).is_err());
+    assert!(
+        hub.security
+            .reloads
+            .record(Reloaded::Users, Err::<(), ()>(()))
+            .is_err()
+    );
     let worker = &hub.stats.workers[0];
     worker.net_input_bytes.add(5_000_000_000);
     worker.connections_opened.add(4);
@@ -56,13 +61,21 @@ fn used_server() -> EmbeddedServer {
     server
 }
 
-/// The leader of four nodes with one replica. It does not hear `cache-2`, and cannot reach `cache-3`.
+/// The leader of four nodes with one replica. It does not hear `cache-2`, and cannot reach
+/// `cache-3`.
 fn cluster_node() -> Arc<Hub> {
-    let hub = EmbeddedServer::with_manual_clock(Config { cluster_enabled: true, ..Config::default() }).hub;
+    let hub = EmbeddedServer::with_manual_clock(Config {
+        cluster_enabled: true,
+        ..Config::default()
+    })
+    .hub;
     let member = |number: u8| Member {
         name: format!("cache-{number}"),
         ..Member::new(
-            NodeProcess { id: NodeId([number; 20]), incarnation: 1 },
+            NodeProcess {
+                id: NodeId([number; 20]),
+                incarnation: 1,
+            },
             (Ipv4Addr::LOCALHOST, number.into()).into(),
         )
     };
@@ -70,14 +83,33 @@ fn cluster_node() -> Arc<Hub> {
     let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
     let mut table = SlotTable::default();
     table
-        .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 1 })
+        .apply(&TableChange::Bootstrap {
+            cluster: ClusterId(1),
+            members,
+            replicas: 1,
+        })
         .expect("a new cluster");
-    table.apply(&TableChange::Place(rebalance::place(&table))).expect("a placement");
-    let link = table.link_report(&table.members[0], &[&table.members[2]]).expect("a new report");
-    table.apply(&TableChange::SetSettings(link)).expect("a report");
-    hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table), ids[0])));
-    hub.cluster.router.extend_lease(hub.clock.boot_ns() + 1_500_000_000);
-    let peer = |&id| PeerStatus { id, alive: true, last_heard_ms: 0, table_version: 0 };
+    table
+        .apply(&TableChange::Place(rebalance::place(&table)))
+        .expect("a placement");
+    let link = table
+        .link_report(&table.members[0], &[&table.members[2]])
+        .expect("a new report");
+    table
+        .apply(&TableChange::SetSettings(link))
+        .expect("a report");
+    hub.cluster
+        .router
+        .install_view(Arc::new(RoutingView::new(Arc::new(table), ids[0])));
+    hub.cluster
+        .router
+        .extend_lease(hub.clock.boot_ns() + 1_500_000_000);
+    let peer = |&id| PeerStatus {
+        id,
+        alive: true,
+        last_heard_ms: 0,
+        table_version: 0,
+    };
     hub.cluster.set_status(NodeStatus {
         node_id: ids[0],
         incarnation: 1,
@@ -112,11 +144,20 @@ fn page_of(hub: &Arc<Hub>) -> String {
 
 /// The values on a metrics page by series.
 fn series(page: &str) -> HashMap<String, f64> {
-    let lines = page.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = page
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| {
-            let (name, number) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no number: {line}"));
-            (String::from(name), number.parse().unwrap_or_else(|_| panic!("no number: {line}")))
+            let (name, number) = line
+                .rsplit_once(' ')
+                .unwrap_or_else(|| panic!("no number: {line}"));
+            (
+                String::from(name),
+                number
+                    .parse()
+                    .unwrap_or_else(|_| panic!("no number: {line}")),
+            )
         })
         .collect()
 }
@@ -133,8 +174,17 @@ fn check_values(page: &str, expected: &[(&str, f64)]) {
 fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
     let pages = [page_of(&used_server().hub), page_of(&cluster_node())];
     for metric in METRICS {
-        let head = format!("# HELP {0} {1}\n# TYPE {0} {2}\n", metric.name, metric.help, metric.kind.name());
-        assert_eq!(pages.iter().map(|page| page.matches(&head).count()).max(), Some(1), "{head}");
+        let head = format!(
+            "# HELP {0} {1}\n# TYPE {0} {2}\n",
+            metric.name,
+            metric.help,
+            metric.kind.name()
+        );
+        assert_eq!(
+            pages.iter().map(|page| page.matches(&head).count()).max(),
+            Some(1),
+            "{head}"
+        );
     }
     for page in &pages {
         let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
@@ -142,7 +192,8 @@ fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
         for name in series(page).keys() {
             let known = METRICS.iter().any(|metric| {
                 name.strip_prefix(metric.name).is_some_and(|rest| {
-                    ["", "_bucket", "_sum", "_count"].contains(&rest.split('{').next().unwrap_or(""))
+                    ["", "_bucket", "_sum", "_count"]
+                        .contains(&rest.split('{').next().unwrap_or(""))
                 })
             });
             assert!(known, "{name} is not in the catalogue");
@@ -154,7 +205,9 @@ fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
 fn the_page_of_an_idle_server_is_complete() {
     let hub = EmbeddedServer::new(Config::default()).hub;
     let exporter = Exporter::new(&hub);
-    hub.config.set(&[(b"maxmemory-policy", b"noeviction")]).expect("a policy");
+    hub.config
+        .set(&[(b"maxmemory-policy", b"noeviction")])
+        .expect("a policy");
     let expected = [
         ("larder_evicted_keys_total{policy=\"allkeys-lru\"}", 0.0),
         ("larder_evicted_keys_total{policy=\"noeviction\"}", 0.0),
@@ -170,7 +223,9 @@ fn the_numbers_of_a_server_appear_as_values() {
     let mut server = used_server();
     let exporter = Exporter::new(&server.hub);
     // The kernel reports CPU time in ticks of 10 ms, and this test may need less than one.
-    wait_until("a tick of CPU time", || series(&exporter.render())["process_cpu_seconds_total"] > 0.0);
+    wait_until("a tick of CPU time", || {
+        series(&exporter.render())["process_cpu_seconds_total"] > 0.0
+    });
     let page = exporter.render();
     let node_info = format!("larder_node_info{{node=\"{}\"}}", server.hub.node_name());
     let expected = [
@@ -187,11 +242,17 @@ fn the_numbers_of_a_server_appear_as_values() {
         ("larder_clients_disconnected_total{reason=\"query\"}", 2.0),
         ("larder_database_keys{db=\"0\"}", 3.0),
         ("larder_database_expiring_keys{db=\"0\"}", 1.0),
-        ("larder_memory_used_bytes", server.hub.keyspace.used_bytes() as f64),
+        (
+            "larder_memory_used_bytes",
+            server.hub.keyspace.used_bytes() as f64,
+        ),
         ("larder_commands_total{command=\"get\"}", 3.0),
         ("larder_commands_rejected_total{command=\"client|id\"}", 1.0),
         ("larder_worker_busy_seconds_total{worker=\"0\"}", 1.25),
-        ("larder_command_duration_seconds_count{command=\"get\"}", 3.0),
+        (
+            "larder_command_duration_seconds_count{command=\"get\"}",
+            3.0,
+        ),
         ("larder_failed_logins_total", 1.0),
         ("larder_reload_failed{files=\"users\"}", 1.0),
         ("larder_reload_failed{files=\"passwords\"}", 0.0),
@@ -200,23 +261,45 @@ fn the_numbers_of_a_server_appear_as_values() {
         ("larder_scripts_aborted_total{reason=\"killed\"}", 0.0),
         ("larder_scripts_aborted_total{reason=\"memory\"}", 3.0),
         ("larder_scripts_cached", 2.0),
-        ("larder_scripts_memory_bytes{part=\"texts\"}", server.hub.scripting.cache.bytes() as f64),
+        (
+            "larder_scripts_memory_bytes{part=\"texts\"}",
+            server.hub.scripting.cache.bytes() as f64,
+        ),
         ("larder_tracking_clients", 1.0),
         ("larder_tracking_items", 3.0),
         ("larder_pubsub_published_messages_total", 1.0),
         ("larder_pubsub_delivered_messages_total", 0.0),
-        (r#"larder_prefix_load_duration_seconds_sum{prefix="a\\\"\\xff:",db="all"}"#, 0.2),
+        (
+            r#"larder_prefix_load_duration_seconds_sum{prefix="a\\\"\\xff:",db="all"}"#,
+            0.2,
+        ),
     ];
     check_values(&page, &expected);
-    for name in ["process_open_fds", "process_max_fds", "larder_tracking_bytes"] {
+    for name in [
+        "process_open_fds",
+        "process_max_fds",
+        "larder_tracking_bytes",
+    ] {
         assert!(series(&page)[name] > 0.0, "{name}");
     }
-    assert!(!page.contains("command=\"ping\""), "unused commands have no series");
-    assert!(!page.contains("_bucket{command=\"client|id\""), "a command that never ran has no durations");
-    assert!(!page.contains("larder_cluster_"), "a standalone server has no cluster metrics");
+    assert!(
+        !page.contains("command=\"ping\""),
+        "unused commands have no series"
+    );
+    assert!(
+        !page.contains("_bucket{command=\"client|id\""),
+        "a command that never ran has no durations"
+    );
+    assert!(
+        !page.contains("larder_cluster_"),
+        "a standalone server has no cluster metrics"
+    );
 
     assert!(!server.run(&OwnedArgs::from_slices(&["PSUBSCRIBE", "a*", "b*"])));
-    let expected = [("larder_pubsub_channels{kind=\"pattern\"}", 2.0), ("larder_pubsub_clients", 1.0)];
+    let expected = [
+        ("larder_pubsub_channels{kind=\"pattern\"}", 2.0),
+        ("larder_pubsub_clients", 1.0),
+    ];
     check_values(&exporter.render(), &expected);
 }
 
@@ -227,8 +310,14 @@ fn the_numbers_of_a_cluster_node_appear_as_values() {
     let page = page_of(&hub);
     let expected = [
         ("larder_health{status=\"ok\"}", 0.0),
-        ("larder_health_survivable_failures", hub.health().survivable_failures as f64),
-        ("larder_cluster_link_broken{from=\"cache-1\",to=\"cache-3\"}", 1.0),
+        (
+            "larder_health_survivable_failures",
+            hub.health().survivable_failures as f64,
+        ),
+        (
+            "larder_cluster_link_broken{from=\"cache-1\",to=\"cache-3\"}",
+            1.0,
+        ),
         ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),
         ("larder_cluster_members", 4.0),
         ("larder_cluster_members_down", 0.0),
@@ -238,29 +327,61 @@ fn the_numbers_of_a_cluster_node_appear_as_values() {
         ("larder_cluster_lease_held", 1.0),
         ("larder_cluster_lease_remaining_seconds", 1.5),
         ("larder_cluster_slots_owned", 4096.0),
-        ("larder_cluster_slots_under_replicated", table.under_replicated() as f64),
+        (
+            "larder_cluster_slots_under_replicated",
+            table.under_replicated() as f64,
+        ),
         ("larder_cluster_replica_lag_seconds", 0.25),
-        ("larder_cluster_lease_renewals_total{result=\"refused\"}", 4.0),
+        (
+            "larder_cluster_lease_renewals_total{result=\"refused\"}",
+            4.0,
+        ),
         ("larder_cluster_redirects_total", 17.0),
-        ("larder_cluster_gossip_bytes_total{direction=\"received\"}", 5_000_000_001.0),
-        ("larder_cluster_pubsub_forwarded_messages_total{outcome=\"dropped\"}", 12.0),
-        ("larder_cluster_migration_pause_seconds_bucket{le=\"0.000016\"}", 0.0),
-        ("larder_cluster_migration_pause_seconds_bucket{le=\"0.000032\"}", 1.0),
-        ("larder_cluster_peer_errors_total{reason=\"wrong_secret\"}", 6.0),
+        (
+            "larder_cluster_gossip_bytes_total{direction=\"received\"}",
+            5_000_000_001.0,
+        ),
+        (
+            "larder_cluster_pubsub_forwarded_messages_total{outcome=\"dropped\"}",
+            12.0,
+        ),
+        (
+            "larder_cluster_migration_pause_seconds_bucket{le=\"0.000016\"}",
+            0.0,
+        ),
+        (
+            "larder_cluster_migration_pause_seconds_bucket{le=\"0.000032\"}",
+            1.0,
+        ),
+        (
+            "larder_cluster_peer_errors_total{reason=\"wrong_secret\"}",
+            6.0,
+        ),
         ("larder_gateway_requests_total{where=\"remote\"}", 23.0),
         ("larder_gateway_retries_total", 19.0),
         ("larder_gateway_upstream_connections", 2.0),
     ];
     check_values(&page, &expected);
-    assert_eq!(page.matches("\nlarder_cluster_node_down{").count(), 1, "{page}");
+    assert_eq!(
+        page.matches("\nlarder_cluster_node_down{").count(),
+        1,
+        "{page}"
+    );
 }
 
 /// Checks a page with promtool. Does nothing if it is not installed.
 fn check_with_promtool(page: &str) {
     if tool::is_installed("promtool", &["--version"]) {
-        let finished = tool::run(Command::new("promtool").args(["check", "metrics"]), page.as_bytes());
+        let finished = tool::run(
+            Command::new("promtool").args(["check", "metrics"]),
+            page.as_bytes(),
+        );
         let silent = finished.stdout.trim().is_empty() && finished.stderr.trim().is_empty();
-        assert!(finished.status.success() && silent, "{}\n{page}", finished.all());
+        assert!(
+            finished.status.success() && silent,
+            "{}\n{page}",
+            finished.all()
+        );
     }
 }
 
@@ -283,7 +404,10 @@ fn get(port: &str, path: &str) -> (String, String) {
 }
 
 fn larder(arguments: &[&str]) -> Output {
-    Command::new(larder_path()).args(arguments).output().expect("the program runs")
+    Command::new(larder_path())
+        .args(arguments)
+        .output()
+        .expect("the program runs")
 }
 
 #[test]
@@ -307,7 +431,10 @@ fn a_running_server_exports_its_activity() {
         ("larder_commands_total{command=\"set\"}", 2.0),
         ("larder_commands_total{command=\"get\"}", 3.0),
         ("larder_commands_rejected_total{command=\"get\"}", 1.0),
-        ("larder_command_duration_seconds_count{command=\"get\"}", 3.0),
+        (
+            "larder_command_duration_seconds_count{command=\"get\"}",
+            3.0,
+        ),
         ("larder_keyspace_hits_total", 1.0),
         ("larder_keyspace_misses_total", 2.0),
         ("larder_error_replies_total", 2.0),
@@ -318,7 +445,10 @@ fn a_running_server_exports_its_activity() {
     ] {
         assert_eq!(grown(name), by, "{name}\n{page}");
     }
-    for name in ["larder_network_received_bytes_total", "larder_network_sent_bytes_total"] {
+    for name in [
+        "larder_network_received_bytes_total",
+        "larder_network_sent_bytes_total",
+    ] {
         assert!(grown(name) > 0.0, "{name}\n{page}");
     }
     // The connection that waited for the server's start may still be counted.
@@ -333,20 +463,37 @@ fn the_expiry_of_a_certificate_is_exported() {
     }
     let dir = tempfile::tempdir().expect("a folder");
     let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name).display().to_string());
-    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 30";
+    let request =
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 30";
     let made = tool::run(
-        Command::new("openssl").args(request.split(' ')).args(["-out", &cert, "-keyout", &key]),
+        Command::new("openssl")
+            .args(request.split(' '))
+            .args(["-out", &cert, "-keyout", &key]),
         b"",
     );
     assert!(made.status.success(), "{}", made.all());
     let http = reserve_port().to_string();
     let tls_port = reserve_port().to_string();
-    let files = ["--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
-    let flags = [&files[..], &["--tls-port", &tls_port, "--metrics-port", &http]].concat();
+    let files = [
+        "--tls-cert-file",
+        &cert,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let flags = [
+        &files[..],
+        &["--tls-port", &tls_port, "--metrics-port", &http],
+    ]
+    .concat();
     let _server = Server::start_program(larder_path(), &flags);
     let page = series(&get(&http, "/metrics").1);
     let expiry = page["larder_certificate_expiry_timestamp_seconds{parameter=\"tls-cert-file\"}"];
-    assert_eq!(((expiry - page["process_start_time_seconds"]) / 86_400.0).round(), 30.0);
+    assert_eq!(
+        ((expiry - page["process_start_time_seconds"]) / 86_400.0).round(),
+        30.0
+    );
 }
 
 #[test]
@@ -367,7 +514,14 @@ fn error_counts_of_all_workers_are_summed_and_reset() {
 #[test]
 fn running_killed_and_oversized_scripts_are_counted() {
     let http = reserve_port().to_string();
-    let flags = ["--metrics-port", &http, "--busy-reply-threshold", "50", "--lua-memory-limit", "1mb"];
+    let flags = [
+        "--metrics-port",
+        &http,
+        "--busy-reply-threshold",
+        "50",
+        "--lua-memory-limit",
+        "1mb",
+    ];
     let server = Server::start_program(larder_path(), &flags);
     let page = || series(&get(&http, "/metrics").1);
     let before = page();
@@ -382,14 +536,21 @@ fn running_killed_and_oversized_scripts_are_counted() {
         "#!lua name=one\nredis.register_function('f', function() return 1 end)",
     ]);
     client.check("FCALL f 0", "1");
-    assert!(client.cmd(&["EVAL", "return #string.rep('x', 50000000)", "0"]).is_error());
+    assert!(
+        client
+            .cmd(&["EVAL", "return #string.rep('x', 50000000)", "0"])
+            .is_error()
+    );
     waiting.send_line("BLPOP nothing 0");
     runner.send(&["EVAL", "while true do end", "0"]);
     // The client whose script runs counts as blocked, too.
-    wait_until("the script exceeds the threshold, and two clients are blocked", || {
-        let page = page();
-        page["larder_scripts_over_threshold"] == 1.0 && page["larder_blocked_clients"] == 2.0
-    });
+    wait_until(
+        "the script exceeds the threshold, and two clients are blocked",
+        || {
+            let page = page();
+            page["larder_scripts_over_threshold"] == 1.0 && page["larder_blocked_clients"] == 2.0
+        },
+    );
     assert!(page()["larder_scripts_running_max_seconds"] >= 0.05);
     client.check("SCRIPT KILL", "OK");
     assert!(runner.receive().is_error());
@@ -415,14 +576,32 @@ fn probes_succeed_and_a_used_port_prevents_the_start() {
     let http = reserve_port().to_string();
     let server = Server::start_program(larder_path(), &["--metrics-port", &http]);
     assert_eq!(get(&http, "/healthz").0, "HTTP/1.0 200 OK");
-    assert_eq!(get(&http, "/readyz"), ("HTTP/1.0 200 OK".to_owned(), "ready\n".to_owned()));
+    assert_eq!(
+        get(&http, "/readyz"),
+        ("HTTP/1.0 200 OK".to_owned(), "ready\n".to_owned())
+    );
     let healthy = larder(&["healthcheck", "--port", &server.port()]);
-    assert!(healthy.status.success() && healthy.stdout.is_empty(), "{healthy:?}");
+    assert!(
+        healthy.status.success() && healthy.stdout.is_empty(),
+        "{healthy:?}"
+    );
 
-    let second = larder(&["--port", &reserve_port().to_string(), "--metrics-port", &http]);
+    let second = larder(&[
+        "--port",
+        &reserve_port().to_string(),
+        "--metrics-port",
+        &http,
+    ]);
     let said = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert_eq!((second.status.code(), said.lines().count()), (Some(1), 1), "{said}");
-    assert!(said.contains(&format!("cannot listen on 127.0.0.1:{http}")), "{said}");
+    assert_eq!(
+        (second.status.code(), said.lines().count()),
+        (Some(1), 1),
+        "{said}"
+    );
+    assert!(
+        said.contains(&format!("cannot listen on 127.0.0.1:{http}")),
+        "{said}"
+    );
 }
 
 #[test]
@@ -430,9 +609,19 @@ fn unresolved_seeds_are_reported() {
     let http = reserve_port().to_string();
     let peers = reserve_port().to_string();
     // The name is invalid, so that no name server is asked.
-    let seeds =
-        ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "2", "--cluster-seeds", "no..such"];
-    let flags = [&seeds[..], &["--cluster-port", &peers, "--metrics-port", &http]].concat();
+    let seeds = [
+        "--cluster-enabled",
+        "yes",
+        "--cluster-bootstrap-expect",
+        "2",
+        "--cluster-seeds",
+        "no..such",
+    ];
+    let flags = [
+        &seeds[..],
+        &["--cluster-port", &peers, "--metrics-port", &http],
+    ]
+    .concat();
     let server = Server::start_program(larder_path(), &flags);
     let mut said = String::new();
     wait_until("the seed is named", || {

@@ -1,5 +1,5 @@
-//! One server process: protocol, connections, configuration, memory limit, metrics, shutdown, workers and
-//! client libraries.
+//! One server process: protocol, connections, configuration, memory limit, metrics, shutdown,
+//! workers and client libraries.
 
 mod advice;
 mod clients;

@@ -21,8 +21,12 @@ fn start(flags: &[&str]) -> (Server, SocketAddr) {
 
 fn info_number(client: &mut Client, field: &str) -> u64 {
     let info = client.line("INFO everything").text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {field} in {info}"))
+    let value = info
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value
+        .and_then(|value| value.parse().ok())
+        .unwrap_or_else(|| panic!("no {field} in {info}"))
 }
 
 #[test]
@@ -42,18 +46,40 @@ fn the_overview_shows_the_keys_and_the_traffic() {
             client.line("GET user:7:name");
         }
         seen = page_overview(page);
-        let is_hot = seen.hot_keys.first().is_some_and(|hot| hot.key == "user:7:name");
+        let is_hot = seen
+            .hot_keys
+            .first()
+            .is_some_and(|hot| hot.key == "user:7:name");
         seen.total.hits > 0.0 && is_hot && !seen.clients.is_empty()
     });
-    assert_eq!((seen.health, seen.is_cluster, seen.source.as_str()), (HealthStatus::Ok, false, "pantry"));
-    assert_eq!((seen.total.keys, seen.total.limit_bytes, seen.nodes.len()), (101, 64 << 20, 1));
+    assert_eq!(
+        (seen.health, seen.is_cluster, seen.source.as_str()),
+        (HealthStatus::Ok, false, "pantry")
+    );
+    assert_eq!(
+        (seen.total.keys, seen.total.limit_bytes, seen.nodes.len()),
+        (101, 64 << 20, 1)
+    );
     assert_eq!(seen.clients[0].name, "shop");
     assert_eq!(seen.largest_keys[0].key, "blob:big");
-    let prefix = |name: &str| seen.prefixes.iter().find(|row| row.prefix == name).expect("a row");
-    assert_eq!((prefix("user:*:").keys, prefix("user:*:").keys_without_ttl), (100, 0));
-    assert_eq!((prefix("blob:").keys, prefix("blob:").keys_without_ttl), (1, 1));
+    let prefix = |name: &str| {
+        seen.prefixes
+            .iter()
+            .find(|row| row.prefix == name)
+            .expect("a row")
+    };
+    assert_eq!(
+        (prefix("user:*:").keys, prefix("user:*:").keys_without_ttl),
+        (100, 0)
+    );
+    assert_eq!(
+        (prefix("blob:").keys, prefix("blob:").keys_without_ttl),
+        (1, 1)
+    );
     assert!(prefix("page:").misses > 0);
-    let all = overview_when(&mut client, "the history has the error", |seen| seen.recent.errors.contains(&1));
+    let all = overview_when(&mut client, "the history has the error", |seen| {
+        seen.recent.errors.contains(&1)
+    });
     assert_eq!(all.recent.misses.iter().sum::<u64>(), 100);
 }
 
@@ -62,10 +88,17 @@ fn the_overview_and_the_metrics_show_the_gain_of_compression() {
     let (server, page) = start(&["--debug-compress-all", "yes"]);
     let mut client = server.connect();
     client.check(&format!("SET k {}", "v".repeat(5000)), "OK");
-    let seen = overview_when(&mut client, "a saving", |seen| seen.compression.saved_bytes > 4000);
+    let seen = overview_when(&mut client, "a saving", |seen| {
+        seen.compression.saved_bytes > 4000
+    });
     assert_eq!(seen.nodes[0].compression, seen.compression);
-    let metrics = http::get(page, "/metrics").expect("the HTTP port answers").1;
-    assert!(metrics.contains("\nlarder_compressed_plain_bytes 5000\n"), "{metrics}");
+    let metrics = http::get(page, "/metrics")
+        .expect("the HTTP port answers")
+        .1;
+    assert!(
+        metrics.contains("\nlarder_compressed_plain_bytes 5000\n"),
+        "{metrics}"
+    );
 }
 
 #[test]
@@ -80,9 +113,16 @@ fn the_overview_has_no_value_and_no_secret() {
     client.cmd(&["SET", "\x1b[2J", "v"]);
     let json = client.line("OVERVIEW").text();
     assert!(!json.contains("hush"), "{json}");
-    let commands: Vec<String> = parse(&json).slow_commands.into_iter().map(|slow| slow.command).collect();
+    let commands: Vec<String> = parse(&json)
+        .slow_commands
+        .into_iter()
+        .map(|slow| slow.command)
+        .collect();
     for expected in ["SET key", "ECHO", "CONFIG SET", "EVAL key", "SET \\x1b[2J"] {
-        assert!(commands.iter().any(|command| command == expected), "{expected} not in {commands:?}");
+        assert!(
+            commands.iter().any(|command| command == expected),
+            "{expected} not in {commands:?}"
+        );
     }
 }
 
@@ -98,20 +138,38 @@ fn names_need_the_same_rights_as_at_the_client_port() {
         ACL SETUSER private-user on >pw ~other:* +@all => OK
         ACL SETUSER reader on >pw ~* +get => OK",
     );
-    overview_when(&mut admin, "the key is listed", |seen| !seen.largest_keys.is_empty());
+    overview_when(&mut admin, "the key is listed", |seen| {
+        !seen.largest_keys.is_empty()
+    });
     let get = |login: &str| {
-        let header = format!("Host: {page}\r\nAuthorization: Basic {}\r\n", STANDARD.encode(login));
+        let header = format!(
+            "Host: {page}\r\nAuthorization: Basic {}\r\n",
+            STANDARD.encode(login)
+        );
         http::get_with_headers(page, "/overview.json", &header).expect("a reply")
     };
     let (_, anonymous) = http::get(page, "/overview.json").expect("a reply");
-    assert!(!anonymous.contains("private") && !parse(&anonymous).has_names, "{anonymous}");
+    assert!(
+        !anonymous.contains("private") && !parse(&anonymous).has_names,
+        "{anonymous}"
+    );
     assert!(get("default:root").1.contains("private:key"));
-    for login in ["default:wrong", "missing:pw", "private-user:pw", "reader:pw"] {
+    for login in [
+        "default:wrong",
+        "missing:pw",
+        "private-user:pw",
+        "reader:pw",
+    ] {
         let (status, body) = get(login);
-        assert!(status.contains("401") && !body.contains("private"), "{login}: {status} {body}");
+        assert!(
+            status.contains("401") && !body.contains("private"),
+            "{login}: {status} {body}"
+        );
     }
     assert_eq!(info_number(&mut admin, "acl_access_denied_auth"), 2);
-    wait_until("guesses are refused", || get("default:guess").0.contains("429"));
+    wait_until("guesses are refused", || {
+        get("default:guess").0.contains("429")
+    });
 
     let mut restricted = server.connect();
     restricted.check("OVERVIEW", "-NOAUTH Authentication required.");
@@ -124,7 +182,10 @@ fn names_need_the_same_rights_as_at_the_client_port() {
 fn a_foreign_site_cannot_read_names_through_a_visitors_browser() {
     let (server, page) = start(&[]);
     server.connect().check("SET private v", "OK");
-    let any_password = format!("Authorization: Basic {}\r\n", STANDARD.encode("default:any"));
+    let any_password = format!(
+        "Authorization: Basic {}\r\n",
+        STANDARD.encode("default:any")
+    );
     for (host, login, has_names) in [
         ("localhost:9121", "", true),
         ("[::1]:9121", "", true),
@@ -141,19 +202,26 @@ fn a_foreign_site_cannot_read_names_through_a_visitors_browser() {
 fn twenty_viewers_cost_one_report_a_second_and_none_cost_nothing() {
     let (server, page) = start(&[]);
     let mut client = server.connect();
-    wait_until("the history has begun", || info_number(&mut client, "uptime_in_seconds") >= 2);
+    wait_until("the history has begun", || {
+        info_number(&mut client, "uptime_in_seconds") >= 2
+    });
     assert_eq!(info_number(&mut client, "overview_reports"), 0);
     let began = Instant::now();
     thread::scope(|scope| {
         for _ in 0..20 {
             scope.spawn(|| {
                 let first_ms = page_overview(page).at_ms;
-                wait_until("two seconds were watched", || page_overview(page).at_ms > first_ms + 2000);
+                wait_until("two seconds were watched", || {
+                    page_overview(page).at_ms > first_ms + 2000
+                });
             });
         }
     });
     let reports = info_number(&mut client, "overview_reports");
-    assert!((2..=2 + began.elapsed().as_millis() as u64 / 900).contains(&reports), "{reports} reports");
+    assert!(
+        (2..=2 + began.elapsed().as_millis() as u64 / 900).contains(&reports),
+        "{reports} reports"
+    );
 }
 
 #[test]
@@ -162,9 +230,13 @@ fn the_overview_answers_while_a_script_holds_all_shards() {
     let mut control = server.connect();
     let mut script = server.connect();
     script.send(&["EVAL", "redis.call('SET', 'k', 'v') while true do end", "0"]);
-    wait_until("the script is busy", || control.line("GET k").to_string().starts_with("-BUSY"));
+    wait_until("the script is busy", || {
+        control.line("GET k").to_string().starts_with("-BUSY")
+    });
     let first_ms = page_overview(page).at_ms;
-    overview_when(&mut control, "the overview moves on", |seen| seen.at_ms > first_ms);
+    overview_when(&mut control, "the overview moves on", |seen| {
+        seen.at_ms > first_ms
+    });
 }
 
 #[test]
@@ -176,7 +248,9 @@ fn reads_that_get_the_value_of_another_load_count_as_saved() {
     for (reader, read) in readers.iter_mut().zip(["GET k", "MGET k", "GET k"]) {
         reader.send_line(read);
     }
-    wait_until("all readers wait", || info_number(&mut loader, "blocked_clients") == 3);
+    wait_until("all readers wait", || {
+        info_number(&mut loader, "blocked_clients") == 3
+    });
     loader.check("SET k v", "OK");
     for reader in &mut readers {
         reader.reply();

@@ -6,11 +6,16 @@ use support::client::encode;
 use support::frame::Frame;
 use support::server::{Server, wait_until};
 
-/// A command with `count` elements behind `head`. Each consists of the words of `element`, with a number for `#`.
+/// A command with `count` elements behind `head`. Each consists of the words of `element`, with a
+/// number for `#`.
 fn long_command(head: &str, count: usize, element: &str) -> Vec<u8> {
     let mut arguments: Vec<String> = head.split(' ').map(str::to_owned).collect();
     for number in 0..count {
-        arguments.extend(element.split(' ').map(|word| word.replace('#', &number.to_string())));
+        arguments.extend(
+            element
+                .split(' ')
+                .map(|word| word.replace('#', &number.to_string())),
+        );
     }
     encode(&arguments)
 }
@@ -37,7 +42,10 @@ fn requests_may_have_more_than_a_million_arguments() {
         assert_eq!(client.reply().to_string(), reply, "{head}");
     }
     client.send_raw(b"*2147483648\r\n");
-    assert_eq!(client.reply().to_string(), "-ERR Protocol error: invalid multibulk length");
+    assert_eq!(
+        client.reply().to_string(),
+        "-ERR Protocol error: invalid multibulk length"
+    );
 }
 
 #[test]
@@ -88,36 +96,62 @@ fn a_client_that_never_reads_may_send_a_bounded_amount() {
     let reads = encode(&["GET", "big"]).repeat(100);
     let sending = thread::spawn(move || {
         let is_sent = deaf.try_send_raw(&reads).is_ok();
-        (0..200).take_while(|_| is_sent && deaf.try_send_raw(&request).is_ok()).count()
+        (0..200)
+            .take_while(|_| is_sent && deaf.try_send_raw(&request).is_ok())
+            .count()
     });
     wait_until("the client is counted", || {
-        observer.line("INFO stats").text().contains("client_query_buffer_limit_disconnections:1\r")
+        observer
+            .line("INFO stats")
+            .text()
+            .contains("client_query_buffer_limit_disconnections:1\r")
     });
     observer.line("CLIENT KILL TYPE normal SKIPME yes");
-    assert!(sending.join().expect("no panic") < 100, "the server has read too much");
+    assert!(
+        sending.join().expect("no panic") < 100,
+        "the server has read too much"
+    );
 }
 
 /// Otherwise anyone could fill the memory with unread errors.
 #[test]
 fn a_client_without_the_password_must_read_its_replies() {
-    let server =
-        Server::start(&["--threads", "1", "--requirepass", "secret", "--client-output-high-watermark", "0"]);
+    let server = Server::start(&[
+        "--threads",
+        "1",
+        "--requirepass",
+        "secret",
+        "--client-output-high-watermark",
+        "0",
+    ]);
     let mut observer = server.connect();
     observer.check("AUTH secret", "OK");
     let mut stranger = server.connect();
     // The error for this request is long, so few fill the buffers of both sockets.
-    let sending = thread::spawn(move || stranger.try_send_raw(&b"HELLO 3\r\n".repeat(4 << 20)).is_ok());
+    let sending = thread::spawn(move || {
+        stranger
+            .try_send_raw(&b"HELLO 3\r\n".repeat(4 << 20))
+            .is_ok()
+    });
     let mut unsent_bytes = || {
         let list = observer.line("CLIENT LIST").text();
-        let sizes = list.split(' ').filter_map(|field| field.strip_prefix("omem="));
-        sizes.map(|size| size.parse::<usize>().expect("a number")).max().unwrap_or(0)
+        let sizes = list
+            .split(' ')
+            .filter_map(|field| field.strip_prefix("omem="));
+        sizes
+            .map(|size| size.parse::<usize>().expect("a number"))
+            .max()
+            .unwrap_or(0)
     };
     wait_until("replies are unsent", || unsent_bytes() > 0);
     // The one thread serves both clients in turn.
     let largest = (0..200).map(|_| unsent_bytes()).max();
     assert!(largest < Some(64 << 10), "{largest:?}");
     observer.line("CLIENT KILL TYPE normal SKIPME yes");
-    assert!(!sending.join().expect("no panic"), "the server has read everything");
+    assert!(
+        !sending.join().expect("no panic"),
+        "the server has read everything"
+    );
 }
 
 /// Redis does not count the 16 KB of its static reply buffer either.
@@ -125,14 +159,26 @@ fn a_client_without_the_password_must_read_its_replies() {
 fn an_operator_can_undo_an_output_limit_that_is_too_low() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    client.check("CONFIG SET client-output-buffer-limit \"normal 10 5 1\"", "OK");
+    client.check(
+        "CONFIG SET client-output-buffer-limit \"normal 10 5 1\"",
+        "OK",
+    );
     assert!(client.line("INFO").text().contains("redis_version"));
-    assert_eq!(client.cmd(&["ECHO", &"x".repeat(16_000)]).text().len(), 16_000);
+    assert_eq!(
+        client.cmd(&["ECHO", &"x".repeat(16_000)]).text().len(),
+        16_000
+    );
     let mut greedy = server.connect();
     greedy.send(&["ECHO", &"x".repeat(17_000)]);
     assert!(greedy.is_closed_by_server());
-    client.check("CONFIG SET client-output-buffer-limit \"normal 0 0 0\"", "OK");
-    assert_eq!(client.cmd(&["ECHO", &"x".repeat(17_000)]).text().len(), 17_000);
+    client.check(
+        "CONFIG SET client-output-buffer-limit \"normal 0 0 0\"",
+        "OK",
+    );
+    assert_eq!(
+        client.cmd(&["ECHO", &"x".repeat(17_000)]).text().len(),
+        17_000
+    );
 }
 
 /// A long value may keep the buffer of its request, which then also has the start of the next ones.
@@ -142,16 +188,29 @@ fn long_values_and_the_requests_behind_them_stay_intact() {
     let mut client = server.connect();
     for bytes in [20_000, 65_536, 150_000, 300_000, 1 << 20, 3_000_000] {
         let value: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
-        for options in [&[][..], &["EX", "100"], &["TAGS", "1", "tag"], &["KEEPTTL", "GET"]] {
+        for options in [
+            &[][..],
+            &["EX", "100"],
+            &["TAGS", "1", "tag"],
+            &["KEEPTTL", "GET"],
+        ] {
             let mut set: Vec<&[u8]> = vec![b"SET", b"key", &value];
             set.extend(options.iter().map(|word| word.as_bytes()));
-            let requests = [encode(&set), encode(&["STRLEN", "key"]), encode(&["GET", "key"])].concat();
+            let requests = [
+                encode(&set),
+                encode(&["STRLEN", "key"]),
+                encode(&["GET", "key"]),
+            ]
+            .concat();
             let (first, last) = requests.split_at(requests.len() - 5);
             client.send_raw(first);
             client.reply();
             client.expect(&bytes.to_string());
             client.send_raw(last);
-            assert!(client.reply() == Frame::Bulk(value.clone()), "{bytes} bytes with {options:?}");
+            assert!(
+                client.reply() == Frame::Bulk(value.clone()),
+                "{bytes} bytes with {options:?}"
+            );
         }
         client.check("APPEND key x", &(bytes + 1).to_string());
     }

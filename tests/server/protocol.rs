@@ -1,6 +1,6 @@
-//! The protocol on a socket: valid requests in every form and split at any byte, invalid ones, and both
-//! protocol versions. The scanner and the reply writer have unit tests. Here an invalid request must lead to
-//! an error line and a closed connection, without effect on other clients.
+//! The protocol on a socket: valid requests in every form and split at any byte, invalid ones, and
+//! both protocol versions. The scanner and the reply writer have unit tests. Here an invalid
+//! request must lead to an error line and a closed connection, without effect on other clients.
 
 use support::client::{Client, encode};
 use support::server::{Server, both_protocols};
@@ -14,14 +14,23 @@ fn replies_until_closed(server: &Server, bytes: &[u8]) -> Vec<String> {
     while let Ok(frame) = client.try_receive() {
         replies.push(frame.to_string());
     }
-    assert!(client.is_closed_by_server(), "still open after {}", bytes.escape_ascii());
+    assert!(
+        client.is_closed_by_server(),
+        "still open after {}",
+        bytes.escape_ascii()
+    );
     replies
 }
 
 #[track_caller]
 fn refused(server: &Server, bytes: &[u8], reason: &str) {
     let replies = replies_until_closed(server, bytes);
-    assert_eq!(replies, [format!("-ERR Protocol error: {reason}")], "{}", bytes.escape_ascii());
+    assert_eq!(
+        replies,
+        [format!("-ERR Protocol error: {reason}")],
+        "{}",
+        bytes.escape_ascii()
+    );
 }
 
 #[test]
@@ -35,7 +44,10 @@ fn invalid_requests_get_an_error_and_close_the_connection() {
         (b"*1\r\n$blabla\r\n", "invalid bulk length"),
         (b"*1\r\n$2000000000\r\n", "invalid bulk length"),
         (b"*1\r\n$1048577\r\n", "invalid bulk length"),
-        (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n", "expected '$', got 'f'"),
+        (
+            b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n",
+            "expected '$', got 'f'",
+        ),
         (b"*1\r\n\xff\r\n", "expected '$', got '\u{ff}'"),
         (b"set x \"a\r\n", "unbalanced quotes in request"),
         (b"set x 'a'b\r\n", "unbalanced quotes in request"),
@@ -45,8 +57,16 @@ fn invalid_requests_get_an_error_and_close_the_connection() {
     }
     refused(&server, &b"*1\r\n".repeat(100_000), "expected '$', got '*'");
     let digits = "1".repeat(70_000);
-    refused(&server, format!("*{digits}").as_bytes(), "too big mbulk count string");
-    refused(&server, format!("*1\r\n${digits}").as_bytes(), "too big bulk count string");
+    refused(
+        &server,
+        format!("*{digits}").as_bytes(),
+        "too big mbulk count string",
+    );
+    refused(
+        &server,
+        format!("*1\r\n${digits}").as_bytes(),
+        "too big bulk count string",
+    );
     refused(&server, digits.as_bytes(), "too big inline request");
     server.connect().check("PING", "PONG");
 }
@@ -68,7 +88,10 @@ fn only_requests_before_an_invalid_one_are_answered() {
         &server,
         b"SET k 1\r\nINCR k\r\n*1\r\n$-1\r\nINCR k\r\n*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n",
     );
-    assert_eq!(replies, ["OK", "2", "-ERR Protocol error: invalid bulk length"]);
+    assert_eq!(
+        replies,
+        ["OK", "2", "-ERR Protocol error: invalid bulk length"]
+    );
     server.connect().check("GET k", "\"2\"");
 }
 
@@ -81,7 +104,10 @@ fn requests_are_limited_before_authentication() {
     client.check("GET k", "-NOAUTH Authentication required.");
     client.check("AUTH secret", "OK");
     let words: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
-    let request: Vec<&str> = ["DEL"].into_iter().chain(words.iter().map(String::as_str)).collect();
+    let request: Vec<&str> = ["DEL"]
+        .into_iter()
+        .chain(words.iter().map(String::as_str))
+        .collect();
     assert_eq!(client.cmd(&request).integer(), 0);
     let long = "v".repeat(100_000);
     assert_eq!(client.cmd(&["ECHO", &long]).text(), long);
@@ -90,8 +116,10 @@ fn requests_are_limited_before_authentication() {
 #[test]
 fn http_is_not_read_as_inline_requests() {
     let server = Server::start(&[]);
-    let replies =
-        replies_until_closed(&server, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen 1\r\n");
+    let replies = replies_until_closed(
+        &server,
+        b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen 1\r\n",
+    );
     assert_eq!(replies, [""; 0]);
     // Commands before the HTTP header may or may not be answered.
     replies_until_closed(&server, b"PING\r\nHost: localhost\r\nSET stolen 1\r\n");
@@ -112,13 +140,17 @@ fn inline_requests_are_split_into_words() {
     assert_eq!(client.reply().to_string(), "PONG");
 }
 
-/// Splits the input once at every byte. The reply to an earlier request shows that the server has read the
-/// first part before the second is sent.
+/// Splits the input once at every byte. The reply to an earlier request shows that the server has
+/// read the first part before the second is sent.
 #[test]
 fn requests_may_be_split_at_every_byte() {
     both_protocols(&[], |_, client| {
         let batch = [
-            encode(&["SET", "key", "a value of some length, so that its length has two digits"]),
+            encode(&[
+                "SET",
+                "key",
+                "a value of some length, so that its length has two digits",
+            ]),
             encode(&["APPEND", "key", "\r\n$5\r\n"]),
             b"get \"key\"\r\n".to_vec(),
             encode(&["MGET", "key", "none"]),
@@ -166,7 +198,9 @@ fn a_long_pipeline_is_answered_in_order() {
 fn large_values_may_arrive_in_small_pieces() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    let value: Vec<u8> = (0..3_000_000u32).map(|number| (number % 251) as u8).collect();
+    let value: Vec<u8> = (0..3_000_000u32)
+        .map(|number| (number % 251) as u8)
+        .collect();
     let request = encode(&[&b"SET"[..], b"large", &value]);
     for piece in request.chunks(16 * 1024 + 1) {
         client.send_raw(piece);
@@ -181,8 +215,15 @@ fn large_values_may_arrive_in_small_pieces() {
 fn mapped_bytes(server: &Server) -> u64 {
     let path = format!("/proc/{}/status", server.pid());
     let status = std::fs::read_to_string(path).expect("the server's status");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmSize:")).expect("VmSize");
-    1024 * line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of KiB")
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmSize:"))
+        .expect("VmSize");
+    1024 * line
+        .trim()
+        .trim_end_matches(" kB")
+        .parse::<u64>()
+        .expect("a number of KiB")
 }
 
 #[test]
@@ -191,7 +232,11 @@ fn announced_sizes_reserve_no_memory() {
     let server = Server::start(&["--threads", "1"]);
     let before = mapped_bytes(&server);
     let mut waiting: Vec<Client> = Vec::new();
-    for announcement in [&b"*1048576\r\n"[..], b"*2\r\n$4\r\nECHO\r\n$536870912\r\n", b"*3\r\n$3"] {
+    for announcement in [
+        &b"*1048576\r\n"[..],
+        b"*2\r\n$4\r\nECHO\r\n$536870912\r\n",
+        b"*3\r\n$3",
+    ] {
         for _ in 0..CLIENTS {
             let mut client = server.connect();
             client.send_raw(&[b"PING\r\n", announcement].concat());
@@ -201,7 +246,11 @@ fn announced_sizes_reserve_no_memory() {
     }
     server.connect().check("PING", "PONG");
     let grown = mapped_bytes(&server).saturating_sub(before);
-    assert!(grown < 256 << 20, "{} waiting clients took {grown} bytes", waiting.len());
+    assert!(
+        grown < 256 << 20,
+        "{} waiting clients took {grown} bytes",
+        waiting.len()
+    );
 }
 
 #[test]

@@ -1,11 +1,21 @@
-//! The promise of the LRU policies, by Drupal's pattern: pages are read, and then invalidated by counters.
+//! The promise of the LRU policies, by Drupal's pattern: pages are read, and then invalidated by
+//! counters.
 
 use support::client::Client;
 use support::documents::count;
 use support::invalidated_pages::{Flood, Site};
 use support::server::{Server, wait_until};
 
-const FLAGS: &[&str] = &["--maxmemory", "4mb", "--shards", "4", "--threads", "2", "--compression", "no"];
+const FLAGS: &[&str] = &[
+    "--maxmemory",
+    "4mb",
+    "--shards",
+    "4",
+    "--threads",
+    "2",
+    "--compression",
+    "no",
+];
 
 fn start(flags: &[&str]) -> (Server, Client) {
     let server = Server::start(&[FLAGS, flags].concat());
@@ -26,7 +36,10 @@ fn a_counter_outlives_its_page_whatever_displaces_them() {
 fn a_marker_outlives_its_page_however_it_is_written() {
     for (before, invalidation) in [
         ("SET tag:# 1", "INCR tag:#"),
-        ("SET tag:# 1", "SET tag:# 550e8400-e29b-41d4-a716-446655440000"),
+        (
+            "SET tag:# 1",
+            "SET tag:# 550e8400-e29b-41d4-a716-446655440000",
+        ),
         ("SETRANGE tag:# 2000 x", "SET tag:# PURGED:1767225600"),
         ("SET tag:# 1", "APPEND tag:# 2"),
         ("SET tag:# 1", "SETBIT tag:# 0 1"),
@@ -35,7 +48,11 @@ fn a_marker_outlives_its_page_however_it_is_written() {
         ("PING", "EVAL return(redis.call('INCR',KEYS[1])) 1 tag:#"),
     ] {
         let (_server, mut client) = start(&[]);
-        let site = Site { before, invalidation, ..Site::DRUPAL };
+        let site = Site {
+            before,
+            invalidation,
+            ..Site::DRUPAL
+        };
         site.publish_and_invalidate(&mut client);
         site.check_under(Flood::PagesInUse, &mut client);
     }
@@ -44,7 +61,11 @@ fn a_marker_outlives_its_page_however_it_is_written() {
 #[test]
 fn the_promise_holds_with_volatile_lru_and_in_another_database() {
     let (_server, mut client) = start(&["--maxmemory-policy", "volatile-lru"]);
-    let site = Site { invalidation: "SET tag:# 1 EX 1000", page_db: 1, ..Site::DRUPAL };
+    let site = Site {
+        invalidation: "SET tag:# 1 EX 1000",
+        page_db: 1,
+        ..Site::DRUPAL
+    };
     site.publish_and_invalidate(&mut client);
     site.check_under(Flood::PagesInUse, &mut client);
 }
@@ -58,10 +79,15 @@ fn the_promise_holds_when_maintenance_evicts() {
     }
     for limit_bytes in (10..50).rev().map(|step| step * 100_000) {
         client.check(&format!("CONFIG SET maxmemory {limit_bytes}"), "OK");
-        wait_until("the excess is evicted", || count(&mut client, "used_memory") <= limit_bytes);
+        wait_until("the excess is evicted", || {
+            count(&mut client, "used_memory") <= limit_bytes
+        });
         Site::DRUPAL.check(&mut client);
     }
-    assert!(Site::DRUPAL.check(&mut client) < 50, "most counters are evicted");
+    assert!(
+        Site::DRUPAL.check(&mut client) < 50,
+        "most counters are evicted"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Shutdown: running commands finish, idle connections are closed, and the deadline ends all others.
+//! Shutdown: running commands finish, idle connections are closed, and the deadline ends all
+//! others.
 
 use std::io::ErrorKind;
 
@@ -9,12 +10,16 @@ use support::server::{Server, wait_until};
 
 /// Waits until the server has closed its listeners, which is its first step.
 fn wait_until_it_stops(server: &Server) {
-    wait_until("the listener is closed", || Client::connect(server.address()).is_err());
+    wait_until("the listener is closed", || {
+        Client::connect(server.address()).is_err()
+    });
 }
 
 /// A client whose unread replies fill all buffers, so that the server cannot finish its connection.
 fn client_without_reading(server: &Server) -> Client {
-    server.connect().cmd(&[b"SET".as_slice(), b"big", &vec![b'v'; 1 << 20]]);
+    server
+        .connect()
+        .cmd(&[b"SET".as_slice(), b"big", &vec![b'v'; 1 << 20]]);
     let mut client = server.connect();
     let id = client.line("CLIENT ID").integer();
     client.send_raw(&encode(&["GET", "big"]).repeat(100));
@@ -56,7 +61,10 @@ fn pending_replies_are_sent_before_shutdown() {
     for _ in 0..100 {
         assert!(matches!(deaf.reply(), Frame::Bulk(value) if value.len() == 1 << 20));
     }
-    assert!(deaf.try_receive().is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof));
+    assert!(
+        deaf.try_receive()
+            .is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof)
+    );
     assert!(server.wait_exit().success());
 }
 
@@ -166,7 +174,11 @@ fn shutdown_closes_the_connection_without_a_reply() {
     client.send(&["PING"]);
     client.send(&["SHUTDOWN", "NOSAVE"]);
     assert_eq!(client.reply().to_string(), "PONG");
-    assert!(client.try_receive().is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof));
+    assert!(
+        client
+            .try_receive()
+            .is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof)
+    );
     assert!(server.wait_exit().success());
 }
 
@@ -190,7 +202,9 @@ fn shutdown_abort_cancels_a_pending_shutdown() {
         }
         assert_eq!(deaf.reply().to_string(), "OK");
         assert_eq!(deaf.reply().to_string(), "-ERR No shutdown in progress.");
-        wait_until("the server listens again", || Client::connect(server.address()).is_ok());
+        wait_until("the server listens again", || {
+            Client::connect(server.address()).is_ok()
+        });
         server.connect().check("STRLEN big", "1048576");
         deaf.check("STRLEN big", "1048576");
         assert_eq!(std::os::unix::net::UnixStream::connect(&path).is_ok(), unix);
@@ -232,18 +246,36 @@ fn a_used_metrics_port_prevents_the_start() {
     assert_eq!(output.status.code(), Some(1));
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(error.lines().count(), 1, "{error}");
-    assert!(error.contains(&taken.address().to_string()) && error.contains("metrics-port"), "{error}");
+    assert!(
+        error.contains(&taken.address().to_string()) && error.contains("metrics-port"),
+        "{error}"
+    );
 }
 
 #[test]
 fn the_log_names_the_node_and_the_reason_for_shutdown() {
     for format in ["text", "json"] {
         let peers = support::server::reserve_port().to_string();
-        let cluster = ["--cluster-enabled", "yes", "--cluster-port", &peers, "--dir", "not/there"];
-        let flags = [&cluster[..], &["--logformat", format, "--node-name", "cache-1"]].concat();
+        let cluster = [
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &peers,
+            "--dir",
+            "not/there",
+        ];
+        let flags = [
+            &cluster[..],
+            &["--logformat", format, "--node-name", "cache-1"],
+        ]
+        .concat();
         let mut server = Server::start(&flags);
-        wait_until("the node has started", || server.output().contains("ready to serve"));
-        wait_until("it runs administrative commands", || !server.connect().line("ACL USERS").is_error());
+        wait_until("the node has started", || {
+            server.output().contains("ready to serve")
+        });
+        wait_until("it runs administrative commands", || {
+            !server.connect().line("ACL USERS").is_error()
+        });
         server.connect().send(&["SHUTDOWN"]);
         assert!(server.wait_exit().success());
         let output = server.output();
@@ -255,6 +287,10 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
         let count = |part: &str| output.lines().filter(|line| line.contains(part)).count();
         assert_eq!(count("snapshots go to not/there/dump.rdb"), 1, "{output}");
         assert_eq!(count("created data directory not/there"), 1, "{output}");
-        assert_eq!(count("stopped (SHUTDOWN from client 127.0.0.1:"), 1, "{output}");
+        assert_eq!(
+            count("stopped (SHUTDOWN from client 127.0.0.1:"),
+            1,
+            "{output}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Tests of the test support: the reply decoder, the line splitter, the versions of programs and the server process.
+//! Tests of the test support: the reply decoder, the line splitter, the versions of programs and
+//! the server process.
 
 use std::io::Cursor;
 
@@ -45,8 +46,21 @@ fn every_kind_of_frame_prints_on_one_line() {
 
 #[test]
 fn a_malformed_reply_is_an_error() {
-    for wire in ["", "+OK\n", "$3\r\nab\r\n", "$3\r\nabcd\r\n", "?\r\n", ":x\r\n", "*2\r\n:1\r\n", "\r\n"] {
-        assert!(decode(wire).starts_with('!'), "{wire:?} gave {}", decode(wire));
+    for wire in [
+        "",
+        "+OK\n",
+        "$3\r\nab\r\n",
+        "$3\r\nabcd\r\n",
+        "?\r\n",
+        ":x\r\n",
+        "*2\r\n:1\r\n",
+        "\r\n",
+    ] {
+        assert!(
+            decode(wire).starts_with('!'),
+            "{wire:?} gave {}",
+            decode(wire)
+        );
     }
     let nested = "*1\r\n".repeat(100);
     assert!(decode(&nested).contains("nested too deeply"));
@@ -55,10 +69,16 @@ fn a_malformed_reply_is_an_error() {
 #[test]
 fn lines_are_split_as_in_redis() {
     let split = |text: &str| -> Vec<String> {
-        line::split(text).iter().map(|argument| argument.escape_ascii().to_string()).collect()
+        line::split(text)
+            .iter()
+            .map(|argument| argument.escape_ascii().to_string())
+            .collect()
     };
     assert_eq!(split("SET  k v"), ["SET", "k", "v"]);
-    assert_eq!(split(r#"SET k "a b\x00\n\"" '\x'"#), ["SET", "k", r#"a b\x00\n\""#, r"\\x"]);
+    assert_eq!(
+        split(r#"SET k "a b\x00\n\"" '\x'"#),
+        ["SET", "k", r#"a b\x00\n\""#, r"\\x"]
+    );
     assert_eq!(split(r#"SET k """#), ["SET", "k", ""]);
 }
 
@@ -84,7 +104,12 @@ fn servers_start_answer_and_stop() {
 #[test]
 fn versions_are_compared_by_their_numbers() {
     for (wanted, label, printed, is_accepted) in [
-        (Exactly("8.8"), "redis-cli ", "redis-cli 8.8.0 (git:46690297)", true),
+        (
+            Exactly("8.8"),
+            "redis-cli ",
+            "redis-cli 8.8.0 (git:46690297)",
+            true,
+        ),
         (Exactly("8.8"), "redis-cli ", "redis-cli 7.0.15", false),
         (Exactly("8.8"), "redis-cli ", "redis-cli 8.80.0", false),
         (Exactly("8.8"), "redis-cli ", "valkey-cli 8.8.0", false),
@@ -92,8 +117,17 @@ fn versions_are_compared_by_their_numbers() {
         (AtLeast("3.3"), "tmux ", "tmux 3.10", true),
         (AtLeast("3.3"), "tmux ", "tmux 3.2a", false),
         (AtLeast("3"), "OpenSSL ", "LibreSSL 3.3.6", false),
-        (AtLeast("5"), "stunnel ", "stunnel starts\nstunnel 5.68 on x86_64", true),
+        (
+            AtLeast("5"),
+            "stunnel ",
+            "stunnel starts\nstunnel 5.68 on x86_64",
+            true,
+        ),
     ] {
-        assert_eq!(wanted.accepts(label, printed), is_accepted, "{wanted:?}: {printed}");
+        assert_eq!(
+            wanted.accepts(label, printed),
+            is_accepted,
+            "{wanted:?}: {printed}"
+        );
     }
 }

@@ -19,8 +19,11 @@ fn wake_ups(server: &Server) -> u64 {
     let mut sum = 0;
     for thread in fs::read_dir(format!("/proc/{}/task", server.pid())).expect("a running server") {
         // A thread may have ended since the listing.
-        let status = fs::read_to_string(thread.expect("a thread").path().join("status")).unwrap_or_default();
-        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        let status =
+            fs::read_to_string(thread.expect("a thread").path().join("status")).unwrap_or_default();
+        let count = status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         sum += count.map_or(0, |count| count.trim().parse::<u64>().expect("a number"));
     }
     sum
@@ -34,7 +37,9 @@ fn wait_until_at_rest(server: &Server) {
         let before = wake_ups(server);
         thread::sleep(WINDOW);
         let count = wake_ups(server).checked_sub(before);
-        count.is_some_and(|count| count as f64 <= WAKE_UPS_PER_SECOND_MAX * start.elapsed().as_secs_f64())
+        count.is_some_and(|count| {
+            count as f64 <= WAKE_UPS_PER_SECOND_MAX * start.elapsed().as_secs_f64()
+        })
     });
 }
 
@@ -42,20 +47,30 @@ fn wait_until_at_rest(server: &Server) {
 fn of_workers(client: &mut Client, field: &str) -> Vec<u64> {
     let info = client.line("INFO larder").text();
     let value = |line: &str| {
-        line.split([':', ',']).find_map(|pair| pair.strip_prefix(field)?.strip_prefix('=')?.parse().ok())
+        line.split([':', ','])
+            .find_map(|pair| pair.strip_prefix(field)?.strip_prefix('=')?.parse().ok())
     };
-    info.lines().filter(|line| line.starts_with("worker")).filter_map(value).collect()
+    info.lines()
+        .filter(|line| line.starts_with("worker"))
+        .filter_map(value)
+        .collect()
 }
 
 fn worker_of(client: &mut Client) -> usize {
     let before = of_workers(client, "commands");
     let after = of_workers(client, "commands");
-    before.iter().zip(after).position(|(before, after)| after > *before).expect("INFO was counted")
+    before
+        .iter()
+        .zip(after)
+        .position(|(before, after)| after > *before)
+        .expect("INFO was counted")
 }
 
 fn moved_connections(client: &mut Client) -> u64 {
     let info = client.line("INFO larder").text();
-    let value = info.lines().find_map(|line| line.strip_prefix("connections_moved:")?.parse().ok());
+    let value = info
+        .lines()
+        .find_map(|line| line.strip_prefix("connections_moved:")?.parse().ok());
     value.expect("a counter")
 }
 
@@ -71,13 +86,18 @@ fn an_idle_server_hardly_wakes_with_many_threads_keys_and_connections() {
 
 #[test]
 fn keys_expire_and_clients_time_out_while_their_workers_rest() {
-    let server = Server::start_with_stopped_clock(&["--threads", "4", "--notify-keyspace-events", "Ex"]);
+    let server =
+        Server::start_with_stopped_clock(&["--threads", "4", "--notify-keyspace-events", "Ex"]);
     let mut subscriber = server.connect();
     subscriber.line("SUBSCRIBE __keyevent@0__:expired");
     let mut idle = server.connect();
     let mut active = server.connect();
-    // The history waits for the next whole second. A clock that has stopped just before one would keep it busy.
-    let microseconds: u64 = active.line("TIME").items()[1].text().parse().expect("a number");
+    // The history waits for the next whole second. A clock that has stopped just before one would
+    // keep it busy.
+    let microseconds: u64 = active.line("TIME").items()[1]
+        .text()
+        .parse()
+        .expect("a number");
     active.advance_clock(1_000 - microseconds / 1_000);
     let mut set = vec!["MSETEX".to_owned(), "5000".to_owned()];
     set.extend((0..5_000).flat_map(|number| [format!("key:{number}"), "value".to_owned()]));
@@ -105,7 +125,11 @@ impl BusyClient {
         client.check("SELECT 3", "OK");
         client.check("CLIENT TRACKING ON", "OK");
         client.check(&format!("GET tracked:{key}"), "nil");
-        let mut busy = Self { client, key: key.to_owned(), answered: 0 };
+        let mut busy = Self {
+            client,
+            key: key.to_owned(),
+            answered: 0,
+        };
         // A move finds an open transaction.
         busy.client.check("MULTI", "OK");
         for _ in 0..IN_FLIGHT {
@@ -115,8 +139,12 @@ impl BusyClient {
     }
 
     fn send(&mut self) {
-        let requests: [&[&str]; 4] =
-            [&["INCR", &self.key], &["EXEC"], &["DEBUG", "SLEEP", "0.01"], &["MULTI"]];
+        let requests: [&[&str]; 4] = [
+            &["INCR", &self.key],
+            &["EXEC"],
+            &["DEBUG", "SLEEP", "0.01"],
+            &["MULTI"],
+        ];
         self.client.send_raw(&requests.map(encode).concat());
     }
 
@@ -166,12 +194,20 @@ fn one_of_two_busy_connections_moves_to_an_idle_worker_and_a_single_one_stays() 
             busy.receive();
         }
         busy.client.check("DISCARD", "OK");
-        observer.check(&format!("GET {}", busy.key), &format!("\"{}\"", busy.answered));
+        observer.check(
+            &format!("GET {}", busy.key),
+            &format!("\"{}\"", busy.answered),
+        );
         observer.check(&format!("SET tracked:{} value", busy.key), "OK");
         assert_eq!(busy.client.receive().items()[0].text(), "invalidate");
     }
-    assert_ne!(worker_of(&mut both[0].client), worker_of(&mut both[1].client));
+    assert_ne!(
+        worker_of(&mut both[0].client),
+        worker_of(&mut both[1].client)
+    );
     assert_eq!(moved_connections(&mut observer), 1);
     drop((both, by_worker));
-    wait_until("only the observer is counted", || of_workers(&mut observer, "connections") == [0, 1]);
+    wait_until("only the observer is counted", || {
+        of_workers(&mut observer, "connections") == [0, 1]
+    });
 }

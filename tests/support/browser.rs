@@ -20,7 +20,8 @@ pub struct Browser {
 /// Whether Chromium and Playwright are installed. If not, skips the test.
 #[track_caller]
 pub fn has_browser() -> bool {
-    is_installed("chromium", &["--version"]) && is_installed("node", &["-e", "require('playwright-core')"])
+    is_installed("chromium", &["--version"])
+        && is_installed("node", &["-e", "require('playwright-core')"])
 }
 
 impl Browser {
@@ -41,7 +42,12 @@ impl Browser {
     /// Runs an action of `browser.js` with its arguments, and returns its result.
     #[track_caller]
     pub fn act(&mut self, words: &[&str]) -> Value {
-        writeln!(self.driver.stdin.as_ref().expect("a pipe"), "{}", json!(words)).expect("the driver runs");
+        writeln!(
+            self.driver.stdin.as_ref().expect("a pipe"),
+            "{}",
+            json!(words)
+        )
+        .expect("the driver runs");
         let mut line = String::new();
         self.replies.read_line(&mut line).expect("the driver runs");
         serde_json::from_str(&line)
@@ -57,7 +63,10 @@ impl Browser {
     /// The text of all visible elements that match, each from a new line.
     #[track_caller]
     pub fn text(&mut self, selector: &str) -> String {
-        self.act(&["text", selector]).as_str().expect("a text").to_owned()
+        self.act(&["text", selector])
+            .as_str()
+            .expect("a text")
+            .to_owned()
     }
 
     /// Waits for a condition. After [`LIMIT`] it panics with `what` and the text of the page.
@@ -65,7 +74,12 @@ impl Browser {
     pub fn wait(&mut self, what: &str, mut condition: impl FnMut(&mut Browser) -> bool) {
         let deadline = Instant::now() + LIMIT;
         while !condition(self) {
-            assert!(Instant::now() < deadline, "no {what}: {:?}\n{}", self.problems(), self.text("body"));
+            assert!(
+                Instant::now() < deadline,
+                "no {what}: {:?}\n{}",
+                self.problems(),
+                self.text("body")
+            );
             thread::sleep(10 * PAUSE);
         }
     }
@@ -73,7 +87,9 @@ impl Browser {
     /// Waits until the visible text of the elements contains `part`.
     #[track_caller]
     pub fn wait_for_text(&mut self, selector: &str, part: &str) {
-        self.wait(&format!("{part} in {selector}"), |browser| browser.text(selector).contains(part));
+        self.wait(&format!("{part} in {selector}"), |browser| {
+            browser.text(selector).contains(part)
+        });
     }
 
     /// The exceptions, the messages in the console, and the requests to other origins so far.
@@ -85,7 +101,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // This closes the driver's input, at which it ends Chromium. A killed driver would leave Chromium's files behind.
+        // This closes the driver's input, at which it ends Chromium. A killed driver would leave
+        // Chromium's files behind.
         let _ = self.driver.wait();
     }
 }

@@ -1,7 +1,7 @@
 //! A blocking client for tests. It speaks RESP2 until a test switches to RESP3.
 //!
-//! It never retries or reconnects. A reply that takes longer than [`REPLY_LIMIT`] fails the test. Push
-//! messages that arrive before a reply are kept in `pushes`, in order.
+//! It never retries or reconnects. A reply that takes longer than [`REPLY_LIMIT`] fails the test.
+//! Push messages that arrive before a reply are kept in `pushes`, in order.
 
 use super::frame::Frame;
 use super::line;
@@ -21,8 +21,8 @@ pub struct Client {
     reader: BufReader<TcpStream>,
     raw: Vec<u8>,
     resp3: bool,
-    /// Whether the server is known to be Larder. Each reply to [`cmd`](Self::cmd) must then have the reply schema that the
-    /// command table declares.
+    /// Whether the server is known to be Larder. Each reply to [`cmd`](Self::cmd) must then have
+    /// the reply schema that the command table declares.
     pub is_larder: bool,
     /// Push messages (RESP3) that arrived before a reply.
     pub pushes: VecDeque<Frame>,
@@ -48,7 +48,9 @@ impl Client {
 
     /// Makes every later reply that takes longer than `limit` an error.
     pub fn limit_reading(&self, limit: Duration) {
-        self.stream.set_read_timeout(Some(limit)).expect("set a read timeout");
+        self.stream
+            .set_read_timeout(Some(limit))
+            .expect("set a read timeout");
     }
 
     /// Switches to RESP3 by HELLO. Panics if the server refuses.
@@ -79,7 +81,9 @@ impl Client {
     /// Updates the protocol after HELLO or RESET.
     fn follow<A: AsRef<[u8]>>(&mut self, arguments: &[A], reply: &Frame) {
         let is = |at: usize, word: &[u8]| {
-            arguments.get(at).is_some_and(|argument| argument.as_ref().eq_ignore_ascii_case(word))
+            arguments
+                .get(at)
+                .is_some_and(|argument| argument.as_ref().eq_ignore_ascii_case(word))
         };
         if is(0, b"HELLO") && arguments.len() > 1 && !reply.is_error() {
             self.resp3 = is(1, b"3");
@@ -98,25 +102,30 @@ impl Client {
     #[track_caller]
     pub fn check(&mut self, line: &str, expected: &str) {
         let reply = self.line(line).to_string();
-        assert!(reply == expected, "{line}\n  expected: {expected}\n  got:      {reply}");
+        assert!(
+            reply == expected,
+            "{line}\n  expected: {expected}\n  got:      {reply}"
+        );
     }
 
-    /// Runs [`check`](Self::check) on each line of `script` that contains ` => `. Spaces at the end of a
-    /// reply are ignored, as are blank lines and lines that start with `#`.
+    /// Runs [`check`](Self::check) on each line of `script` that contains ` => `. Spaces at the end
+    /// of a reply are ignored, as are blank lines and lines that start with `#`.
     #[track_caller]
     pub fn check_all(&mut self, script: &str) {
         for row in script.lines().map(str::trim) {
             if row.is_empty() || row.starts_with('#') {
                 continue;
             }
-            let (line, expected) = row.split_once(" => ").unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
+            let (line, expected) = row
+                .split_once(" => ")
+                .unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
             let reply = self.line(line.trim()).to_string();
             assert!(reply.trim_end() == expected.trim(), "{row}\n  got: {reply}");
         }
     }
 
-    /// Stops the clock by which the server's keys expire, and moves it forward. Redis has no such clock, so there
-    /// this waits.
+    /// Stops the clock by which the server's keys expire, and moves it forward. Redis has no such
+    /// clock, so there this waits.
     #[track_caller]
     pub fn advance_clock(&mut self, ms: u64) {
         if self.is_larder {
@@ -142,7 +151,10 @@ impl Client {
     #[track_caller]
     pub fn expect(&mut self, expected: &str) {
         let reply = self.reply().to_string();
-        assert!(reply == expected, "expected: {expected}\n  got:      {reply}");
+        assert!(
+            reply == expected,
+            "expected: {expected}\n  got:      {reply}"
+        );
     }
 
     #[track_caller]
@@ -188,8 +200,8 @@ impl Client {
         &self.raw
     }
 
-    /// Whether the server closes the connection within [`REPLY_LIMIT`]. Frames that arrive before are
-    /// dropped.
+    /// Whether the server closes the connection within [`REPLY_LIMIT`]. Frames that arrive before
+    /// are dropped.
     pub fn is_closed_by_server(&mut self) -> bool {
         loop {
             if let Err(error) = self.try_receive() {
@@ -228,5 +240,8 @@ pub fn encode<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
 }
 
 fn is_close(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+    matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+    )
 }

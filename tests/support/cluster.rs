@@ -1,12 +1,13 @@
 //! A cluster of server processes for one test.
 //!
-//! Each node has a loopback address of its own, 127.A.B.N. A cluster reserves its A and B, so that parallel tests
-//! never share them. Nodes on a [network](super::namespaces) have that network's addresses. All ports are the
-//! defaults. Dropping the cluster ends its processes.
+//! Each node has a loopback address of its own, 127.A.B.N. A cluster reserves its A and B, so that
+//! parallel tests never share them. Nodes on a [network](super::namespaces) have that network's
+//! addresses. All ports are the defaults. Dropping the cluster ends its processes.
 //!
-//! The nodes are patient, so that a busy machine does not look like a failure, and they do not linger. A test whose
-//! subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`]. All other settings are the defaults.
-//! Those of `threads` and `maxmemory` follow the machine, so a test that depends on one of them sets it.
+//! The nodes are patient, so that a busy machine does not look like a failure, and they do not
+//! linger. A test whose subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`].
+//! All other settings are the defaults. Those of `threads` and `maxmemory` follow the machine, so a
+//! test that depends on one of them sets it.
 
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
@@ -50,8 +51,8 @@ pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "2000"];
 /// Flags for the product's linger, for a test whose clients must stay served while a node leaves.
 pub const LINGER: &[&str] = &["--cluster-linger", "5"];
 
-/// Server processes that form a cluster. Flags may contain `{dir}` for the node's directory, `{ip}` for its
-/// address and `{first}` for the address of the first node.
+/// Server processes that form a cluster. Flags may contain `{dir}` for the node's directory, `{ip}`
+/// for its address and `{first}` for the address of the first node.
 pub struct Cluster {
     net: LoopbackNet,
     /// The network of the nodes; none on loopback.
@@ -73,7 +74,8 @@ pub struct Cluster {
     pub password: Option<String>,
 }
 
-/// Clocks that differ from node to node. [`Cluster::program`] must read the time through the C library.
+/// Clocks that differ from node to node. [`Cluster::program`] must read the time through the C
+/// library.
 pub struct ClockSkew {
     /// The built `clock.c`.
     pub library: PathBuf,
@@ -119,17 +121,25 @@ impl Cluster {
         cluster
     }
 
-    /// A Redis Cluster of three primaries and three replicas, with Larder's node timeout, for comparison.
+    /// A Redis Cluster of three primaries and three replicas, with Larder's node timeout, for
+    /// comparison.
     #[track_caller]
     pub fn start_redis(network: Option<&Arc<Network>>) -> Cluster {
         let mut cluster = Cluster::prepare(&[]);
         cluster.network = network.cloned();
         cluster.is_redis = true;
         cluster.bootstrap(6);
-        cluster.wait("all servers listen", || (0..6).all(|number| cluster.dial(number).is_ok()));
+        cluster.wait("all servers listen", || {
+            (0..6).all(|number| cluster.dial(number).is_ok())
+        });
         let mut create = cluster.command(0, "redis-cli");
-        create.args(["--cluster", "create"]).args((0..6).map(|number| cluster.address(number).to_string()));
-        let created = super::tool::run(create.args(["--cluster-replicas", "1", "--cluster-yes"]), b"");
+        create
+            .args(["--cluster", "create"])
+            .args((0..6).map(|number| cluster.address(number).to_string()));
+        let created = super::tool::run(
+            create.args(["--cluster-replicas", "1", "--cluster-yes"]),
+            b"",
+        );
         assert!(created.status.success(), "{}", created.all());
         cluster.wait_ok();
         cluster
@@ -184,14 +194,20 @@ impl Cluster {
     /// As [`run`](Self::run), with more flags for this start only.
     pub fn run_with_flags(&mut self, number: usize, expect: usize, flags: &[&str]) {
         let before = self.flags.len();
-        self.flags.extend(flags.iter().map(|flag| String::from(*flag)));
+        self.flags
+            .extend(flags.iter().map(|flag| String::from(*flag)));
         self.run(number, expect);
         self.flags.truncate(before);
     }
 
     /// Adds the addresses of another cluster's nodes to the seeds.
     pub fn add_seeds_of(&mut self, other: &Cluster) {
-        self.foreign_seeds.extend(other.nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.ip)));
+        self.foreign_seeds.extend(
+            other
+                .nodes
+                .iter()
+                .map(|node| format!("{}:{PEER_PORT}", node.ip)),
+        );
     }
 
     /// Adds a node without a process, with its address and directory. Returns its number.
@@ -205,11 +221,18 @@ impl Cluster {
         };
         let dir = self.dir.path().join(format!("node-{number}"));
         fs::create_dir_all(&dir).expect("a directory");
-        self.nodes.push(Node { ip, place, dir, starts: 0, child: None });
+        self.nodes.push(Node {
+            ip,
+            place,
+            dir,
+            starts: 0,
+            child: None,
+        });
         number
     }
 
-    /// Gives a stopped node another place, and so another address. On loopback, places 100 to 253 are free.
+    /// Gives a stopped node another place, and so another address. On loopback, places 100 to 253
+    /// are free.
     pub fn relocate(&mut self, number: usize, place: usize) {
         let ip = match &self.network {
             Some(network) => network.address(place),
@@ -221,16 +244,25 @@ impl Cluster {
         node.ip = ip;
     }
 
-    /// Starts node `number`, which must be stopped. `expect` nodes bootstrap the cluster if none exists.
+    /// Starts node `number`, which must be stopped. `expect` nodes bootstrap the cluster if none
+    /// exists.
     pub fn run(&mut self, number: usize, expect: usize) {
-        let mut command =
-            if self.is_redis { self.redis_command(number) } else { self.larder_command(number, expect) };
+        let mut command = if self.is_redis {
+            self.redis_command(number)
+        } else {
+            self.larder_command(number, expect)
+        };
         let node = &mut self.nodes[number];
         assert!(node.child.is_none(), "node {number} runs already");
-        let output = File::create(node.dir.join(format!("output-{}", node.starts))).expect("a file");
+        let output =
+            File::create(node.dir.join(format!("output-{}", node.starts))).expect("a file");
         let errors = output.try_clone().expect("a file");
         node.starts += 1;
-        command.current_dir(&node.dir).stdin(Stdio::null()).stdout(output).stderr(errors);
+        command
+            .current_dir(&node.dir)
+            .stdin(Stdio::null())
+            .stdout(output)
+            .stderr(errors);
         node.child = Some(command.spawn().expect("the server runs"));
     }
 
@@ -245,7 +277,16 @@ impl Cluster {
     fn redis_command(&self, number: usize) -> Command {
         let mut command = self.command(number, "redis-server");
         let ip = self.nodes[number].ip.to_string();
-        command.args(["--bind", &ip, "--bind-source-addr", &ip, "--protected-mode", "no", "--save", ""]);
+        command.args([
+            "--bind",
+            &ip,
+            "--bind-source-addr",
+            &ip,
+            "--protected-mode",
+            "no",
+            "--save",
+            "",
+        ]);
         command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
         command.args(["--repl-diskless-sync-delay", "0"]);
         command
@@ -261,29 +302,53 @@ impl Cluster {
         if let Some(ClockSkew { library, clocks }) = &self.clock_skew {
             let (ahead_s, rate) = clocks[number];
             command.env("LD_PRELOAD", library);
-            command.env("CLOCK_AHEAD_S", ahead_s.to_string()).env("CLOCK_RATE", rate.to_string());
+            command
+                .env("CLOCK_AHEAD_S", ahead_s.to_string())
+                .env("CLOCK_RATE", rate.to_string());
         }
         if !self.flags.iter().any(|flag| flag == "--cluster-seeds") {
-            let own = self.nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.ip));
+            let own = self
+                .nodes
+                .iter()
+                .map(|node| format!("{}:{PEER_PORT}", node.ip));
             let seeds: Vec<String> = self.foreign_seeds.iter().cloned().chain(own).collect();
             command.args(["--cluster-seeds", &seeds.join(" ")]);
         }
         command
             .args(["--bind", &node.ip.to_string(), "--port", &PORT.to_string()])
-            .args(["--metrics-port", if self.network.is_some() { METRICS_PORT } else { "0" }])
-            .args(["--cluster-enabled", "yes", "--cluster-bootstrap-expect", &expect.to_string()])
+            .args([
+                "--metrics-port",
+                if self.network.is_some() {
+                    METRICS_PORT
+                } else {
+                    "0"
+                },
+            ])
+            .args([
+                "--cluster-enabled",
+                "yes",
+                "--cluster-bootstrap-expect",
+                &expect.to_string(),
+            ])
             .args(super::compression::flags(&self.flags))
             // Only clients that poll the slot table need it.
             .args(["--cluster-join-delay", "0"])
-            .args(["--cluster-node-timeout", PATIENT_TIMEOUT_MS, "--cluster-linger", "0"])
+            .args([
+                "--cluster-node-timeout",
+                PATIENT_TIMEOUT_MS,
+                "--cluster-linger",
+                "0",
+            ])
             .args(self.flags.iter().map(|flag| {
                 let flag = flag.replace("{dir}", &node.dir.display().to_string());
-                flag.replace("{ip}", &node.ip.to_string()).replace("{first}", &self.nodes[0].ip.to_string())
+                flag.replace("{ip}", &node.ip.to_string())
+                    .replace("{first}", &self.nodes[0].ip.to_string())
             }));
         command
     }
 
-    /// Restarts all nodes one after the other, each when the cluster has recovered from the last one.
+    /// Restarts all nodes one after the other, each when the cluster has recovered from the last
+    /// one.
     #[track_caller]
     pub fn restart_in_turn(&mut self) {
         let running = self.running();
@@ -296,16 +361,26 @@ impl Cluster {
 
     /// Sum of DBSIZE over all running nodes.
     pub fn key_count(&self) -> i64 {
-        self.running().into_iter().map(|number| self.connect(number).cmd(&["DBSIZE"]).integer()).sum()
+        self.running()
+            .into_iter()
+            .map(|number| self.connect(number).cmd(&["DBSIZE"]).integer())
+            .sum()
     }
 
     /// Sets keys to values in pipelines, each at its owner. No slot may move during the call.
     pub fn fill(&self, entries: impl Iterator<Item = (String, String)>) {
         let mut owners = vec![self.address(0); SLOT_COUNT];
-        for range in self.connect(self.running()[0]).cmd(&["CLUSTER", "SLOTS"]).items() {
-            let [start, end, node, ..] = range.items() else { panic!("no range: {range}") };
+        for range in self
+            .connect(self.running()[0])
+            .cmd(&["CLUSTER", "SLOTS"])
+            .items()
+        {
+            let [start, end, node, ..] = range.items() else {
+                panic!("no range: {range}")
+            };
             let ip = node.items()[0].text().parse().expect("an address");
-            owners[start.integer() as usize..=end.integer() as usize].fill(SocketAddr::new(ip, PORT));
+            owners[start.integer() as usize..=end.integer() as usize]
+                .fill(SocketAddr::new(ip, PORT));
         }
         let mut links = HashMap::new();
         let mut entries = entries.peekable();
@@ -313,11 +388,15 @@ impl Cluster {
             let mut batches: HashMap<SocketAddr, Vec<Vec<u8>>> = HashMap::new();
             for (key, value) in entries.by_ref().take(FILL_PIPELINE) {
                 let owner = owners[usize::from(slot_of(key.as_bytes()).number())];
-                batches.entry(owner).or_default().push(super::client::encode(&["SET", &key, &value]));
+                batches
+                    .entry(owner)
+                    .or_default()
+                    .push(super::client::encode(&["SET", &key, &value]));
             }
             for (owner, requests) in batches {
-                let link =
-                    links.entry(owner).or_insert_with(|| Client::connect(owner).expect("a connection"));
+                let link = links
+                    .entry(owner)
+                    .or_insert_with(|| Client::connect(owner).expect("a connection"));
                 link.send_raw(&requests.concat());
                 for _ in &requests {
                     assert_eq!(link.receive().text(), "OK");
@@ -334,7 +413,8 @@ impl Cluster {
         let mut client = self.connect(number);
         let nodes = client.line("CLUSTER NODES").text();
         let info = client.line("INFO replication").text();
-        !nodes.contains("fail") && (info.contains("state=online") || info.contains("master_link_status:up"))
+        !nodes.contains("fail")
+            && (info.contains("state=online") || info.contains("master_link_status:up"))
     }
 
     /// Number of addresses in use or used before.
@@ -359,12 +439,15 @@ impl Cluster {
     }
 
     pub fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|number| self.nodes[*number].child.is_some()).collect()
+        (0..self.nodes.len())
+            .filter(|number| self.nodes[*number].child.is_some())
+            .collect()
     }
 
     #[track_caller]
     pub fn connect(&self, number: usize) -> Client {
-        self.dial(number).unwrap_or_else(|error| panic!("node {number}: {error}\n{}", self.output()))
+        self.dial(number)
+            .unwrap_or_else(|error| panic!("node {number}: {error}\n{}", self.output()))
     }
 
     /// A connection to a node, opened in the node's network namespace.
@@ -388,7 +471,8 @@ impl Cluster {
         self.nodes[number].place
     }
 
-    /// The value of a metric of a node on a network, summed over all series whose labels contain `label`.
+    /// The value of a metric of a node on a network, summed over all series whose labels contain
+    /// `label`.
     #[track_caller]
     pub fn metric(&self, number: usize, name: &str, label: &str) -> f64 {
         let network = self.network.as_ref().expect("the cluster is on a network");
@@ -400,25 +484,36 @@ impl Cluster {
         });
         let page = page.unwrap_or_else(|error| panic!("node {number}: {error}\n{}", self.output()));
         let lines = page.lines().filter(|line| {
-            line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])) && line.contains(label)
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
+                && line.contains(label)
         });
-        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
     }
 
     /// A client that knows all running nodes.
     pub fn client(&self) -> ClusterClient {
-        ClusterClient::new(self.running().into_iter().map(|number| self.address(number)).collect())
+        ClusterClient::new(
+            self.running()
+                .into_iter()
+                .map(|number| self.address(number))
+                .collect(),
+        )
     }
 
-    /// Sends a signal by name to a node's process. After `STOP` it waits until all threads are stopped: on a
-    /// busy machine some run on for a while, and answer.
+    /// Sends a signal by name to a node's process. After `STOP` it waits until all threads are
+    /// stopped: on a busy machine some run on for a while, and answer.
     #[track_caller]
     pub fn signal(&self, number: usize, name: &str) {
         let line = format!("kill -{name} {}", self.pid(number));
         let status = Command::new("sh").args(["-c", &line]).status();
         assert!(status.is_ok_and(|status| status.success()), "{line} failed");
         if name == "STOP" {
-            self.wait("all threads of the process are stopped", || is_stopped(self.pid(number)));
+            self.wait("all threads of the process are stopped", || {
+                is_stopped(self.pid(number))
+            });
         }
     }
 
@@ -441,7 +536,10 @@ impl Cluster {
     #[track_caller]
     pub fn stop_together(&mut self, numbers: &[usize]) {
         let pids = numbers.iter().map(|number| self.pid(*number).to_string());
-        let status = Command::new("sh").args(["-c", "kill -TERM \"$@\"", "sh"]).args(pids).status();
+        let status = Command::new("sh")
+            .args(["-c", "kill -TERM \"$@\"", "sh"])
+            .args(pids)
+            .status();
         assert!(status.is_ok_and(|status| status.success()), "kill failed");
         for &number in numbers {
             assert_eq!(self.wait_exit(number), Some(0), "{}", self.output());
@@ -458,7 +556,11 @@ impl Cluster {
                 self.nodes[number].child = None;
                 return status.code();
             }
-            assert!(Instant::now() < deadline, "node {number} does not end\n{}", self.output());
+            assert!(
+                Instant::now() < deadline,
+                "node {number} does not end\n{}",
+                self.output()
+            );
             thread::sleep(PAUSE);
         }
     }
@@ -477,54 +579,82 @@ impl Cluster {
 
     /// A node's CLUSTER INFO; empty if the node does not answer.
     fn info_text(&self, number: usize) -> String {
-        self.ask(number, "CLUSTER INFO").map(|reply| reply.text()).unwrap_or_default()
+        self.ask(number, "CLUSTER INFO")
+            .map(|reply| reply.text())
+            .unwrap_or_default()
     }
 
-    /// Waits until the running nodes serve all slots and agree on them. Other members must be absent or forgotten.
-    /// Returns the time this took.
+    /// Waits until the running nodes serve all slots and agree on them. Other members must be
+    /// absent or forgotten. Returns the time this took.
     #[track_caller]
     pub fn wait_ok(&self) -> Duration {
         let running = self.running();
         if self.is_redis {
-            return self
-                .wait("Redis Cluster is healthy", || running.iter().all(|number| self.is_redis_ok(*number)));
+            return self.wait("Redis Cluster is healthy", || {
+                running.iter().all(|number| self.is_redis_ok(*number))
+            });
         }
         self.wait(&format!("{} nodes form one cluster", running.len()), || {
-            let is_well = |info: String| field_of(&info, "cluster_state") == "ok" && is_balanced(&info);
-            if !running.iter().all(|number| is_well(self.info_text(*number))) {
+            let is_well =
+                |info: String| field_of(&info, "cluster_state") == "ok" && is_balanced(&info);
+            if !running
+                .iter()
+                .all(|number| is_well(self.info_text(*number)))
+            {
                 return false;
             }
-            let ids = running.iter().map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
-            let Some(ids) = ids.collect::<Option<HashSet<String>>>() else { return false };
-            // A node shows a new table a moment before it serves its new slots and counts their keys.
-            running.iter().all(|number| self.has_settled_members(*number, &ids))
+            let ids = running
+                .iter()
+                .map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
+            let Some(ids) = ids.collect::<Option<HashSet<String>>>() else {
+                return false;
+            };
+            // A node shows a new table a moment before it serves its new slots and counts their
+            // keys.
+            running
+                .iter()
+                .all(|number| self.has_settled_members(*number, &ids))
                 && self.nodes_agree()
                 && running.iter().all(|number| self.serves_its_slots(*number))
         })
     }
 
-    /// Whether a node lists exactly the `running` ids as present members and hears them, and the voters will not change.
+    /// Whether a node lists exactly the `running` ids as present members and hears them, and the
+    /// voters will not change.
     fn has_settled_members(&self, number: usize, running: &HashSet<String>) -> bool {
         let members = self.members(number);
-        let present = members.iter().filter(|member| !member.is_absent).map(|member| member.id.clone());
-        let voters: HashSet<String> =
-            self.info(number, "cluster_voters").split(',').map(str::to_owned).collect();
+        let present = members
+            .iter()
+            .filter(|member| !member.is_absent)
+            .map(|member| member.id.clone());
+        let voters: HashSet<String> = self
+            .info(number, "cluster_voters")
+            .split(',')
+            .map(str::to_owned)
+            .collect();
         let voter_count = match members.len() {
             0..=2 => 1,
             3..=4 => 3,
             _ => 5,
         };
-        // A forgotten node remains a voter for a moment. An absent one does so until a node without a vote runs.
+        // A forgotten node remains a voter for a moment. An absent one does so until a node without
+        // a vote runs.
         present.collect::<HashSet<String>>() == *running
             && self.info(number, "cluster_members_alive") == running.len().to_string()
-            && voters.iter().all(|id| members.iter().any(|member| member.id == *id))
-            && (voters.len() == voter_count || voters.len() < voter_count && running.len() < voter_count)
+            && voters
+                .iter()
+                .all(|id| members.iter().any(|member| member.id == *id))
+            && (voters.len() == voter_count
+                || voters.len() < voter_count && running.len() < voter_count)
             && (voters.is_subset(running) || running.is_subset(&voters))
     }
 
     /// The members in a node's CLUSTER NODES; none if the node does not answer.
     pub fn members(&self, number: usize) -> Vec<ListedMember> {
-        let text = self.ask(number, "CLUSTER NODES").map(|reply| reply.text()).unwrap_or_default();
+        let text = self
+            .ask(number, "CLUSTER NODES")
+            .map(|reply| reply.text())
+            .unwrap_or_default();
         let parse = |line: &str| {
             let words: Vec<&str> = line.split(' ').collect();
             Some(ListedMember {
@@ -538,7 +668,10 @@ impl Cluster {
 
     /// Number of members that a node's slot table does not list as absent.
     pub fn present_count(&self, number: usize) -> usize {
-        self.members(number).iter().filter(|member| !member.is_absent).count()
+        self.members(number)
+            .iter()
+            .filter(|member| !member.is_absent)
+            .count()
     }
 
     /// Whether a node lists a member as absent, with all its slots at other members.
@@ -572,22 +705,29 @@ impl Cluster {
         leader.expect("a node")
     }
 
-    /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and
-    /// its replicas.
+    /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its
+    /// owner and its replicas.
     pub fn nodes_agree(&self) -> bool {
         let running = self.running();
-        let all_are_balanced = || running.iter().all(|number| is_balanced(&self.info_text(*number)));
-        // The slots are a long reply during a rebalance, so they are read only after it. Another one may begin
-        // while they are read.
+        let all_are_balanced = || {
+            running
+                .iter()
+                .all(|number| is_balanced(&self.info_text(*number)))
+        };
+        // The slots are a long reply during a rebalance, so they are read only after it. Another
+        // one may begin while they are read.
         if !all_are_balanced() {
             return false;
         }
-        let slots: Vec<_> = running.iter().map(|number| self.ask(*number, "CLUSTER SLOTS")).collect();
+        let slots: Vec<_> = running
+            .iter()
+            .map(|number| self.ask(*number, "CLUSTER SLOTS"))
+            .collect();
         slots.iter().all(|own| own.is_some() && *own == slots[0]) && all_are_balanced()
     }
 
-    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the output of all nodes. Returns the
-    /// time this took.
+    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the output of all nodes.
+    /// Returns the time this took.
     #[track_caller]
     pub fn wait(&self, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
         let began = Instant::now();
@@ -604,7 +744,8 @@ impl Cluster {
         began.elapsed()
     }
 
-    /// The fields of CLUSTER INFO that [`Self::wait_ok`] waits for, with a line for each running node.
+    /// The fields of CLUSTER INFO that [`Self::wait_ok`] waits for, with a line for each running
+    /// node.
     fn states(&self) -> String {
         const FIELDS: [&str; 8] = [
             "state",
@@ -618,8 +759,8 @@ impl Cluster {
         ];
         let line = |number| {
             let info = self.info_text(number);
-            let values =
-                FIELDS.map(|field| format!("{field}={}", field_of(&info, &format!("cluster_{field}"))));
+            let values = FIELDS
+                .map(|field| format!("{field}={}", field_of(&info, &format!("cluster_{field}"))));
             format!("--- node {number}: {}\n", values.join(" "))
         };
         self.running().into_iter().map(line).collect()
@@ -655,18 +796,29 @@ impl Drop for Cluster {
 
 /// The value of a field in the text of CLUSTER INFO; empty if it is missing.
 fn field_of<'a>(info: &'a str, field: &str) -> &'a str {
-    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default()
+    info.lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+        .unwrap_or_default()
 }
 
 /// Whether a node's CLUSTER INFO shows that each slot has its owner and its replicas.
 fn is_balanced(info: &str) -> bool {
-    let pending = ["placement_pending", "slots_fail", "slots_misplaced", "slots_under_replicated"];
-    pending.iter().all(|field| field_of(info, &format!("cluster_{field}")) == "0")
+    let pending = [
+        "placement_pending",
+        "slots_fail",
+        "slots_misplaced",
+        "slots_under_replicated",
+    ];
+    pending
+        .iter()
+        .all(|field| field_of(info, &format!("cluster_{field}")) == "0")
 }
 
 /// Whether all threads of a process are stopped.
 fn is_stopped(pid: u32) -> bool {
-    let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+    let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else {
+        return false;
+    };
     // The state follows the name, which is in parentheses and may itself contain any character.
     let state = |stat: String| Some(stat.rsplit_once(") ")?.1.starts_with('T'));
     tasks.flatten().all(|task| {

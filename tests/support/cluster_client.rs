@@ -24,7 +24,13 @@ pub struct ClusterClient {
 impl ClusterClient {
     /// A client that first asks these nodes.
     pub fn new(seeds: Vec<SocketAddr>) -> ClusterClient {
-        ClusterClient { seeds, links: HashMap::new(), slots: HashMap::new(), moved: 0, failures: Vec::new() }
+        ClusterClient {
+            seeds,
+            links: HashMap::new(),
+            slots: HashMap::new(),
+            moved: 0,
+            failures: Vec::new(),
+        }
     }
 
     /// Sends a command, follows redirections and retries for [`LIMIT`] at most.
@@ -40,7 +46,8 @@ impl ClusterClient {
         }
     }
 
-    /// Sends a command and follows redirections, without retries. `None` if no node answered with data.
+    /// Sends a command and follows redirections, without retries. `None` if no node answered with
+    /// data.
     pub fn try_cmd(&mut self, words: &[&str]) -> Option<Frame> {
         let key = words.get(1).copied().unwrap_or_default();
         let slot = slot_of(key.as_bytes()).number();
@@ -48,7 +55,8 @@ impl ClusterClient {
         let mut to = self.slots.get(&slot).copied().unwrap_or(any);
         for _ in 0..16 {
             let Some(reply) = self.ask(to, words) else {
-                self.failures.push(format!("{to} does not answer {words:?}"));
+                self.failures
+                    .push(format!("{to} does not answer {words:?}"));
                 self.links.remove(&to);
                 self.slots.retain(|_, address| *address != to);
                 return None;
@@ -56,8 +64,11 @@ impl ClusterClient {
             match &reply {
                 Frame::Error(text) if text.starts_with("MOVED ") => {
                     self.moved += 1;
-                    to =
-                        text.rsplit(' ').next().and_then(|address| address.parse().ok()).expect("an address");
+                    to = text
+                        .rsplit(' ')
+                        .next()
+                        .and_then(|address| address.parse().ok())
+                        .expect("an address");
                     self.slots.insert(slot, to);
                 }
                 Frame::Error(text) if text.starts_with("CLUSTERDOWN") => {

@@ -1,7 +1,7 @@
 //! Other modes of compression than the default.
 //!
-//! With `LARDER_TEST_COMPRESS=1`, the servers of the harnesses compress every string and change the dictionary often, unless
-//! a test sets one of the two parameters.
+//! With `LARDER_TEST_COMPRESS=1`, the servers of the harnesses compress every string and change the
+//! dictionary often, unless a test sets one of the two parameters.
 
 use larder::config::{Config, param};
 use larder::hub::Hub;
@@ -22,8 +22,14 @@ pub fn is_forced() -> bool {
 
 /// The flags that a harness adds to those of a test.
 pub fn flags(of_test: &[impl AsRef<str>]) -> Vec<&'static str> {
-    let is_chosen = of_test.iter().any(|flag| [NEVER[0], ALWAYS[0]].contains(&flag.as_ref()));
-    if is_forced() && !is_chosen { ALWAYS.to_vec() } else { Vec::new() }
+    let is_chosen = of_test
+        .iter()
+        .any(|flag| [NEVER[0], ALWAYS[0]].contains(&flag.as_ref()));
+    if is_forced() && !is_chosen {
+        ALWAYS.to_vec()
+    } else {
+        Vec::new()
+    }
 }
 
 /// As [`flags`], for a server in this process.
@@ -32,12 +38,19 @@ pub fn configure(config: Config) -> Config {
         let parameter = parameter_of(flag);
         parameter.print(&config) != parameter.default
     });
-    if is_forced() && !is_chosen { with(config, ALWAYS) } else { config }
+    if is_forced() && !is_chosen {
+        with(config, ALWAYS)
+    } else {
+        config
+    }
 }
 
 /// Applies a flag to a configuration.
 pub fn with(mut config: Config, flag: Flag) -> Config {
-    assert!(parameter_of(flag).assign(&mut config, flag[1]).is_ok(), "{flag:?}");
+    assert!(
+        parameter_of(flag).assign(&mut config, flag[1]).is_ok(),
+        "{flag:?}"
+    );
     config
 }
 
@@ -45,7 +58,8 @@ fn parameter_of(flag: Flag) -> &'static param::Param {
     param::find(flag[0].trim_start_matches('-')).expect("there is such a parameter")
 }
 
-/// Changes the dictionary of a server without a timer thread, and sweeps a slice of each shard. The caller holds no lock.
+/// Changes the dictionary of a server without a timer thread, and sweeps a slice of each shard. The
+/// caller holds no lock.
 pub fn change_dictionary(hub: &Hub) {
     let now_ms = hub.clock.wall_ms();
     hub.keyspace.tick_compression(now_ms);

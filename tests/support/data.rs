@@ -21,7 +21,8 @@ use crate::tool::{self, Finished};
 /// Elements of a collection that takes several steps of a snapshot.
 const LARGE: usize = 30_000;
 
-/// For each database and key: the digest of the value, whether it expires, and the pending entries of a stream.
+/// For each database and key: the digest of the value, whether it expires, and the pending entries
+/// of a stream.
 pub type Contents = BTreeMap<(usize, Vec<u8>), (u64, bool, String)>;
 
 /// `LARDER_TEST_ROUNDS`, or the default.
@@ -32,12 +33,17 @@ pub fn rounds(default: usize) -> usize {
 /// A field of INFO; empty if it is missing.
 pub fn info(client: &mut Client, field: &str) -> String {
     let text = client.line("INFO").text();
-    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
+    text.lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 #[track_caller]
 pub fn wait_for_info(client: &mut Client, field: &str, value: &str) {
-    wait_until(&format!("{field} is {value}"), || info(client, field) == value);
+    wait_until(&format!("{field} is {value}"), || {
+        info(client, field) == value
+    });
 }
 
 /// Starts Larder, and waits until it has loaded its snapshot.
@@ -54,13 +60,23 @@ pub fn larder(server: SocketAddr, words: &[&str]) -> Finished {
 
 pub fn larder_command(server: SocketAddr, words: &[&str]) -> Command {
     let mut command = Command::new(larder_path());
-    command.args(words).args(["-h", &server.ip().to_string(), "-p", &server.port().to_string()]);
+    command.args(words).args([
+        "-h",
+        &server.ip().to_string(),
+        "-p",
+        &server.port().to_string(),
+    ]);
     command
 }
 
 /// Runs commands in pipelines. None may fail.
 pub fn pipeline(client: &mut Client, commands: impl IntoIterator<Item = String>) {
-    run_requests(client, commands.into_iter().map(|line| encode(&Vec::from_iter(line.split(' ')))));
+    run_requests(
+        client,
+        commands
+            .into_iter()
+            .map(|line| encode(&Vec::from_iter(line.split(' ')))),
+    );
 }
 
 fn run_requests(client: &mut Client, requests: impl Iterator<Item = Vec<u8>>) {
@@ -75,7 +91,10 @@ fn run_requests(client: &mut Client, requests: impl Iterator<Item = Vec<u8>>) {
 /// Sets `key:0` and so on to values of 100 bytes.
 pub fn fill_strings(client: &mut Client, keys: usize, letter: char) {
     let value = letter.to_string().repeat(100);
-    pipeline(client, (0..keys).map(|number| format!("SET key:{number} {value}")));
+    pipeline(
+        client,
+        (0..keys).map(|number| format!("SET key:{number} {value}")),
+    );
 }
 
 /// As [`fill_strings`], with values that a full cache cannot compress.
@@ -126,8 +145,16 @@ const HASH_SIZES: [usize; 3] = [3, 600, 9_000];
 /// Stores `prefix:3` and two larger hashes, in which two of three fields have a TTL.
 pub fn fill_field_ttls(client: &mut Client, prefix: &str) {
     for size in HASH_SIZES {
-        pipeline(client, (0..size).map(|n| format!("HSET {prefix}:{size} field:{n} value:{n:030}")));
-        let expire = |n| format!("HPEXPIREAT {prefix}:{size} {} FIELDS 1 field:{n}", 9_000_000_000_000 - n);
+        pipeline(
+            client,
+            (0..size).map(|n| format!("HSET {prefix}:{size} field:{n} value:{n:030}")),
+        );
+        let expire = |n| {
+            format!(
+                "HPEXPIREAT {prefix}:{size} {} FIELDS 1 field:{n}",
+                9_000_000_000_000 - n
+            )
+        };
         pipeline(client, (0..size).filter(|n| n % 3 != 0).map(expire));
     }
 }
@@ -137,7 +164,9 @@ pub fn field_ttls(client: &mut Client, prefix: &str) -> Vec<i64> {
     let mut times = Vec::new();
     for size in HASH_SIZES {
         let fields: String = (0..size).map(|n| format!(" field:{n}")).collect();
-        let reply = client.line(&format!("HPEXPIRETIME {prefix}:{size} FIELDS {size}{fields}"));
+        let reply = client.line(&format!(
+            "HPEXPIRETIME {prefix}:{size} FIELDS {size}{fields}"
+        ));
         times.extend(reply.items().iter().map(Frame::integer));
     }
     times
@@ -149,10 +178,14 @@ pub fn contents(client: &mut Client, databases: usize) -> Contents {
     for db in 0..databases {
         client.check(&format!("SELECT {db}"), "OK");
         for key in client.line("KEYS *").items() {
-            let Frame::Bulk(key) = key else { panic!("{key}") };
-            let Frame::Bulk(dump) = client.cmd(&[&b"DUMP"[..], key]) else { continue };
-            let value =
-                rdb::decode(&dump[..dump.len() - 10], &Thresholds::default()).expect("a valid payload");
+            let Frame::Bulk(key) = key else {
+                panic!("{key}")
+            };
+            let Frame::Bulk(dump) = client.cmd(&[&b"DUMP"[..], key]) else {
+                continue;
+            };
+            let value = rdb::decode(&dump[..dump.len() - 10], &Thresholds::default())
+                .expect("a valid payload");
             let pending = if key.starts_with(b"stream") {
                 client.cmd(&[&b"XPENDING"[..], key, b"group"]).to_string()
             } else {
@@ -160,7 +193,11 @@ pub fn contents(client: &mut Client, databases: usize) -> Contents {
             };
             found.insert(
                 (db, key.to_vec()),
-                (of_value(value.as_ref(), 1, 0), client.cmd(&[&b"PTTL"[..], key]).integer() > 0, pending),
+                (
+                    of_value(value.as_ref(), 1, 0),
+                    client.cmd(&[&b"PTTL"[..], key]).integer() > 0,
+                    pending,
+                ),
             );
         }
     }
@@ -170,10 +207,20 @@ pub fn contents(client: &mut Client, databases: usize) -> Contents {
 
 #[track_caller]
 pub fn assert_equal(found: &Contents, expected: &Contents) {
-    let differing = expected.keys().chain(found.keys()).filter(|key| found.get(*key) != expected.get(*key));
+    let differing = expected
+        .keys()
+        .chain(found.keys())
+        .filter(|key| found.get(*key) != expected.get(*key));
     let differing: Vec<_> = differing
         .take(5)
-        .map(|key| (key.0, key.1.escape_ascii().to_string(), found.get(key), expected.get(key)))
+        .map(|key| {
+            (
+                key.0,
+                key.1.escape_ascii().to_string(),
+                found.get(key),
+                expected.get(key),
+            )
+        })
         .collect();
     assert!(
         differing.is_empty() && !expected.is_empty(),
@@ -207,8 +254,8 @@ fn random_write(rng: &mut Rng) -> Vec<String> {
     line.split(';').map(String::from).collect()
 }
 
-/// Runs `work` while a client writes. `work` gets the number of writes so far. The writer ends with it, or when the
-/// server closes its connection.
+/// Runs `work` while a client writes. `work` gets the number of writes so far. The writer ends with
+/// it, or when the server closes its connection.
 pub fn while_writing<R>(server: SocketAddr, work: impl FnOnce(&AtomicU64) -> R) -> R {
     let is_over = AtomicBool::new(false);
     let writes = AtomicU64::new(0);
@@ -218,8 +265,10 @@ pub fn while_writing<R>(server: SocketAddr, work: impl FnOnce(&AtomicU64) -> R) 
             let mut rng = Rng::seeded(1);
             while !is_over.load(Ordering::Relaxed) {
                 let lines: Vec<String> = (0..20).flat_map(|_| random_write(&mut rng)).collect();
-                let requests: Vec<Vec<u8>> =
-                    lines.iter().map(|line| encode(&Vec::from_iter(line.split(' ')))).collect();
+                let requests: Vec<Vec<u8>> = lines
+                    .iter()
+                    .map(|line| encode(&Vec::from_iter(line.split(' '))))
+                    .collect();
                 if client.try_send_raw(&requests.concat()).is_err()
                     || lines.iter().any(|_| client.try_receive().is_err())
                 {
@@ -237,5 +286,7 @@ pub fn while_writing<R>(server: SocketAddr, work: impl FnOnce(&AtomicU64) -> R) 
 /// Waits until the writer of [`while_writing`] has made some thousand further writes.
 pub fn wait_for_writes(writes: &AtomicU64) {
     let before = writes.load(Ordering::Relaxed);
-    wait_until("the client writes", || writes.load(Ordering::Relaxed) > before + 5_000);
+    wait_until("the client writes", || {
+        writes.load(Ordering::Relaxed) > before + 5_000
+    });
 }

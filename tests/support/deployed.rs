@@ -25,7 +25,9 @@ pub fn text(name: &str) -> String {
 #[track_caller]
 pub fn documents(name: &str) -> Vec<Value> {
     let text = text(name);
-    let parsed: Result<Vec<Value>, _> = Deserializer::from_str(&text).map(Value::deserialize).collect();
+    let parsed: Result<Vec<Value>, _> = Deserializer::from_str(&text)
+        .map(Value::deserialize)
+        .collect();
     parsed.unwrap_or_else(|error| panic!("docker/{name}: {error}"))
 }
 
@@ -39,12 +41,18 @@ pub fn document(name: &str) -> Value {
 
 /// The string in `value` at a path such as `/metadata/name`; empty if there is none.
 pub fn string<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// The array in `value` at a path; empty if there is none.
 pub fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    value
+        .pointer(pointer)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The alerting rules in file order.
@@ -52,5 +60,9 @@ pub fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
 pub fn alerts() -> Vec<Value> {
     let file = document(ALERTS);
     let groups = list(&file, "/groups");
-    groups.iter().flat_map(|group| list(group, "/rules")).cloned().collect()
+    groups
+        .iter()
+        .flat_map(|group| list(group, "/rules"))
+        .cloned()
+        .collect()
 }

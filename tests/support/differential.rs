@@ -21,11 +21,13 @@ const ROUNDS: usize = 12;
 const BATCHES_PER_ROUND: usize = 8;
 const COMMANDS_PER_BATCH: usize = 25;
 /// The prefixes of the keys, by type, and the number of keys of each in a round.
-const TYPES: [&str; 9] = ["text", "number", "bits", "hll", "list", "set", "zset", "hash", "stream"];
+const TYPES: [&str; 9] = [
+    "text", "number", "bits", "hll", "list", "set", "zset", "hash", "stream",
+];
 const KEYS_PER_TYPE: u64 = 2;
 
-/// `$TYPE` stands for a key of this type, `$key` for any key, `$n` for a small number and `$ttl` or `$fieldttl` for
-/// a TTL. A semicolon separates commands.
+/// `$TYPE` stands for a key of this type, `$key` for any key, `$n` for a small number and `$ttl` or
+/// `$fieldttl` for a TTL. A semicolon separates commands.
 const COMMANDS: &[&str] = &[
     "SET $text $n",
     "SET $text $n PX $ttl",
@@ -95,13 +97,14 @@ const COMMANDS: &[&str] = &[
 /// The TTLs that a workload gives to hash fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FieldTtls {
-    /// Only TTLs that outlast the test. With expired fields, Valkey 9.1 differs from its own replicas after HSETNX, and
-    /// its process for snapshots may crash.
+    /// Only TTLs that outlast the test. With expired fields, Valkey 9.1 differs from its own
+    /// replicas after HSETNX, and its process for snapshots may crash.
     Lasting,
     Any,
 }
 
-/// Writes random commands of all types. Each round has keys of its own, so that no later command hides a difference.
+/// Writes random commands of all types. Each round has keys of its own, so that no later command
+/// hides a difference.
 pub struct Workload {
     pub client: Client,
     rng: Rng,
@@ -111,7 +114,12 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(source: &Server, field_ttls: FieldTtls) -> Self {
-        Self { client: source.connect(), rng: Rng::seeded(nightly::seed()), field_ttls, round: 0 }
+        Self {
+            client: source.connect(),
+            rng: Rng::seeded(nightly::seed()),
+            field_ttls,
+            round: 0,
+        }
     }
 
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
@@ -122,14 +130,20 @@ impl Workload {
         let mut parts = template.split('$');
         let mut line = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            let (name, rest) =
-                part.split_at(part.find(|c: char| !c.is_ascii_lowercase()).unwrap_or(part.len()));
+            let (name, rest) = part.split_at(
+                part.find(|c: char| !c.is_ascii_lowercase())
+                    .unwrap_or(part.len()),
+            );
             line += &match name {
                 "n" => self.rng.below(4).to_string(),
                 "fieldttl" if self.field_ttls == FieldTtls::Lasting => LASTING_MS.to_string(),
                 "ttl" | "fieldttl" => self.pick(&TTLS_MS).to_string(),
                 _ => {
-                    let prefix = if name == "key" { self.pick(&TYPES) } else { name };
+                    let prefix = if name == "key" {
+                        self.pick(&TYPES)
+                    } else {
+                        name
+                    };
                     let number = self.rng.below(KEYS_PER_TYPE);
                     self.key(prefix, number)
                 }
@@ -139,7 +153,8 @@ impl Workload {
         line
     }
 
-    /// The keys of every second round share a slot, so that a cluster can repeat commands on several of them.
+    /// The keys of every second round share a slot, so that a cluster can repeat commands on
+    /// several of them.
     pub fn key(&self, prefix: &str, number: u64) -> String {
         match self.round % 2 {
             0 => format!("{prefix}:{{{}}}:{number}", self.round),
@@ -150,7 +165,9 @@ impl Workload {
     /// Commands may fail, for example on a missing key.
     pub fn send(&mut self, lines: &[String]) {
         let commands = lines.iter().flat_map(|line| line.split(';'));
-        let requests: Vec<Vec<u8>> = commands.map(|line| encode(&Vec::from_iter(line.split(' ')))).collect();
+        let requests: Vec<Vec<u8>> = commands
+            .map(|line| encode(&Vec::from_iter(line.split(' '))))
+            .collect();
         self.client.send_raw(&requests.concat());
         for _ in requests {
             self.client.receive();
@@ -171,9 +188,12 @@ impl Workload {
                 }
                 self.send(&lines);
             }
-            let keys =
-                TYPES.iter().flat_map(|prefix| (0..KEYS_PER_TYPE).map(|number| self.key(prefix, number)));
-            let lines: Vec<String> = keys.map(|key| format!("PEXPIRE {key} {LASTING_MS} XX")).collect();
+            let keys = TYPES
+                .iter()
+                .flat_map(|prefix| (0..KEYS_PER_TYPE).map(|number| self.key(prefix, number)));
+            let lines: Vec<String> = keys
+                .map(|key| format!("PEXPIRE {key} {LASTING_MS} XX"))
+                .collect();
             self.send(&lines);
         }
     }
@@ -197,17 +217,30 @@ const READS: [&str; 9] = [
     "HPEXPIRETIME KEY FIELDS 4 0 1 2 3",
 ];
 
-/// The keys and fields that outlast the test. It reads them with ordinary commands, and so needs no decoder of Larder.
+/// The keys and fields that outlast the test. It reads them with ordinary commands, and so needs no
+/// decoder of Larder.
 pub fn lasting_keys(client: &mut Client, databases: usize) -> LastingKeys {
-    let now_seconds: i64 = client.line("TIME").items()[0].text().parse().expect("a number");
+    let now_seconds: i64 = client.line("TIME").items()[0]
+        .text()
+        .parse()
+        .expect("a number");
     let horizon_ms = now_seconds * 1000 + LASTING_MS as i64 / 2;
     let mut found = LastingKeys::new();
     for db in 0..databases {
         client.check(&format!("SELECT {db}"), "OK");
-        let keys: Vec<String> = client.line("KEYS *").items().iter().map(Frame::text).collect();
+        let keys: Vec<String> = client
+            .line("KEYS *")
+            .items()
+            .iter()
+            .map(Frame::text)
+            .collect();
         for keys in keys.chunks(200) {
-            let lines = keys.iter().flat_map(|key| READS.map(|template| template.replace("KEY", key)));
-            client.send_raw(&Vec::from_iter(lines.flat_map(|line| encode(&Vec::from_iter(line.split(' '))))));
+            let lines = keys
+                .iter()
+                .flat_map(|key| READS.map(|template| template.replace("KEY", key)));
+            client.send_raw(&Vec::from_iter(
+                lines.flat_map(|line| encode(&Vec::from_iter(line.split(' ')))),
+            ));
             for key in keys {
                 let replies = READS.map(|_| client.receive());
                 found.extend(describe(&replies, horizon_ms).map(|text| ((db, key.clone()), text)));
@@ -220,18 +253,26 @@ pub fn lasting_keys(client: &mut Client, databases: usize) -> LastingKeys {
 
 /// The state of a key by the replies to [`READS`]; `None` if no part of it lasts until the horizon.
 fn describe(replies: &[Frame; READS.len()], horizon_ms: i64) -> Option<String> {
-    let is_lasting = |expires_at: &Frame| expires_at.integer() == -1 || expires_at.integer() > horizon_ms;
+    let is_lasting =
+        |expires_at: &Frame| expires_at.integer() == -1 || expires_at.integer() > horizon_ms;
     let [expires_at, values @ .., fields, field_times] = replies;
     if !is_lasting(expires_at) {
         return None;
     }
     let mut parts = Vec::new();
     if fields.is_error() {
-        parts.extend(values.iter().filter(|reply| !reply.is_error()).map(Frame::to_string));
+        parts.extend(
+            values
+                .iter()
+                .filter(|reply| !reply.is_error())
+                .map(Frame::to_string),
+        );
     } else {
         for (field, value) in fields.pairs() {
             let expires_at = &field_times.items()[field.text().parse::<usize>().expect("a number")];
-            parts.extend(is_lasting(expires_at).then(|| format!("{field} {value} until {expires_at}")));
+            parts.extend(
+                is_lasting(expires_at).then(|| format!("{field} {value} until {expires_at}")),
+            );
         }
         parts.sort();
     }
@@ -240,9 +281,19 @@ fn describe(replies: &[Frame; READS.len()], horizon_ms: i64) -> Option<String> {
 
 #[track_caller]
 pub fn assert_same(what: &str, found: &LastingKeys, expected: &LastingKeys) {
-    let differing = expected.keys().chain(found.keys()).filter(|key| found.get(*key) != expected.get(*key));
-    let differing: Vec<_> = differing.take(5).map(|key| (key, found.get(key), expected.get(key))).collect();
-    assert!(differing.is_empty() && !expected.is_empty(), "{what}, seed {}: {differing:#?}", nightly::seed());
+    let differing = expected
+        .keys()
+        .chain(found.keys())
+        .filter(|key| found.get(*key) != expected.get(*key));
+    let differing: Vec<_> = differing
+        .take(5)
+        .map(|key| (key, found.get(key), expected.get(key)))
+        .collect();
+    assert!(
+        differing.is_empty() && !expected.is_empty(),
+        "{what}, seed {}: {differing:#?}",
+        nightly::seed()
+    );
 }
 
 /// Waits until replicas have all commands that the source has run.

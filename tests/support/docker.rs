@@ -1,12 +1,12 @@
 //! A Docker engine for tests, with compose projects and their containers.
 //!
-//! Tests use a running engine if there is one. Otherwise each test starts its own engine, which needs root.
-//! That engine has its own network namespace, so that its bridges and packet filters do not affect the
-//! machine. [`with_engine`] starts the test program again inside that namespace. Images are kept between runs
-//! in cargo's target folder; containers and networks are removed.
+//! Tests use a running engine if there is one. Otherwise each test starts its own engine, which
+//! needs root. That engine has its own network namespace, so that its bridges and packet filters do
+//! not affect the machine. [`with_engine`] starts the test program again inside that namespace.
+//! Images are kept between runs in cargo's target folder; containers and networks are removed.
 //!
-//! Only one test at a time uses the engine. The image contains the binary under test if that is static, as in
-//! `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
+//! Only one test at a time uses the engine. The image contains the binary under test if that is
+//! static, as in `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
 
 use super::cluster::SECRET;
 use super::paths::in_repository;
@@ -35,8 +35,8 @@ pub const PORT: u16 = 6379;
 /// The image under test.
 pub const IMAGE: &str = "larder-under-test";
 
-/// Runs an engine until standard input ends, then removes its containers. The input ends with the test, even
-/// if that panics. $1 is the folder for images, $2 the folder for all other files.
+/// Runs an engine until standard input ends, then removes its containers. The input ends with the
+/// test, even if that panics. $1 is the folder for images, $2 the folder for all other files.
 const KEEPER: &str = r#"
 ip link set lo up
 dockerd --bridge none --data-root "$1" --exec-root "$2/exec" --pidfile "$2/pid" --host "unix://$2/socket" >"$2/log" 2>&1 &
@@ -67,11 +67,15 @@ pub fn with_engine(body: impl FnOnce(&Engine)) {
     if env::var_os(INSIDE).is_some() {
         return body(&Engine::start_own());
     }
-    // Tests share the name of the image and the engine's folder. A file lock also excludes other processes.
+    // Tests share the name of the image and the engine's folder. A file lock also excludes other
+    // processes.
     let turn = File::create(program::kept_files().join("docker.lock")).expect("a file");
     turn.lock().expect("a lock on the file");
     if answers(None) {
-        let engine = Engine { own: None, host: None };
+        let engine = Engine {
+            own: None,
+            host: None,
+        };
         engine.build();
         return body(&engine);
     }
@@ -84,22 +88,32 @@ pub fn with_engine(body: impl FnOnce(&Engine)) {
     build_with(Command::new(in_repository("docker/build")).arg("--install"));
     let program = env::current_exe().expect("the path of this test program");
     // The test harness gives each thread the name of its test.
-    let test = thread::current().name().expect("a test calls this").to_owned();
+    let test = thread::current()
+        .name()
+        .expect("a test calls this")
+        .to_owned();
     let mut again = Command::new("unshare");
     again
         .arg("--net")
         .arg(program)
         .args([&test, "--exact", "--include-ignored", "--nocapture"])
         .env(INSIDE, "yes");
-    let finished = tool::run_for(&mut again, b"", TEST_LIMIT).unwrap_or_else(|partial| panic!("{partial}"));
+    let finished =
+        tool::run_for(&mut again, b"", TEST_LIMIT).unwrap_or_else(|partial| panic!("{partial}"));
     // Measurements are printed even if the test passes.
     let _ = stderr().write_all(measured(&finished.all()).as_bytes());
-    assert!(finished.status.success() && finished.stdout.contains("1 passed"), "{}", finished.all());
+    assert!(
+        finished.status.success() && finished.stdout.contains("1 passed"),
+        "{}",
+        finished.all()
+    );
 }
 
 /// The lines that report measurements or skipped tests.
 fn measured(text: &str) -> String {
-    let lines = text.lines().filter(|line| line.starts_with("measured: ") || line.starts_with("SKIPPED: "));
+    let lines = text
+        .lines()
+        .filter(|line| line.starts_with("measured: ") || line.starts_with("SKIPPED: "));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
@@ -108,13 +122,19 @@ fn answers(host: Option<&str>) -> bool {
     if let Some(host) = host {
         command.env("DOCKER_HOST", host);
     }
-    let found = command.args(["info", "--format", "{{.ServerVersion}}"]).stdin(Stdio::null()).output();
+    let found = command
+        .args(["info", "--format", "{{.ServerVersion}}"])
+        .stdin(Stdio::null())
+        .output();
     found.is_ok_and(|output| output.status.success() && output.stdout.len() > 1)
 }
 
 /// The command for compose projects: `docker compose` or `docker-compose`.
 pub fn compose_program() -> Option<Vec<&'static str>> {
-    let newer = Command::new("docker").args(["compose", "version"]).stdin(Stdio::null()).output();
+    let newer = Command::new("docker")
+        .args(["compose", "version"])
+        .stdin(Stdio::null())
+        .output();
     if newer.is_ok_and(|output| output.status.success()) {
         return Some(vec!["docker", "compose"]);
     }
@@ -124,24 +144,35 @@ pub fn compose_program() -> Option<Vec<&'static str>> {
 /// Arguments that make `docker/build` create [`IMAGE`].
 pub fn build_options() -> [String; 4] {
     let program = static_program().expect("a test with an engine has the static program");
-    ["--tag".to_owned(), IMAGE.to_owned(), "--of".to_owned(), program]
+    [
+        "--tag".to_owned(),
+        IMAGE.to_owned(),
+        "--of".to_owned(),
+        program,
+    ]
 }
 
-/// The program under test with a static link, as images and packages have it. Skips the test and returns `None` without it.
+/// The program under test with a static link, as images and packages have it. Skips the test and
+/// returns `None` without it.
 #[track_caller]
 pub fn static_program() -> Option<String> {
     let program = env::var("LARDER_TEST_STATIC").ok();
     if program.is_none() {
-        tool::skip("LARDER_TEST_STATIC names no static program", "run this test with tests/run system");
+        tool::skip(
+            "LARDER_TEST_STATIC names no static program",
+            "run this test with tests/run system",
+        );
     }
     program
 }
 
-/// Runs one of the scripts that build, which must succeed. Its first run compiles and downloads tools.
+/// Runs one of the scripts that build, which must succeed. Its first run compiles and downloads
+/// tools.
 #[track_caller]
 pub fn build_with(script: &mut Command) -> Finished {
     let finished = tool::run_for(script, b"", TEST_LIMIT);
-    let finished = finished.unwrap_or_else(|partial| panic!("{script:?} takes too long: {partial}"));
+    let finished =
+        finished.unwrap_or_else(|partial| panic!("{script:?} takes too long: {partial}"));
     assert!(finished.status.success(), "{script:?}: {}", finished.all());
     finished
 }
@@ -150,7 +181,11 @@ pub fn build_with(script: &mut Command) -> Finished {
 fn wait(what: &str, logs: impl Fn() -> String, mut condition: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?}: {what}\n{}", logs());
+        assert!(
+            began.elapsed() < LIMIT,
+            "timed out after {LIMIT:?}: {what}\n{}",
+            logs()
+        );
         thread::sleep(PAUSE);
     }
     began.elapsed()
@@ -162,7 +197,10 @@ impl Engine {
         let kept = program::kept_files().join("docker");
         fs::create_dir_all(&kept).expect("a folder for images");
         // The path of a Unix socket must be short.
-        let dir = tempfile::Builder::new().prefix("docker").tempdir_in("/tmp").expect("a folder");
+        let dir = tempfile::Builder::new()
+            .prefix("docker")
+            .tempdir_in("/tmp")
+            .expect("a folder");
         let keeper = Command::new("sh")
             .args(["-c", KEEPER, "keeper"])
             .args([&kept, dir.path()])
@@ -170,7 +208,10 @@ impl Engine {
             .spawn()
             .expect("a shell");
         let host = format!("unix://{}/socket", dir.path().display());
-        let engine = Engine { own: Some((keeper, dir)), host: Some(host.clone()) };
+        let engine = Engine {
+            own: Some((keeper, dir)),
+            host: Some(host.clone()),
+        };
         engine.await_own(&host);
         engine.build();
         engine
@@ -178,8 +219,16 @@ impl Engine {
 
     #[track_caller]
     fn await_own(&self, host: &str) {
-        let log = || self.own.as_ref().and_then(|(_, dir)| fs::read_to_string(dir.path().join("log")).ok());
-        wait("dockerd answers", || log().unwrap_or_default(), || answers(Some(host)));
+        let log = || {
+            self.own
+                .as_ref()
+                .and_then(|(_, dir)| fs::read_to_string(dir.path().join("log")).ok())
+        };
+        wait(
+            "dockerd answers",
+            || log().unwrap_or_default(),
+            || answers(Some(host)),
+        );
     }
 
     /// Builds the image with `docker/build`.
@@ -195,9 +244,12 @@ impl Engine {
         self.own.is_some()
     }
 
-    /// The same command, but for this engine, and with the secrets that the compose files demand. Clients need no password.
+    /// The same command, but for this engine, and with the secrets that the compose files demand.
+    /// Clients need no password.
     pub fn at(&self, mut command: Command) -> Command {
-        command.env("LARDER_CLUSTER_SECRET", SECRET).env("LARDER_REQUIREPASS", "");
+        command
+            .env("LARDER_CLUSTER_SECRET", SECRET)
+            .env("LARDER_REQUIREPASS", "");
         if let Some(host) = &self.host {
             command.env("DOCKER_HOST", host);
         }
@@ -216,14 +268,23 @@ impl Engine {
     #[track_caller]
     pub fn docker(&self, arguments: &[&str]) -> String {
         let finished = self.try_docker(arguments);
-        assert!(finished.status.success(), "docker {arguments:?}: {}", finished.all());
+        assert!(
+            finished.status.success(),
+            "docker {arguments:?}: {}",
+            finished.all()
+        );
         finished.stdout.trim().to_owned()
     }
 
-    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of `containers`. Returns the
-    /// time this took.
+    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of `containers`.
+    /// Returns the time this took.
     #[track_caller]
-    pub fn wait(&self, what: &str, containers: &[String], condition: impl FnMut() -> bool) -> Duration {
+    pub fn wait(
+        &self,
+        what: &str,
+        containers: &[String],
+        condition: impl FnMut() -> bool,
+    ) -> Duration {
         let log = |name: &String| format!("--- {name}\n{}", self.try_docker(&["logs", name]).all());
         wait(what, || containers.iter().map(log).collect(), condition)
     }
@@ -284,9 +345,17 @@ impl<'e> Project<'e> {
     /// A project without containers. `env` sets the variables of the compose file.
     pub fn new(engine: &'e Engine, file: &str, env: &[(&str, &str)]) -> Project<'e> {
         let own = [("LARDER_IMAGE", IMAGE)];
-        let env = own.iter().chain(env).map(|(name, value)| (String::from(*name), String::from(*value)));
+        let env = own
+            .iter()
+            .chain(env)
+            .map(|(name, value)| (String::from(*name), String::from(*value)));
         let name = format!("larder-test-{}", std::process::id());
-        Project { engine, name, file: in_repository(file), env: env.collect() }
+        Project {
+            engine,
+            name,
+            file: in_repository(file),
+            env: env.collect(),
+        }
     }
 
     /// Runs a compose command, which must succeed.
@@ -294,38 +363,67 @@ impl<'e> Project<'e> {
     pub fn compose(&self, arguments: &[&str]) -> Finished {
         let program = compose_program().expect("the compose program was found before");
         let mut command = Command::new(program[0]);
-        command.args(&program[1..]).args(["-p", &self.name, "-f"]).arg(&self.file).args(arguments);
+        command
+            .args(&program[1..])
+            .args(["-p", &self.name, "-f"])
+            .arg(&self.file)
+            .args(arguments);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         let finished = tool::run(&mut self.engine.at(command), b"");
-        assert!(finished.status.success(), "compose {arguments:?}: {}", finished.all());
+        assert!(
+            finished.status.success(),
+            "compose {arguments:?}: {}",
+            finished.all()
+        );
         finished
     }
 
     /// Runs `up` with this number of nodes, and without the service `haproxy`.
     #[track_caller]
     pub fn scale(&self, nodes: usize) {
-        self.compose(&["up", "-d", "--no-build", "--scale", &format!("larder={nodes}"), "larder"]);
+        self.compose(&[
+            "up",
+            "-d",
+            "--no-build",
+            "--scale",
+            &format!("larder={nodes}"),
+            "larder",
+        ]);
     }
 
     /// The containers of all nodes, sorted by name.
     #[track_caller]
     pub fn containers(&self) -> Vec<Container> {
         let project = format!("label=com.docker.compose.project={}", self.name);
-        let names = self.engine.docker(&["ps", "--all", "--filter", &project, "--format", "{{.Names}}"]);
-        let mut containers: Vec<Container> = names.lines().map(|name| self.engine.inspect(name)).collect();
+        let names = self.engine.docker(&[
+            "ps",
+            "--all",
+            "--filter",
+            &project,
+            "--format",
+            "{{.Names}}",
+        ]);
+        let mut containers: Vec<Container> = names
+            .lines()
+            .map(|name| self.engine.inspect(name))
+            .collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
         containers
     }
 
     /// The logs of all nodes.
     pub fn logs(&self) -> String {
-        let logs =
-            |one: &Container| format!("--- {one:?}\n{}", self.engine.try_docker(&["logs", &one.name]).all());
+        let logs = |one: &Container| {
+            format!(
+                "--- {one:?}\n{}",
+                self.engine.try_docker(&["logs", &one.name]).all()
+            )
+        };
         self.containers().iter().map(logs).collect()
     }
 
-    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of all nodes. Returns the
-    /// time this took.
+    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of all nodes.
+    /// Returns the time this took.
     #[track_caller]
     pub fn wait(&self, what: &str, condition: impl FnMut() -> bool) -> Duration {
         wait(what, || self.logs(), condition)
@@ -336,8 +434,16 @@ impl Drop for Project<'_> {
     fn drop(&mut self) {
         let program = compose_program().expect("the compose program was found before");
         let mut command = Command::new(program[0]);
-        command.args(&program[1..]).args(["-p", &self.name, "-f"]).arg(&self.file);
+        command
+            .args(&program[1..])
+            .args(["-p", &self.name, "-f"])
+            .arg(&self.file);
         // An error leaves containers behind, which the engine removes at its end.
-        drop(self.engine.at(command).args(["down", "--volumes", "--timeout", "0"]).output());
+        drop(
+            self.engine
+                .at(command)
+                .args(["down", "--volumes", "--timeout", "0"])
+                .output(),
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Values that resemble those of applications, for the tests of compression, and [`noise`] for those that must fill a cache.
-//! A number determines a key and its value.
+//! Values that resemble those of applications, for the tests of compression, and [`noise`] for
+//! those that must fill a cache. A number determines a key and its value.
 
 use super::client::{Client, encode};
 use super::frame::Frame;
@@ -15,11 +15,18 @@ pub const SMALL_SERVER: &[&str] = &["--maxmemory", "8mb", "--threads", "2"];
 pub const FEW: usize = 4_000;
 /// More documents than the small limit can hold.
 pub const TOO_MANY: usize = 400_000;
-/// Keys of one round trip. The buffers of larger ones would take a noticeable part of the small limit.
+/// Keys of one round trip. The buffers of larger ones would take a noticeable part of the small
+/// limit.
 const BATCH: usize = 50;
 
 const CITIES: [&str; 6] = ["Lisbon", "Nairobi", "Osaka", "Quito", "Tallinn", "Winnipeg"];
-const GOODS: [&str; 5] = ["apricot jam", "brown lentils", "green olives", "rye flour", "smoked paprika"];
+const GOODS: [&str; 5] = [
+    "apricot jam",
+    "brown lentils",
+    "green olives",
+    "rye flour",
+    "smoked paprika",
+];
 
 /// A kind of values. Orders and pages share hardly any text.
 #[derive(Clone, Copy)]
@@ -51,8 +58,9 @@ impl Kind {
 
     /// The SET commands for some numbers, as one pipeline.
     pub fn requests(self, numbers: Range<usize>) -> Vec<u8> {
-        let requests: Vec<Vec<u8>> =
-            numbers.map(|number| encode(&["SET", &self.key(number), &self.value(number)])).collect();
+        let requests: Vec<Vec<u8>> = numbers
+            .map(|number| encode(&["SET", &self.key(number), &self.value(number)]))
+            .collect();
         requests.concat()
     }
 
@@ -67,7 +75,8 @@ impl Kind {
         }
     }
 
-    /// Sends the command `[name, key, arguments…]` for each number, and returns the replies. `VALUE` stands for the document.
+    /// Sends the command `[name, key, arguments…]` for each number, and returns the replies.
+    /// `VALUE` stands for the document.
     pub fn call_each(
         self,
         client: &mut Client,
@@ -80,11 +89,13 @@ impl Kind {
             let mut requests = Vec::new();
             for number in batch.clone() {
                 let mut words = vec![name.to_owned(), self.key(number)];
-                words.extend(
-                    arguments
-                        .iter()
-                        .map(|word| if *word == "VALUE" { self.value(number) } else { (*word).to_owned() }),
-                );
+                words.extend(arguments.iter().map(|word| {
+                    if *word == "VALUE" {
+                        self.value(number)
+                    } else {
+                        (*word).to_owned()
+                    }
+                }));
                 requests.extend(encode(&words));
             }
             client.send_raw(&requests);
@@ -96,8 +107,12 @@ impl Kind {
     /// Stores each document as a field of a hash, as ASP.NET Core does. No write may fail.
     #[track_caller]
     pub fn write_hashes(self, client: &mut Client, numbers: Range<usize>) {
-        let replies =
-            self.call_each(client, numbers, "HSET", &["absexp", "-1", "sldexp", "-1", "data", "VALUE"]);
+        let replies = self.call_each(
+            client,
+            numbers,
+            "HSET",
+            &["absexp", "-1", "sldexp", "-1", "data", "VALUE"],
+        );
         assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
     }
 
@@ -105,7 +120,11 @@ impl Kind {
     #[track_caller]
     pub fn verify_hashes(self, client: &mut Client, numbers: Range<usize>) -> usize {
         let mut found = 0;
-        for (number, value) in numbers.clone().zip(self.call_each(client, numbers, "HGET", &["data"])) {
+        for (number, value) in
+            numbers
+                .clone()
+                .zip(self.call_each(client, numbers, "HGET", &["data"]))
+        {
             if value != Frame::Null {
                 assert_eq!(value.text(), self.value(number), "{}", self.key(number));
                 found += 1;
@@ -148,7 +167,9 @@ impl Kind {
 
 fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let end = numbers.end;
-    numbers.step_by(BATCH).map(move |start| start..end.min(start + BATCH))
+    numbers
+        .step_by(BATCH)
+        .map(move |start| start..end.min(start + BATCH))
 }
 
 fn pick(rng: &mut Rng, words: &[&'static str]) -> &'static str {
@@ -158,7 +179,10 @@ fn pick(rng: &mut Rng, words: &[&'static str]) -> &'static str {
 fn order(number: usize) -> String {
     let mut rng = Rng::seeded(number as u64);
     let customer = rng.below(1_000_000);
-    let status = pick(&mut rng, &["awaiting_payment", "delivered", "packed", "returned"]);
+    let status = pick(
+        &mut rng,
+        &["awaiting_payment", "delivered", "packed", "returned"],
+    );
     let city = pick(&mut rng, &CITIES);
     let article = pick(&mut rng, &GOODS);
     let cents = rng.below(100_000);
@@ -178,7 +202,10 @@ fn order(number: usize) -> String {
 
 fn page(number: usize) -> String {
     let mut rng = Rng::seeded(number as u64);
-    let topic = pick(&mut rng, &["Astronomy", "Botany", "Chess", "Folk music", "Volcanoes"]);
+    let topic = pick(
+        &mut rng,
+        &["Astronomy", "Botany", "Chess", "Folk music", "Volcanoes"],
+    );
     let author = rng.below(100_000);
     let views = rng.below(1_000_000);
     let minutes = 2 + rng.below(40);
@@ -196,7 +223,9 @@ fn page(number: usize) -> String {
 /// The secret of a session: 64 random bytes in hexadecimal digits.
 pub fn token(number: usize) -> String {
     let mut rng = Rng::seeded(Rng::seeded(number as u64).next_u64());
-    [(); 8].map(|()| format!("{:016x}", rng.next_u64())).concat()
+    [(); 8]
+        .map(|()| format!("{:016x}", rng.next_u64()))
+        .concat()
 }
 
 /// A session with any token.
@@ -210,10 +239,12 @@ pub fn session(number: usize, token: &str) -> String {
     )
 }
 
-/// A value that stays as long as it is, with any dictionary. Each key needs its own `number`, or the dictionary would learn the value.
+/// A value that stays as long as it is, with any dictionary. Each key needs its own `number`, or
+/// the dictionary would learn the value.
 ///
-/// Its characters are random ASCII, with spaces and line ends, so it does not fit into a command line. They could shrink by an
-/// eighth at most, and the server compresses only strings that shrink by more.
+/// Its characters are random ASCII, with spaces and line ends, so it does not fit into a command
+/// line. They could shrink by an eighth at most, and the server compresses only strings that shrink
+/// by more.
 pub fn noise(number: usize, length: usize) -> String {
     const ASCII_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
     let mut rng = Rng::seeded(Rng::seeded(number as u64).next_u64());
@@ -229,8 +260,12 @@ pub fn noise(number: usize, length: usize) -> String {
 #[track_caller]
 pub fn info(client: &mut Client, field: &str) -> String {
     let text = client.line("INFO all").text();
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("INFO has no field {field}")).to_owned()
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value
+        .unwrap_or_else(|| panic!("INFO has no field {field}"))
+        .to_owned()
 }
 
 /// A field of INFO that is an integer.

@@ -1,5 +1,5 @@
-//! A server without sockets: one worker and one connection on the calling thread. For tests of what commands
-//! do inside.
+//! A server without sockets: one worker and one connection on the calling thread. For tests of what
+//! commands do inside.
 
 use crate::compression;
 use crate::frame::Frame;
@@ -34,7 +34,9 @@ pub fn client_of(hub: &Hub) -> Arc<Client> {
         descriptor: 0,
         now_ms: hub.clock.wall_ms(),
     };
-    hub.clients.register(new, CLIENTS_MAX).expect("the limit allows this client")
+    hub.clients
+        .register(new, CLIENTS_MAX)
+        .expect("the limit allows this client")
 }
 
 /// One worker with one connection.
@@ -49,10 +51,14 @@ pub struct EmbeddedServer {
 impl EmbeddedServer {
     /// A server with no other clients.
     pub fn new(config: Config) -> EmbeddedServer {
-        EmbeddedServer::on(app::build(Arc::new(ConfigStore::new(compression::configure(config), None))))
+        EmbeddedServer::on(app::build(Arc::new(ConfigStore::new(
+            compression::configure(config),
+            None,
+        ))))
     }
 
-    /// As [`Self::new`], with fixed random numbers and a clock that only the test moves. So no time slice ends.
+    /// As [`Self::new`], with fixed random numbers and a clock that only the test moves. So no time
+    /// slice ends.
     pub fn with_manual_clock(config: Config) -> EmbeddedServer {
         let store = Arc::new(ConfigStore::new(compression::configure(config), None));
         let hub = app::build_with(store, Clock::manual(1_800_000_000_000), Rng::seeded(1));
@@ -61,11 +67,17 @@ impl EmbeddedServer {
         server
     }
 
-    /// Runs the command of a [line](line::split). Returns its reply, or `None` if it must be repeated.
+    /// Runs the command of a [line](line::split). Returns its reply, or `None` if it must be
+    /// repeated.
     pub fn try_line(&mut self, line: &str) -> Option<Frame> {
         self.prepare();
         let request = OwnedArgs::from_slices(&line::split(line));
-        let outcome = execute(&mut self.worker, &mut self.session, &mut self.reply, request.as_args());
+        let outcome = execute(
+            &mut self.worker,
+            &mut self.session,
+            &mut self.reply,
+            request.as_args(),
+        );
         let mut bytes = Vec::new();
         self.reply.take_into(&mut bytes);
         (outcome != CommandOutcome::Retry)
@@ -93,20 +105,30 @@ impl EmbeddedServer {
     /// Does the work of a worker and of the timer thread before a command.
     fn prepare(&mut self) {
         self.commands += 1;
-        if self.commands.is_multiple_of(COMMANDS_A_DICTIONARY) && self.hub.config.load().debug_compress_all {
+        if self.commands.is_multiple_of(COMMANDS_A_DICTIONARY)
+            && self.hub.config.load().debug_compress_all
+        {
             compression::change_dictionary(&self.hub);
         }
         self.worker.refresh_now();
     }
 
-    /// Runs one command, drops its reply and returns whether it was an error. Allocates nothing itself.
+    /// Runs one command, drops its reply and returns whether it was an error. Allocates nothing
+    /// itself.
     pub fn run(&mut self, request: &OwnedArgs) -> bool {
         self.prepare();
-        let progress = execute(&mut self.worker, &mut self.session, &mut self.reply, request.as_args());
+        let progress = execute(
+            &mut self.worker,
+            &mut self.session,
+            &mut self.reply,
+            request.as_args(),
+        );
         assert_eq!(progress, CommandOutcome::Done, "{request:?}");
         let mut slices = [IoSlice::new(&[]); 8];
         let filled = self.reply.slices(&mut slices);
-        let is_error = slices[..filled].first().is_some_and(|slice| slice.starts_with(b"-"));
+        let is_error = slices[..filled]
+            .first()
+            .is_some_and(|slice| slice.starts_with(b"-"));
         self.reply.advance(self.reply.pending_bytes());
         is_error
     }

@@ -14,7 +14,9 @@ pub fn mode(path: impl AsRef<Path>) -> u32 {
 pub fn write(dir: &Path, name: &str, text: &str) -> String {
     let temporary = dir.join("temporary");
     let path = dir.join(name);
-    fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &path)).expect("a file");
+    fs::write(&temporary, text)
+        .and_then(|()| fs::rename(&temporary, &path))
+        .expect("a file");
     path.display().to_string()
 }
 

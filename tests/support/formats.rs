@@ -23,13 +23,19 @@ pub fn fill(client: &mut Client, sample: &Path) {
 
 pub fn check_data(client: &mut Client, sample: &Path) {
     let descriptions = fs::read_to_string(sample.join("keys.txt")).expect("a file");
-    sample_data::check(client, &descriptions, &format!("{}\n{ADVICE}", sample.display()));
+    sample_data::check(
+        client,
+        &descriptions,
+        &format!("{}\n{ADVICE}", sample.display()),
+    );
     client.check("PURGE TAG blue", "1");
 }
 
 pub fn file_names(dir: &Path) -> BTreeSet<String> {
-    let names =
-        fs::read_dir(dir).expect("a folder").flatten().flat_map(|entry| entry.file_name().into_string());
+    let names = fs::read_dir(dir)
+        .expect("a folder")
+        .flatten()
+        .flat_map(|entry| entry.file_name().into_string());
     names.filter(|name| name != RESERVE_FILE).collect()
 }
 
@@ -55,8 +61,8 @@ fn sample_path(level: u16, name: &str) -> PathBuf {
     in_repository(&level_folder(level)).join(name)
 }
 
-/// The paths of a sample at all levels that this release reads. The last one is that of its own level, which `write`
-/// creates on request if it is missing.
+/// The paths of a sample at all levels that this release reads. The last one is that of its own
+/// level, which `write` creates on request if it is missing.
 pub fn frozen(name: &str, write: impl FnOnce(&Path)) -> Vec<PathBuf> {
     let own = sample_path(RELEASE_LEVEL, name);
     if !own.exists() {

@@ -1,16 +1,17 @@
 //! One reply, read from a stream and printable on one line.
 //!
-//! Tests compare the printed form. RESP2 and RESP3 print alike where the meaning is the same: `OK` simple
-//! string · `-ERR text` error · `42` integer · `"v\x00"` bulk string · `nil` any null · `[1, "a"]` array ·
-//! `{"k": 1}` map · `~["a"]` set · `>["message", "c", "m"]` push · `,1.5` double · `#t` / `#f` boolean ·
-//! `(123` big number · `=txt:"v"` verbatim string.
+//! Tests compare the printed form. RESP2 and RESP3 print alike where the meaning is the same: `OK`
+//! simple string · `-ERR text` error · `42` integer · `"v\x00"` bulk string · `nil` any null ·
+//! `[1, "a"]` array · `{"k": 1}` map · `~["a"]` set · `>["message", "c", "m"]` push · `,1.5` double
+//! · `#t` / `#f` boolean · `(123` big number · `=txt:"v"` verbatim string.
 
 use std::fmt;
 use std::io::{BufRead, Error, ErrorKind, Read, Result};
 
 /// Deepest nesting accepted. Redis's own replies stay below ten.
 const DEPTH_MAX: usize = 32;
-/// Longest line accepted, from the type byte to CRLF. Error texts that quote arguments are the longest.
+/// Longest line accepted, from the type byte to CRLF. Error texts that quote arguments are the
+/// longest.
 const LINE_MAX: u64 = 64 * 1024;
 
 /// A reply as sent.
@@ -59,7 +60,8 @@ impl Frame {
         }
     }
 
-    /// The text of a bulk, simple or verbatim string. Panics on any other type and on invalid UTF-8.
+    /// The text of a bulk, simple or verbatim string. Panics on any other type and on invalid
+    /// UTF-8.
     #[track_caller]
     pub fn text(&self) -> String {
         match self {
@@ -85,9 +87,10 @@ impl Frame {
     pub fn pairs(&self) -> Vec<(Frame, Frame)> {
         match self {
             Frame::Map(pairs) => pairs.clone(),
-            Frame::Array(items) if items.len().is_multiple_of(2) => {
-                items.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
-            }
+            Frame::Array(items) if items.len().is_multiple_of(2) => items
+                .chunks(2)
+                .map(|pair| (pair[0].clone(), pair[1].clone()))
+                .collect(),
             other => panic!("expected a map, got {other}"),
         }
     }
@@ -105,7 +108,9 @@ fn read_at_depth(from: &mut impl BufRead, raw: &mut Vec<u8>, depth: usize) -> Re
     let line = read_line(from, raw)?;
     let (kind, rest) = line.split_at(1);
     let items = |from: &mut _, raw: &mut _, count: usize| -> Result<Vec<Frame>> {
-        (0..count).map(|_| read_at_depth(from, raw, depth + 1)).collect()
+        (0..count)
+            .map(|_| read_at_depth(from, raw, depth + 1))
+            .collect()
     };
     Ok(match kind {
         "+" => Frame::Simple(rest.to_owned()),
@@ -123,7 +128,11 @@ fn read_at_depth(from: &mut impl BufRead, raw: &mut Vec<u8>, depth: usize) -> Re
         ">" => Frame::Push(items(from, raw, length(rest)?)?),
         "%" => {
             let flat = items(from, raw, 2 * length(rest)?)?;
-            Frame::Map(flat.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+            Frame::Map(
+                flat.chunks(2)
+                    .map(|pair| (pair[0].clone(), pair[1].clone()))
+                    .collect(),
+            )
         }
         _ => return Err(invalid(&format!("not a reply: {line:?}"))),
     })
@@ -138,7 +147,10 @@ fn read_line(from: &mut impl BufRead, raw: &mut Vec<u8>) -> Result<String> {
     }
     match line.strip_suffix(b"\r\n") {
         Some(text) if !text.is_empty() => Ok(String::from_utf8_lossy(text).into_owned()),
-        _ => Err(invalid(&format!("bad line {:?}", String::from_utf8_lossy(line)))),
+        _ => Err(invalid(&format!(
+            "bad line {:?}",
+            String::from_utf8_lossy(line)
+        ))),
     }
 }
 
@@ -153,19 +165,22 @@ fn read_body(from: &mut impl BufRead, raw: &mut Vec<u8>, length: usize) -> Resul
 
 fn verbatim(body: Vec<u8>) -> Result<Frame> {
     match (body.get(..3), body.get(3), body.get(4..)) {
-        (Some(format), Some(b':'), Some(text)) => {
-            Ok(Frame::Verbatim(String::from_utf8_lossy(format).into_owned(), text.to_vec()))
-        }
+        (Some(format), Some(b':'), Some(text)) => Ok(Frame::Verbatim(
+            String::from_utf8_lossy(format).into_owned(),
+            text.to_vec(),
+        )),
         _ => Err(invalid("verbatim string without a format")),
     }
 }
 
 fn number(text: &str) -> Result<i64> {
-    text.parse().map_err(|_| invalid(&format!("not an integer: {text:?}")))
+    text.parse()
+        .map_err(|_| invalid(&format!("not an integer: {text:?}")))
 }
 
 fn length(text: &str) -> Result<usize> {
-    text.parse().map_err(|_| invalid(&format!("not a length: {text:?}")))
+    text.parse()
+        .map_err(|_| invalid(&format!("not a length: {text:?}")))
 }
 
 fn invalid(message: &str) -> Error {

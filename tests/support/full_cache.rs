@@ -24,7 +24,11 @@ pub fn fill(client: &mut Client, observer: &mut Client) {
 pub fn assert_promised_peak(observer: &mut Client) {
     let bytes = peak_bytes(count(observer, "process_id") as u32);
     let max_bytes = count(observer, "maxmemory") / 4 * 5 + 32 * MEGABYTE;
-    let figures = format!("a peak of {} MB, of at most {} MB", bytes / MEGABYTE, max_bytes / MEGABYTE);
+    let figures = format!(
+        "a peak of {} MB, of at most {} MB",
+        bytes / MEGABYTE,
+        max_bytes / MEGABYTE
+    );
     println!("{figures}");
     assert!(bytes <= max_bytes, "{figures}");
 }
@@ -72,7 +76,9 @@ pub fn read_and_write_large_values(address: SocketAddr) {
             scope.spawn(move || {
                 for round in 0..3 {
                     assert_eq!(
-                        client.cmd(&["SET", &format!("large:{writer}:{round}"), value]).to_string(),
+                        client
+                            .cmd(&["SET", &format!("large:{writer}:{round}"), value])
+                            .to_string(),
                         "OK"
                     );
                 }

@@ -7,13 +7,18 @@ use std::time::Duration;
 /// Longest wait for a connection and for each part of the reply.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The status line and the body of the reply to a GET. HTTP 1.0, so that the body ends with the connection.
+/// The status line and the body of the reply to a GET. HTTP 1.0, so that the body ends with the
+/// connection.
 pub fn get(address: SocketAddr, path: &str) -> Result<(String, String)> {
     get_with_headers(address, path, &format!("Host: {address}\r\n"))
 }
 
 /// As [`get`], with these header lines, each of which ends with CR LF.
-pub fn get_with_headers(address: SocketAddr, path: &str, headers: &str) -> Result<(String, String)> {
+pub fn get_with_headers(
+    address: SocketAddr,
+    path: &str,
+    headers: &str,
+) -> Result<(String, String)> {
     let mut stream = TcpStream::connect_timeout(&address, LIMIT)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_write_timeout(Some(LIMIT))?;
@@ -23,7 +28,10 @@ pub fn get_with_headers(address: SocketAddr, path: &str, headers: &str) -> Resul
     let (head, body) = reply
         .split_once("\r\n\r\n")
         .ok_or_else(|| Error::new(ErrorKind::InvalidData, format!("no head in {reply:?}")))?;
-    Ok((head.lines().next().unwrap_or_default().to_owned(), body.to_owned()))
+    Ok((
+        head.lines().next().unwrap_or_default().to_owned(),
+        body.to_owned(),
+    ))
 }
 
 /// `text` escaped as the value of a query parameter.

@@ -1,9 +1,9 @@
-//! Shared by the integration tests: server processes, clusters, a client, and a notation for expected
-//! replies.
+//! Shared by the integration tests: server processes, clusters, a client, and a notation for
+//! expected replies.
 //!
-//! The tests run the real binary over loopback. The client has its own decoder, so that a wrong encoder in
-//! the crate cannot hide behind an equally wrong decoder. Every wait has a deadline, and no test sleeps
-//! instead of waiting for a condition. Processes end when their value is dropped.
+//! The tests run the real binary over loopback. The client has its own decoder, so that a wrong
+//! encoder in the crate cannot hide behind an equally wrong decoder. Every wait has a deadline, and
+//! no test sleeps instead of waiting for a condition. Processes end when their value is dropped.
 //!
 //! `LARDER_TEST_SERVER=redis-server` runs the same tests against another server, to check the tests
 //! themselves. `LARDER_TEST_PROGRAM` names another build of Larder.

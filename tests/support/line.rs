@@ -2,7 +2,8 @@
 //!
 //! Examples: `SET k "two words"`, `SET k '\x00 is not an escape here'`, `SET k "\x00\n"`.
 
-/// The arguments of `line`. Panics when a quote is not closed or is followed by something other than a space.
+/// The arguments of `line`. Panics when a quote is not closed or is followed by something other
+/// than a space.
 pub fn split(line: &str) -> Vec<Vec<u8>> {
     let bytes = line.as_bytes();
     let mut arguments = Vec::new();
@@ -24,7 +25,10 @@ pub fn split(line: &str) -> Vec<Vec<u8>> {
 }
 
 fn unquoted(bytes: &[u8], start: usize) -> (Vec<u8>, usize) {
-    let length = bytes[start..].iter().take_while(|byte| **byte != b' ').count();
+    let length = bytes[start..]
+        .iter()
+        .take_while(|byte| **byte != b' ')
+        .count();
     (bytes[start..start + length].to_vec(), start + length)
 }
 
@@ -40,7 +44,10 @@ fn quoted(line: &str, start: usize, quote: u8) -> (Vec<u8>, usize) {
                 at += 1 + width;
             }
             byte if byte == quote => {
-                assert!(matches!(bytes.get(at + 1), None | Some(b' ')), "no space after the quote: {line}");
+                assert!(
+                    matches!(bytes.get(at + 1), None | Some(b' ')),
+                    "no space after the quote: {line}"
+                );
                 return (argument, at + 1);
             }
             byte => {
@@ -58,7 +65,10 @@ fn escape(line: &str, at: usize) -> (u8, usize) {
         b'x' => {
             let digits = line.get(at + 1..at + 3).unwrap_or_default();
             let byte = u8::from_str_radix(digits, 16);
-            (byte.unwrap_or_else(|_| panic!("\\x needs two hex digits: {line}")), 3)
+            (
+                byte.unwrap_or_else(|_| panic!("\\x needs two hex digits: {line}")),
+                3,
+            )
         }
         b'n' => (b'\n', 1),
         b'r' => (b'\r', 1),

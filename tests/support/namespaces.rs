@@ -1,13 +1,14 @@
 //! A network of network namespaces, each with its own address, which can be partitioned.
 //!
-//! A bridge in a namespace of its own joins the places. Each place has a static neighbour table. A cut points
-//! its entries to a hardware address that no place has, so that frames vanish in that direction only, as with
-//! a firewall that drops. This needs only namespaces, veth and bridge from the kernel. In a
-//! [slow](Network::slow) network, `slow_network.py` replaces the bridge and delays or drops frames, because most
-//! test kernels lack netem. Needs root and `ip` (iproute2).
+//! A bridge in a namespace of its own joins the places. Each place has a static neighbour table. A
+//! cut points its entries to a hardware address that no place has, so that frames vanish in that
+//! direction only, as with a firewall that drops. This needs only namespaces, veth and bridge from
+//! the kernel. In a [slow](Network::slow) network, `slow_network.py` replaces the bridge and delays
+//! or drops frames, because most test kernels lack netem. Needs root and `ip` (iproute2).
 //!
-//! Names contain the process id. Dropping the value removes everything, also after a panic. The next run
-//! removes namespaces and processes that a killed run left behind, and touches nothing else.
+//! Names contain the process id. Dropping the value removes everything, also after a panic. The
+//! next run removes namespaces and processes that a killed run left behind, and touches nothing
+//! else.
 
 use super::paths::in_repository;
 use std::fmt::Write as _;
@@ -60,7 +61,10 @@ pub fn are_possible() -> bool {
     // A name for each attempt: other tests of this process may try at the same time.
     let name = format!("{name}-{}", NUMBERS.fetch_add(1, Ordering::Relaxed));
     let tried = ip(&["netns", "add", &name]).and_then(|()| {
-        batch(&name, "link add name trial0 type bridge\nlink add name trial1 type veth peer name trial2\n")
+        batch(
+            &name,
+            "link add name trial0 type bridge\nlink add name trial1 type veth peer name trial2\n",
+        )
     });
     let removed = ip(&["netns", "del", &name]);
     let why = match tried.and(removed) {
@@ -78,7 +82,9 @@ impl Network {
     pub fn new(places: usize) -> Network {
         let network = Network::create(places);
         network.hub("link add name bridge type bridge\nlink set bridge up\n");
-        let ports: String = (0..places).map(|place| format!("link set p{place} master bridge\n")).collect();
+        let ports: String = (0..places)
+            .map(|place| format!("link set p{place} master bridge\n"))
+            .collect();
         network.hub(&ports);
         network
     }
@@ -88,7 +94,11 @@ impl Network {
     pub fn slow(places: usize, faults: LinkFaults) -> Network {
         let mut network = Network::create(places);
         let script = in_repository("tests/support/slow_network.py");
-        let LinkFaults { delay_ms, jitter_ms, loss_percent } = faults;
+        let LinkFaults {
+            delay_ms,
+            jitter_ms,
+            loss_percent,
+        } = faults;
         let mut child = inside(&network.namespace("hub"), "python3")
             .arg(script)
             .args([delay_ms, jitter_ms, loss_percent].map(|number| number.to_string()))
@@ -100,7 +110,9 @@ impl Network {
         let output = child.stdout.take().expect("standard output is a pipe");
         network.switch = Some(child);
         let mut line = String::new();
-        BufReader::new(output).read_line(&mut line).expect("valid UTF-8");
+        BufReader::new(output)
+            .read_line(&mut line)
+            .expect("valid UTF-8");
         assert_eq!(line, "ready\n", "the switch does not start");
         network
     }
@@ -109,11 +121,18 @@ impl Network {
     #[track_caller]
     fn create(places: usize) -> Network {
         CLEANED_UP.call_once(remove_leftovers);
-        assert!((1..=250).contains(&places), "addresses end with a number of a byte");
+        assert!(
+            (1..=250).contains(&places),
+            "addresses end with a number of a byte"
+        );
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         // Created before its namespaces, so that dropping it also removes a part of them.
         let name = format!("{PREFIX}{}-{number}", std::process::id());
-        let network = Network { name, places, switch: None };
+        let network = Network {
+            name,
+            places,
+            switch: None,
+        };
         for name in network.namespaces() {
             must(ip(&["netns", "add", &name]));
         }
@@ -140,7 +159,8 @@ impl Network {
         Ipv4Addr::new(10, 77, 0, place as u8 + 1)
     }
 
-    /// A command that runs at a place. Its process is the program itself, without a shell around it.
+    /// A command that runs at a place. Its process is the program itself, without a shell around
+    /// it.
     pub fn command(&self, place: usize, program: &str) -> Command {
         inside(&self.namespace(&place.to_string()), program)
     }
@@ -185,7 +205,10 @@ impl Network {
     #[track_caller]
     pub fn heal(&self) {
         for place in 0..self.places {
-            self.set_neighbours(place, (0..self.places).map(|other| (other, hardware(other))));
+            self.set_neighbours(
+                place,
+                (0..self.places).map(|other| (other, hardware(other))),
+            );
         }
     }
 
@@ -195,7 +218,10 @@ impl Network {
         let mut lines = String::new();
         for (other, hardware) in others.filter(|(other, _)| *other != place) {
             let address = self.address(other);
-            let _ = writeln!(lines, "neigh replace {address} lladdr {hardware} dev eth0 nud permanent");
+            let _ = writeln!(
+                lines,
+                "neigh replace {address} lladdr {hardware} dev eth0 nud permanent"
+            );
         }
         self.at_place(place, &lines);
     }
@@ -241,7 +267,10 @@ fn hardware(place: usize) -> String {
 /// A command in a namespace. `ip netns exec` also mounts filesystems, which may be forbidden.
 fn inside(namespace: &str, program: &str) -> Command {
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={NAMED}/{namespace}")).arg("--").arg(program);
+    command
+        .arg(format!("--net={NAMED}/{namespace}"))
+        .arg("--")
+        .arg(program);
     command
 }
 
@@ -251,10 +280,17 @@ fn must(done: Result<(), String>) {
 }
 
 fn ip(arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new("ip").args(arguments).stdin(Stdio::null()).output();
+    let output = Command::new("ip")
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output();
     let output = output.map_err(|error| format!("ip: {error}"))?;
     let why = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("ip {arguments:?}: {why}")) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("ip {arguments:?}: {why}"))
+    }
 }
 
 /// Runs lines for `ip` in a namespace with a single process.
@@ -269,8 +305,13 @@ fn batch(namespace: &str, lines: &str) -> Result<(), String> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| format!("ip: {error}"))?;
-    let written = child.stdin.take().map(|mut pipe| pipe.write_all(lines.as_bytes()));
-    let output = child.wait_with_output().map_err(|error| format!("ip: {error}"))?;
+    let written = child
+        .stdin
+        .take()
+        .map(|mut pipe| pipe.write_all(lines.as_bytes()));
+    let output = child
+        .wait_with_output()
+        .map_err(|error| format!("ip: {error}"))?;
     let why = String::from_utf8_lossy(&output.stderr);
     match written {
         Some(Ok(())) if output.status.success() => Ok(()),
@@ -280,16 +321,21 @@ fn batch(namespace: &str, lines: &str) -> Result<(), String> {
 
 /// Removes namespaces that killed processes left behind, with all processes in them.
 fn remove_leftovers() {
-    let Ok(entries) = fs::read_dir(NAMED) else { return };
+    let Ok(entries) = fs::read_dir(NAMED) else {
+        return;
+    };
     for name in entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
-        let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
+        let owner = name
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.split('-').next());
         let is_alive = |owner: &str| PathBuf::from("/proc").join(owner).exists();
         if owner.is_none_or(|owner| owner.parse::<u32>().is_err() || is_alive(owner)) {
             continue;
         }
         let pids = Command::new("ip").args(["netns", "pids", &name]).output();
-        let pids =
-            pids.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let pids = pids
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default();
         for pid in pids.split_whitespace() {
             // The process may have ended by now.
             let _ = Command::new("kill").args(["-KILL", pid]).status();

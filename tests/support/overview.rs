@@ -16,7 +16,11 @@ pub fn overview(client: &mut Client) -> Overview {
 
 /// Asks for the overview until it meets a condition, and returns that one.
 #[track_caller]
-pub fn overview_when(client: &mut Client, what: &str, condition: impl Fn(&Overview) -> bool) -> Overview {
+pub fn overview_when(
+    client: &mut Client,
+    what: &str,
+    condition: impl Fn(&Overview) -> bool,
+) -> Overview {
     let mut last = Overview::default();
     wait_until(what, || {
         last = overview(client);
@@ -28,7 +32,11 @@ pub fn overview_when(client: &mut Client, what: &str, condition: impl Fn(&Overvi
 /// The overview that an anonymous viewer of the page gets.
 #[track_caller]
 pub fn page_overview(address: SocketAddr) -> Overview {
-    parse(&http::get(address, "/overview.json").expect("the HTTP port answers").1)
+    parse(
+        &http::get(address, "/overview.json")
+            .expect("the HTTP port answers")
+            .1,
+    )
 }
 
 /// An overview from its JSON form.

@@ -1,8 +1,9 @@
 //! TCP ports and loopback addresses that no other test can take before the server binds them.
 //!
-//! Only Larder's client port can be 0; Redis and the other ports need a number. So the test binds port 0 itself and keeps
-//! that socket, without listening on it. The kernel then hands the port to no other socket, but lets a server bind it
-//! with `SO_REUSEADDR`, which all servers set. The reservation also bridges a restart.
+//! Only Larder's client port can be 0; Redis and the other ports need a number. So the test binds
+//! port 0 itself and keeps that socket, without listening on it. The kernel then hands the port to
+//! no other socket, but lets a server bind it with `SO_REUSEADDR`, which all servers set. The
+//! reservation also bridges a restart.
 
 use super::cluster::PEER_PORT;
 use socket2::{Domain, Socket, Type};
@@ -29,7 +30,10 @@ impl ReservedPort {
         // Only after the bind, which would otherwise succeed on another test's reservation, too.
         socket.set_reuse_address(true)?;
         let address = socket.local_addr()?.as_socket().expect("an IP address");
-        Ok(Self { number: address.port(), _socket: socket })
+        Ok(Self {
+            number: address.port(),
+            _socket: socket,
+        })
     }
 
     /// Keeps the reservation until the test's process ends. Returns the port.
@@ -47,19 +51,27 @@ pub(super) struct LoopbackNet {
 
 impl LoopbackNet {
     pub(super) fn reserve() -> LoopbackNet {
-        // Each cluster of a process gets new addresses, because another one may still have the old ones as seeds.
+        // Each cluster of a process gets new addresses, because another one may still have the old
+        // ones as seeds.
         static TRIED: AtomicU32 = AtomicU32::new(0);
-        // Each process begins elsewhere, so that it does not meet nodes that a killed test has left behind.
+        // Each process begins elsewhere, so that it does not meet nodes that a killed test has left
+        // behind.
         let first = std::process::id().wrapping_mul(8);
         for _ in 0..1_000 {
             let number = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
             let a = 16 + (number / 256 % 224) as u8;
             let b = number as u8;
             if let Ok(listener) = TcpListener::bind((Ipv4Addr::new(127, a, b, 254), PEER_PORT)) {
-                return LoopbackNet { a, b, _reservation: listener };
+                return LoopbackNet {
+                    a,
+                    b,
+                    _reservation: listener,
+                };
             }
         }
-        panic!("cannot listen on 127.A.B.254:{PEER_PORT}; does a server listen there on all addresses?");
+        panic!(
+            "cannot listen on 127.A.B.254:{PEER_PORT}; does a server listen there on all addresses?"
+        );
     }
 
     pub(super) fn address(&self, host: usize) -> Ipv4Addr {

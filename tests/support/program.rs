@@ -29,5 +29,8 @@ fn built_by_cargo() -> String {
 /// The folder with the programs, such as `target/debug`. The tests are in its subfolder `deps`.
 fn profile_folder() -> PathBuf {
     let test = env::current_exe().expect("the path of this test program");
-    test.ancestors().nth(2).expect("cargo has built this test program").to_owned()
+    test.ancestors()
+        .nth(2)
+        .expect("cargo has built this test program")
+        .to_owned()
 }

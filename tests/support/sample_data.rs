@@ -1,4 +1,5 @@
-//! A little of all that a server keeps: keys of every type and encoding, a function, a prefix rule and a user.
+//! A little of all that a server keeps: keys of every type and encoding, a function, a prefix rule
+//! and a user.
 //!
 //! Tables have one element, so that no hash decides their order.
 
@@ -8,29 +9,55 @@ use larder::store::value::Thresholds;
 use super::client::Client;
 use super::frame::Frame;
 
-pub const LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
+pub const LIBRARY: &str =
+    "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
 const DATABASES: [usize; 2] = [0, 3];
 
-/// Each key with the commands that create it. `LONG` stands for an element that no packed encoding takes.
+/// Each key with the commands that create it. `LONG` stands for an element that no packed encoding
+/// takes.
 const KEYS: &[(&str, &[&str])] = &[
     ("text", &["SET text hello"]),
     ("number", &["SET number -1234567"]),
     ("appended", &["SET appended a", "APPEND appended b"]),
     ("expiring", &["SET expiring soon PXAT 4000000500000"]),
-    ("tagged", &["SET tagged page PXAT 4000001500000 STALE 60 TAGS 2 red blue"]),
+    (
+        "tagged",
+        &["SET tagged page PXAT 4000001500000 STALE 60 TAGS 2 red blue"],
+    ),
     ("hyperloglog", &["PFADD hyperloglog a b c"]),
-    ("list", &["RPUSH list a 2 c", "PEXPIREAT list 4000004500000"]),
+    (
+        "list",
+        &["RPUSH list a 2 c", "PEXPIREAT list 4000004500000"],
+    ),
     ("integers", &["SADD integers 1 2 70000"]),
     ("set", &["SADD set a b", "PEXPIREAT set 4000005500000"]),
     ("set-table", &["SADD set-table LONG"]),
-    ("hash", &["HSET hash field value number 2", "PEXPIREAT hash 4000006500000"]),
+    (
+        "hash",
+        &[
+            "HSET hash field value number 2",
+            "PEXPIREAT hash 4000006500000",
+        ],
+    ),
     ("hash-table", &["HSET hash-table field LONG"]),
-    ("hash-ttl", &["HSET hash-ttl field value other 2", "HPEXPIREAT hash-ttl 4000002500000 FIELDS 1 field"]),
+    (
+        "hash-ttl",
+        &[
+            "HSET hash-ttl field value other 2",
+            "HPEXPIREAT hash-ttl 4000002500000 FIELDS 1 field",
+        ],
+    ),
     (
         "hash-table-ttl",
-        &["HSET hash-table-ttl field LONG", "HPEXPIREAT hash-table-ttl 4000003500000 FIELDS 1 field"],
+        &[
+            "HSET hash-table-ttl field LONG",
+            "HPEXPIREAT hash-table-ttl 4000003500000 FIELDS 1 field",
+        ],
     ),
-    ("zset", &["ZADD zset 1.5 a inf b", "PEXPIREAT zset 4000007500000"]),
+    (
+        "zset",
+        &["ZADD zset 1.5 a inf b", "PEXPIREAT zset 4000007500000"],
+    ),
     ("zset-table", &["ZADD zset-table -2 LONG"]),
     (
         "stream",
@@ -43,31 +70,42 @@ const KEYS: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-/// Expiration times are described in this unit, because a copy to a replica adds its time of transmission.
+/// Expiration times are described in this unit, because a copy to a replica adds its time of
+/// transmission.
 const EXPIRATION_UNIT_MS: i64 = 1_000_000;
 
-/// Gives a server all the data. Returns the descriptions of the keys, one on each line after the number of its database.
+/// Gives a server all the data. Returns the descriptions of the keys, one on each line after the
+/// number of its database.
 pub fn fill(client: &mut Client) -> String {
-    client.check_all("PREFIX SET queue: EVICT no => OK\nACL SETUSER ann on >secret ~text +get => OK");
+    client
+        .check_all("PREFIX SET queue: EVICT no => OK\nACL SETUSER ann on >secret ~text +get => OK");
     assert_eq!(client.cmd(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");
     let mut descriptions = String::new();
     for database in DATABASES {
         client.check(&format!("SELECT {database}"), "OK");
         create_keys(|line| client.line(line));
         for key in key_names() {
-            descriptions += &format!("{database} {}\n", describe_key(key, |line| client.line(line)));
+            descriptions += &format!(
+                "{database} {}\n",
+                describe_key(key, |line| client.line(line))
+            );
         }
     }
     descriptions
 }
 
-/// Checks the keys, the function and the rule of [`fill`]. `context` is added to the message of a failure.
+/// Checks the keys, the function and the rule of [`fill`]. `context` is added to the message of a
+/// failure.
 pub fn check(client: &mut Client, descriptions: &str, context: &str) {
     for line in descriptions.lines() {
         let (database, expected) = line.split_once(' ').expect("a database");
         let (key, _) = expected.split_once(':').expect("a key");
         client.check(&format!("SELECT {database}"), "OK");
-        assert_eq!(describe_key(key, |line| client.line(line)), expected, "database {database}\n{context}");
+        assert_eq!(
+            describe_key(key, |line| client.line(line)),
+            expected,
+            "database {database}\n{context}"
+        );
     }
     client.check_all("SELECT 0 => OK\nFCALL answer 0 => 42");
     let rules = client.line("PREFIX LIST").to_string();
@@ -100,11 +138,21 @@ pub fn describe_key(key: &str, mut run: impl FnMut(&str) -> Frame) -> String {
     let kind = ask("TYPE KEY").text();
     let value = match kind.as_str() {
         "string" => {
-            let Frame::Bulk(payload) = ask("DUMP KEY") else { panic!("{key} has no payload") };
+            let Frame::Bulk(payload) = ask("DUMP KEY") else {
+                panic!("{key} has no payload")
+            };
             let (_, attributes) =
                 value_dump::read(&payload, &Thresholds::default()).expect("a valid payload");
-            let tags = Vec::from_iter(attributes.tags().map(|tag| tag.name().escape_ascii().to_string()));
-            format!("{}, stale for {} s, tags {tags:?}", ask("GET KEY"), attributes.stale_seconds())
+            let tags = Vec::from_iter(
+                attributes
+                    .tags()
+                    .map(|tag| tag.name().escape_ascii().to_string()),
+            );
+            format!(
+                "{}, stale for {} s, tags {tags:?}",
+                ask("GET KEY"),
+                attributes.stale_seconds()
+            )
         }
         "list" => ask("LRANGE KEY 0 -1").to_string(),
         "set" => ask("SMEMBERS KEY").to_string(),
@@ -113,17 +161,29 @@ pub fn describe_key(key: &str, mut run: impl FnMut(&str) -> Frame) -> String {
             let expires = expiration(&ask("HPEXPIRETIME KEY FIELDS 1 field").items()[0]);
             format!("{}, field expires {expires}", ask("HGETALL KEY"))
         }
-        "stream" => format!("{}, pending {}", ask("XRANGE KEY - +"), ask("XPENDING KEY group")),
+        "stream" => format!(
+            "{}, pending {}",
+            ask("XRANGE KEY - +"),
+            ask("XPENDING KEY group")
+        ),
         _ => String::new(),
     };
-    format!("{key}: {kind}, expires {}, {value}", expiration(&ask("PEXPIRETIME KEY")))
+    format!(
+        "{key}: {kind}, expires {}, {value}",
+        expiration(&ask("PEXPIRETIME KEY"))
+    )
 }
 
-/// A payload with one string of about `megabytes` MB behind the byte `kind`, compressed as far as LZF can.
+/// A payload with one string of about `megabytes` MB behind the byte `kind`, compressed as far as
+/// LZF can.
 pub fn compressed_payload(kind: u8, megabytes: u32) -> Vec<u8> {
     const REFERENCE_BYTES: u32 = 264;
     let references = (megabytes << 20) / REFERENCE_BYTES;
-    let compressed = [b"\x00x".to_vec(), b"\xe0\xff\x00".repeat(references as usize)].concat();
+    let compressed = [
+        b"\x00x".to_vec(),
+        b"\xe0\xff\x00".repeat(references as usize),
+    ]
+    .concat();
     let mut payload = vec![kind, 0xc3];
     for length in [compressed.len() as u32, 1 + references * REFERENCE_BYTES] {
         payload.push(0x80);

@@ -30,27 +30,31 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the server under test (`LARDER_TEST_SERVER`, else our own binary) with these flags, and waits
-    /// until it answers. Panics with the server's output if it does not start. All other settings are the defaults,
-    /// except for the ports and `enable-debug-command`.
+    /// Starts the server under test (`LARDER_TEST_SERVER`, else our own binary) with these flags,
+    /// and waits until it answers. Panics with the server's output if it does not start. All other
+    /// settings are the defaults, except for the ports and `enable-debug-command`.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
         let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| larder_path().to_owned());
         let is_ours = program == larder_path();
-        let added = if is_ours { compression::flags(flags) } else { Vec::new() };
+        let added = if is_ours {
+            compression::flags(flags)
+        } else {
+            Vec::new()
+        };
         Server::start_program(&program, &[added.as_slice(), flags].concat())
     }
 
-    /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
-    /// The variable that forces [`compression`] has no effect on it.
+    /// As [`start`](Self::start), with a program that accepts `--port` and the flags of
+    /// redis-server. The variable that forces [`compression`] has no effect on it.
     #[track_caller]
     pub fn start_program(program: &str, flags: &[&str]) -> Server {
         let started = try_start(program, flags);
         started.unwrap_or_else(|output| panic!("{program} {flags:?} does not start:\n{output}"))
     }
 
-    /// As [`start`](Self::start), with a clock that moves only by [`Client::advance_clock`]. TTLs are then exact,
-    /// however slow the machine is.
+    /// As [`start`](Self::start), with a clock that moves only by [`Client::advance_clock`]. TTLs
+    /// are then exact, however slow the machine is.
     #[track_caller]
     pub fn start_with_stopped_clock(flags: &[&str]) -> Server {
         let server = Server::start(flags);
@@ -58,7 +62,8 @@ impl Server {
         server
     }
 
-    /// Starts the Redis whose replies ours must match. Skips the test and returns `None` without [`has_redis`].
+    /// Starts the Redis whose replies ours must match. Skips the test and returns `None` without
+    /// [`has_redis`].
     #[track_caller]
     pub fn start_redis(flags: &[&str]) -> Option<Server> {
         has_redis().then(|| Server::start_program("redis-server", flags))
@@ -97,7 +102,11 @@ impl Server {
                 client.is_larder = self.is_ours;
                 client
             }
-            Err(error) => panic!("cannot connect to {}: {error}\n{}", self.address(), self.output()),
+            Err(error) => panic!(
+                "cannot connect to {}: {error}\n{}",
+                self.address(),
+                self.output()
+            ),
         }
     }
 
@@ -121,7 +130,11 @@ impl Server {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "still running after {EXIT_LIMIT:?}:\n{}", self.output());
+            assert!(
+                Instant::now() < deadline,
+                "still running after {EXIT_LIMIT:?}:\n{}",
+                self.output()
+            );
             thread::sleep(POLL_PAUSE);
         }
     }
@@ -153,7 +166,8 @@ pub fn has_redis() -> bool {
     tool::is_installed("redis-server", &["--version"])
 }
 
-/// A port for a server that the test starts itself. It stays reserved until the test's process ends.
+/// A port for a server that the test starts itself. It stays reserved until the test's process
+/// ends.
 pub fn reserve_port() -> u16 {
     ReservedPort::any().keep()
 }
@@ -173,7 +187,10 @@ pub fn both_protocols(flags: &[&str], body: impl Fn(&Server, &mut Client)) {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + START_LIMIT;
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out after {START_LIMIT:?}: {what}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {START_LIMIT:?}: {what}"
+        );
         thread::sleep(POLL_PAUSE);
     }
 }
@@ -198,7 +215,9 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
     let output = File::create(dir.path().join("output")).map_err(|error| error.to_string())?;
     let errors = output.try_clone().map_err(|error| error.to_string())?;
     // Variables of the developer's shell must not configure the server under test.
-    let outside = env::vars().map(|(name, _)| name).filter(|name| name.starts_with("LARDER_"));
+    let outside = env::vars()
+        .map(|(name, _)| name)
+        .filter(|name| name.starts_with("LARDER_"));
     let mut command = Command::new(program);
     for name in outside {
         command.env_remove(name);
@@ -213,7 +232,12 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
         .stderr(errors)
         .spawn()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
-    let mut server = Server { child, port, dir, is_ours: program == larder_path() };
+    let mut server = Server {
+        child,
+        port,
+        dir,
+        is_ours: program == larder_path(),
+    };
     let deadline = Instant::now() + START_LIMIT;
     loop {
         if let Ok(Some(status)) = server.child.try_wait() {
@@ -223,7 +247,10 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
             return Ok(server);
         }
         if Instant::now() > deadline {
-            return Err(format!("no PONG within {START_LIMIT:?}\n{}", server.output()));
+            return Err(format!(
+                "no PONG within {START_LIMIT:?}\n{}",
+                server.output()
+            ));
         }
         thread::sleep(POLL_PAUSE);
     }
@@ -234,7 +261,10 @@ fn answers(address: SocketAddr) -> bool {
     let Ok(mut client) = Client::connect(address) else {
         return false;
     };
-    client.try_send_raw(b"INFO server\r\n").and_then(|()| client.try_receive()).is_ok()
+    client
+        .try_send_raw(b"INFO server\r\n")
+        .and_then(|()| client.try_receive())
+        .is_ok()
 }
 
 fn own_flags(program: &str) -> &'static [&'static str] {

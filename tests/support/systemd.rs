@@ -32,11 +32,19 @@ impl Supervisor {
             larder = larder_path()
         );
         tool::write_script(&program, &script);
-        Self { socket, program: program.display().to_string(), received: Vec::new(), _dir: dir }
+        Self {
+            socket,
+            program: program.display().to_string(),
+            received: Vec::new(),
+            _dir: dir,
+        }
     }
 
     pub fn count(&self, start: &str) -> usize {
-        self.received.iter().filter(|line| line.starts_with(start)).count()
+        self.received
+            .iter()
+            .filter(|line| line.starts_with(start))
+            .count()
     }
 
     /// Waits until `count` notifications with this start have arrived in all.
@@ -47,7 +55,8 @@ impl Supervisor {
             let Ok(length) = self.socket.recv(&mut buffer) else {
                 panic!("no {start} in {:?}", self.received)
             };
-            self.received.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
+            self.received
+                .push(String::from_utf8_lossy(&buffer[..length]).into_owned());
         }
     }
 }

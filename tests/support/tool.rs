@@ -1,7 +1,8 @@
 //! Runs other programs that tests need, with a time limit, and keeps their output.
 //!
-//! A test that lacks a program in the [right version](super::versions) says which, and how to install it. With `CI=true` it
-//! fails, because `.ci/run` installs them all. Otherwise it is skipped.
+//! A test that lacks a program in the [right version](super::versions) says which, and how to
+//! install it. With `CI=true` it fails, because `.ci/run` installs them all. Otherwise it is
+//! skipped.
 
 use std::env;
 use std::fs::File;
@@ -13,18 +14,32 @@ use std::time::{Duration, Instant};
 
 use super::versions;
 
-/// Longest run of one program. It only ends a hang: on a busy machine, a client needs over two minutes to visit all slots.
+/// Longest run of one program. It only ends a hang: on a busy machine, a client needs over two
+/// minutes to visit all slots.
 pub const TOOL_LIMIT: Duration = Duration::from_secs(480);
 /// Pause between two checks of a running program.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// How to install what a test needs, by a word of the command that looks for it. The first match counts.
+/// How to install what a test needs, by a word of the command that looks for it. The first match
+/// counts.
 const INSTALL: &[(&str, &str)] = &[
-    ("redis-shake", "build https://github.com/tair-opensource/RedisShake, and put it on PATH"),
-    ("redis-exporter", "apt-get install prometheus-redis-exporter"),
+    (
+        "redis-shake",
+        "build https://github.com/tair-opensource/RedisShake, and put it on PATH",
+    ),
+    (
+        "redis-exporter",
+        "apt-get install prometheus-redis-exporter",
+    ),
     ("import pytest_redis", "pip install pytest-redis"),
-    ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
-    ("valkey-", "micromamba install -c conda-forge valkey-server=9.1"),
+    (
+        "redis-",
+        "micromamba install -c conda-forge redis-server=8.8",
+    ),
+    (
+        "valkey-",
+        "micromamba install -c conda-forge valkey-server=9.1",
+    ),
     ("actionlint", "micromamba install -c conda-forge actionlint"),
     ("shellcheck", "apt-get install shellcheck"),
     ("haproxy", "apt-get install haproxy"),
@@ -34,9 +49,15 @@ const INSTALL: &[(&str, &str)] = &[
     ("helm", "micromamba install -c conda-forge kubernetes-helm"),
     ("import redis", "pip install --upgrade redis"),
     ("import glide", "pip install valkey-glide"),
-    ("import kubernetes_validate", "pip install kubernetes-validate"),
+    (
+        "import kubernetes_validate",
+        "pip install kubernetes-validate",
+    ),
     ("ioredis", "npm install redis ioredis, and set NODE_PATH"),
-    ("playwright-core", "npm install playwright-core, and set NODE_PATH"),
+    (
+        "playwright-core",
+        "npm install playwright-core, and set NODE_PATH",
+    ),
     ("chromium", "apt-get install chromium"),
     ("RedisCluster", "apt-get install php-cli php-redis"),
     ("frameworks/run", "tests/bench/frameworks/run --install"),
@@ -55,7 +76,10 @@ const INSTALL: &[(&str, &str)] = &[
     ("stdbuf", "apt-get install coreutils"),
     ("stunnel", "apt-get install stunnel4"),
     ("tmux", "apt-get install tmux"),
-    ("unshare", "apt-get install util-linux, and run the test as root"),
+    (
+        "unshare",
+        "apt-get install util-linux, and run the test as root",
+    ),
     ("valgrind", "apt-get install valgrind"),
 ];
 
@@ -72,7 +96,8 @@ impl Finished {
     }
 }
 
-/// Whether `program` runs with the arguments `probe`, and has a version that suits the tests. If not, calls [`skip`].
+/// Whether `program` runs with the arguments `probe`, and has a version that suits the tests. If
+/// not, calls [`skip`].
 #[track_caller]
 pub fn is_installed(program: &str, probe: &[&str]) -> bool {
     let found = Command::new(program)
@@ -92,16 +117,22 @@ pub fn is_installed(program: &str, probe: &[&str]) -> bool {
     false
 }
 
-/// Reports that the test cannot run and what to do about it, or fails with `CI=true`. The caller then returns.
+/// Reports that the test cannot run and what to do about it, or fails with `CI=true`. The caller
+/// then returns.
 #[track_caller]
 pub fn skip(reason: &str, remedy: &str) {
     let line = format!("{reason}. To get it: {remedy}\n");
-    assert!(!env::var("CI").is_ok_and(|value| value == "true"), "CI=true skips no test: {line}");
-    // Test runners hide the output of tests that pass, so tests/run names a file and prints that at its end.
+    assert!(
+        !env::var("CI").is_ok_and(|value| value == "true"),
+        "CI=true skips no test: {line}"
+    );
+    // Test runners hide the output of tests that pass, so tests/run names a file and prints that at
+    // its end.
     let written = match env::var_os("LARDER_TEST_SKIPPED") {
-        Some(path) => {
-            File::options().append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes()))
-        }
+        Some(path) => File::options()
+            .append(true)
+            .open(path)
+            .and_then(|mut file| file.write_all(line.as_bytes())),
         None => write!(stderr(), "SKIPPED: {line}"),
     };
     written.expect("the list of skipped tests is writable");
@@ -145,17 +176,26 @@ pub fn run_for(command: &mut Command, input: &[u8], limit: Duration) -> Result<F
     let stderr = join(stderr);
     let _ = writer.join();
     match status {
-        Some(status) => Ok(Finished { status, stdout, stderr }),
+        Some(status) => Ok(Finished {
+            status,
+            stdout,
+            stderr,
+        }),
         None => Err(format!("{stdout}{stderr}")),
     }
 }
 
-/// Writes an executable script. Another process writes it: if this one did, a child of another thread could inherit
-/// the open file, and the script would fail to start with ETXTBSY.
+/// Writes an executable script. Another process writes it: if this one did, a child of another
+/// thread could inherit the open file, and the script would fail to start with ETXTBSY.
 #[track_caller]
 pub fn write_script(path: &Path, text: &str) {
     let mut command = Command::new("sh");
-    let finished = run(command.args(["-c", "cat >\"$0\" && chmod 755 \"$0\""]).arg(path), text.as_bytes());
+    let finished = run(
+        command
+            .args(["-c", "cat >\"$0\" && chmod 755 \"$0\""])
+            .arg(path),
+        text.as_bytes(),
+    );
     assert!(finished.status.success(), "{}", finished.all());
 }
 
@@ -165,7 +205,11 @@ pub struct Background(pub Child);
 impl Background {
     #[track_caller]
     pub fn start(command: &mut Command) -> Self {
-        Self(command.spawn().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}")))
+        Self(
+            command
+                .spawn()
+                .unwrap_or_else(|error| panic!("cannot run {command:?}: {error}")),
+        )
     }
 }
 

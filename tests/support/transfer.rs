@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use crate::client::Client;
 use crate::data::{
-    Contents, contents, fill_all_types, larder_command, rounds, wait_for_info, wait_for_writes, while_writing,
+    Contents, contents, fill_all_types, larder_command, rounds, wait_for_info, wait_for_writes,
+    while_writing,
 };
 use crate::frame::Frame;
 use crate::server::Server;
@@ -37,7 +38,10 @@ pub struct RunningImport {
 impl RunningImport {
     pub fn start(target: SocketAddr, arguments: &[&str]) -> Self {
         let mut command = larder_command(target, &[&["import"], arguments].concat());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut process = command.spawn().expect("a process");
         let progress = BufReader::new(process.stderr.take().expect("a pipe")).lines();
         Self { process, progress }
@@ -62,8 +66,17 @@ impl RunningImport {
         let _ = self.process.stdin.take().expect("a pipe").write_all(b"\n");
         let stderr = Vec::from_iter(self.progress.by_ref().map_while(Result::ok)).join("\n");
         let mut stdout = String::new();
-        self.process.stdout.take().expect("a pipe").read_to_string(&mut stdout).expect("text");
-        Finished { status: self.process.wait().expect("an end"), stdout, stderr }
+        self.process
+            .stdout
+            .take()
+            .expect("a pipe")
+            .read_to_string(&mut stdout)
+            .expect("text");
+        Finished {
+            status: self.process.wait().expect("an end"),
+            stdout,
+            stderr,
+        }
     }
 
     /// Cuts over. The import must succeed, and its comparison must cover all keys.
@@ -72,12 +85,17 @@ impl RunningImport {
         self.finish_with(0);
     }
 
-    /// Cuts over. The import must end with this exit code, and its comparison must cover all keys that it has copied.
+    /// Cuts over. The import must end with this exit code, and its comparison must cover all keys
+    /// that it has copied.
     #[track_caller]
     pub fn finish_with(self, exit_code: i32) {
         let output = self.cut_over();
         assert_eq!(output.status.code(), Some(exit_code), "{}", output.all());
-        assert!(output.stdout.contains("equal, and none differs"), "{}", output.all());
+        assert!(
+            output.stdout.contains("equal, and none differs"),
+            "{}",
+            output.all()
+        );
     }
 }
 
@@ -89,12 +107,15 @@ impl Drop for RunningImport {
     }
 }
 
-/// Imports while a client writes, and cuts over by Enter. Returns the keys of the source, whose writes are paused then.
+/// Imports while a client writes, and cuts over by Enter. Returns the keys of the source, whose
+/// writes are paused then.
 pub fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) -> Contents {
     fill_all_types(&mut redis.connect());
     while_writing(redis.address(), |writes| {
-        let mut import =
-            RunningImport::start(target, &[&url(redis.address()), "--pause", "600", "--compare", "600"]);
+        let mut import = RunningImport::start(
+            target,
+            &[&url(redis.address()), "--pause", "600", "--compare", "600"],
+        );
         import.wait_for("lag");
         import.wait_for("press Enter");
         midway();
@@ -114,24 +135,44 @@ pub fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce
 
 #[track_caller]
 pub fn assert_fails(output: &Finished, reason: &str) {
-    assert!(!output.status.success() && output.stderr.contains(reason), "{}", output.all());
+    assert!(
+        !output.status.success() && output.stderr.contains(reason),
+        "{}",
+        output.all()
+    );
 }
 
 pub fn peers() -> impl Iterator<Item = Server> {
-    [Server::start_redis(&[]), Server::start_valkey(&[])].into_iter().flatten()
+    [Server::start_redis(&[]), Server::start_valkey(&[])]
+        .into_iter()
+        .flatten()
 }
 
 /// Copies all keys with one MIGRATE.
 pub fn migrate_all(source: &mut Client, target: SocketAddr, options: &str) -> String {
-    let keys: Vec<String> = source.line("KEYS *").items().iter().map(Frame::text).collect();
-    let head = format!("MIGRATE {} {} \"\" 0 60000 COPY {options}", target.ip(), target.port());
-    source.line(&format!("{head} KEYS {}", keys.join(" "))).to_string()
+    let keys: Vec<String> = source
+        .line("KEYS *")
+        .items()
+        .iter()
+        .map(Frame::text)
+        .collect();
+    let head = format!(
+        "MIGRATE {} {} \"\" 0 60000 COPY {options}",
+        target.ip(),
+        target.port()
+    );
+    source
+        .line(&format!("{head} KEYS {}", keys.join(" ")))
+        .to_string()
 }
 
 /// Starts the replication, and waits until the replica has loaded its snapshot.
 pub fn follow(replica: &Server, primary: SocketAddr) -> Client {
     let mut client = replica.connect();
-    client.check(&format!("REPLICAOF {} {}", primary.ip(), primary.port()), "OK");
+    client.check(
+        &format!("REPLICAOF {} {}", primary.ip(), primary.port()),
+        "OK",
+    );
     wait_for_info(&mut client, "master_link_status", "up");
     client
 }

@@ -1,8 +1,9 @@
-//! Clients that change lists, counters and hashes through the gateways, and ask for locks that are held. None of their
-//! commands can be repeated, or applied to an empty key, without a different result.
+//! Clients that change lists, counters and hashes through the gateways, and ask for locks that are
+//! held. None of their commands can be repeated, or applied to an empty key, without a different
+//! result.
 //!
-//! Each key has one writer. An acknowledged write must be there exactly once. A write without a reply, or with an error,
-//! may be there or not.
+//! Each key has one writer. An acknowledged write must be there exactly once. A write without a
+//! reply, or with an error, may be there or not.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,13 +18,21 @@ use super::frame::Frame;
 use super::http;
 
 /// The flags of a cluster with gateways and `/readyz`.
-pub const PORTS: &[&str] = &["--gateway-port", "6380", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
+pub const PORTS: &[&str] = &[
+    "--gateway-port",
+    "6380",
+    "--metrics-bind",
+    "{ip}",
+    "--metrics-port",
+    "9121",
+];
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
 const WRITERS: usize = 3;
 /// Groups of each writer.
 const GROUPS: usize = 20;
-/// A gateway holds a request for a slot that is not served. The writer then goes on with other slots.
+/// A gateway holds a request for a slot that is not served. The writer then goes on with other
+/// slots.
 const REPLY_LIMIT: Duration = Duration::from_millis(300);
 /// Pause after each attempt, which leaves the processors to the servers.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -35,7 +44,10 @@ pub fn gateway_address(cluster: &Cluster, node: usize) -> SocketAddr {
 
 /// Whether `/readyz` of a node succeeds.
 pub fn is_ready(cluster: &Cluster, node: usize) -> bool {
-    let reply = http::get(SocketAddr::new(cluster.address(node).ip(), METRICS_PORT), "/readyz");
+    let reply = http::get(
+        SocketAddr::new(cluster.address(node).ip(), METRICS_PORT),
+        "/readyz",
+    );
     reply.is_ok_and(|(status, _)| status.ends_with("200 OK"))
 }
 
@@ -48,21 +60,31 @@ struct Writes {
 
 impl Writes {
     fn record(&mut self, attempt: u64, reply: Option<&Frame>) {
-        if reply.is_some() { &mut self.acknowledged } else { &mut self.unknown }.insert(attempt);
+        if reply.is_some() {
+            &mut self.acknowledged
+        } else {
+            &mut self.unknown
+        }
+        .insert(attempt);
     }
 
     #[track_caller]
     fn check_count(&self, key: &str, count: i64) {
         let least = self.acknowledged.len() as i64;
         let possible = least..=least + self.unknown.len() as i64;
-        assert!(possible.contains(&count), "{key} shows {count} writes, and not {possible:?}");
+        assert!(
+            possible.contains(&count),
+            "{key} shows {count} writes, and not {possible:?}"
+        );
     }
 
     /// Checks the attempts whose writes a key has, in their order.
     #[track_caller]
     fn check_elements(&self, key: &str, found: &[u64]) {
         let distinct: BTreeSet<&u64> = found.iter().collect();
-        let certain = found.iter().filter(|attempt| !self.unknown.contains(attempt));
+        let certain = found
+            .iter()
+            .filter(|attempt| !self.unknown.contains(attempt));
         assert!(
             distinct.len() == found.len() && certain.eq(&self.acknowledged),
             "{key} has {found:?}; acknowledged: {:?}; unknown: {:?}",
@@ -111,19 +133,39 @@ impl Group {
         if let Some(count) = count {
             self.counter.check_count(&counter, count.integer());
         }
-        assert!(added.is_none_or(|added| added.integer() == 1), "{hash} had the field {attempt}");
-        assert!(granted.is_none_or(|granted| granted == Frame::Null), "{lock} has a second holder");
+        assert!(
+            added.is_none_or(|added| added.integer() == 1),
+            "{hash} had the field {attempt}"
+        );
+        assert!(
+            granted.is_none_or(|granted| granted == Frame::Null),
+            "{lock} has a second holder"
+        );
         is_open
     }
 
     fn create(tag: String, client: &mut ClusterClient) -> Self {
-        let mut group = Self { tag, ..Self::default() };
+        let mut group = Self {
+            tag,
+            ..Self::default()
+        };
         let [list, counter, hash, lock] = group.keys();
         client.cmd(&["DEL", &list, &counter, &hash, &lock]);
-        group.list.record(0, Some(&client.cmd(&["RPUSH", &list, "0"])));
-        group.counter.record(0, Some(&client.cmd(&["INCR", &counter])));
-        group.hash.record(0, Some(&client.cmd(&["HSET", &hash, "0", ""])));
-        assert_eq!(client.cmd(&["SET", &lock, "first", "NX", "EX", "86400"]).text(), "OK");
+        group
+            .list
+            .record(0, Some(&client.cmd(&["RPUSH", &list, "0"])));
+        group
+            .counter
+            .record(0, Some(&client.cmd(&["INCR", &counter])));
+        group
+            .hash
+            .record(0, Some(&client.cmd(&["HSET", &hash, "0", ""])));
+        assert_eq!(
+            client
+                .cmd(&["SET", &lock, "first", "NX", "EX", "86400"])
+                .text(),
+            "OK"
+        );
         group
     }
 
@@ -131,12 +173,18 @@ impl Group {
         let [list, counter, hash, lock] = self.keys();
         let number = |frame: &Frame| frame.text().parse::<u64>().expect("a number");
         let numbers = |reply: Frame| reply.items().iter().map(number).collect::<Vec<u64>>();
-        self.list.check_elements(&list, &numbers(client.cmd(&["LRANGE", &list, "0", "-1"])));
-        self.counter.check_count(&counter, client.cmd(&["INCRBY", &counter, "0"]).integer());
+        self.list
+            .check_elements(&list, &numbers(client.cmd(&["LRANGE", &list, "0", "-1"])));
+        self.counter
+            .check_count(&counter, client.cmd(&["INCRBY", &counter, "0"]).integer());
         let mut fields = numbers(client.cmd(&["HKEYS", &hash]));
         fields.sort_unstable();
         self.hash.check_elements(&hash, &fields);
-        assert_eq!(client.cmd(&["GET", &lock]).to_string(), "\"first\"", "{lock}");
+        assert_eq!(
+            client.cmd(&["GET", &lock]).to_string(),
+            "\"first\"",
+            "{lock}"
+        );
     }
 }
 
@@ -159,9 +207,12 @@ impl Writers {
         let mut client = cluster.client();
         let gateway = |node| gateway_address(cluster, node);
         let start = |writer: usize| {
-            let groups = (0..GROUPS).map(|group| Group::create(format!("{writer}:{group}"), &mut client));
+            let groups =
+                (0..GROUPS).map(|group| Group::create(format!("{writer}:{group}"), &mut client));
             let groups = groups.collect();
-            let gateways = (0..cluster.len()).map(|node| gateway((writer + node) % cluster.len())).collect();
+            let gateways = (0..cluster.len())
+                .map(|node| gateway((writer + node) % cluster.len()))
+                .collect();
             let progress = Arc::clone(&progress);
             thread::spawn(move || write_until_over(groups, gateways, &progress))
         };
@@ -194,14 +245,21 @@ impl Writers {
         let checking = thread::spawn(move || {
             for writer in threads {
                 let groups = writer.join().expect("all replies are right");
-                let writes: usize = groups.iter().map(|group| group.list.acknowledged.len() - 1).sum();
+                let writes: usize = groups
+                    .iter()
+                    .map(|group| group.list.acknowledged.len() - 1)
+                    .sum();
                 assert!(writes > 0, "no write was acknowledged");
                 for group in groups {
                     group.check(&mut client);
                 }
             }
         });
-        assert!(checking.join().is_ok(), "a key is wrong\n{}", cluster.output());
+        assert!(
+            checking.join().is_ok(),
+            "a key is wrong\n{}",
+            cluster.output()
+        );
     }
 }
 
@@ -212,14 +270,22 @@ impl Drop for Writers {
 }
 
 /// Writes the groups in turn, and goes to the next gateway after each failure.
-fn write_until_over(mut groups: Vec<Group>, gateways: Vec<SocketAddr>, progress: &Progress) -> Vec<Group> {
+fn write_until_over(
+    mut groups: Vec<Group>,
+    gateways: Vec<SocketAddr>,
+    progress: &Progress,
+) -> Vec<Group> {
     let mut gateways = gateways.into_iter().cycle();
     let mut link = None;
     for attempt in (1..).take_while(|_| !progress.is_over.load(Ordering::Relaxed)) {
-        link = link.or_else(|| Client::connect(gateways.next()?).ok()).and_then(|mut client| {
-            client.limit_reading(REPLY_LIMIT);
-            groups[attempt as usize % GROUPS].write(&mut client, attempt).then_some(client)
-        });
+        link = link
+            .or_else(|| Client::connect(gateways.next()?).ok())
+            .and_then(|mut client| {
+                client.limit_reading(REPLY_LIMIT);
+                groups[attempt as usize % GROUPS]
+                    .write(&mut client, attempt)
+                    .then_some(client)
+            });
         progress.attempts.fetch_add(1, Ordering::Relaxed);
         thread::sleep(PAUSE);
     }

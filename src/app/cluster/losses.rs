@@ -1,5 +1,5 @@
-//! Keeps the cluster's losses and numbers of keys in `dir`. After a restart of all nodes, no process knows any more how
-//! many keys a missing node has had.
+//! Keeps the cluster's losses and numbers of keys in `dir`. After a restart of all nodes, no
+//! process knows any more how many keys a missing node has had.
 //!
 //! The file serves only reports. So a node goes on if it cannot read or write it.
 
@@ -33,7 +33,10 @@ pub(crate) fn load(hub: &Hub) {
     match file::read(&path, FILE_MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
         Ok(record) => hub.events.restore_losses(record),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => warn!("cannot read {}: {error}; earlier losses are not reported", path.display()),
+        Err(error) => warn!(
+            "cannot read {}: {error}; earlier losses are not reported",
+            path.display()
+        ),
     }
 }
 
@@ -46,9 +49,15 @@ pub(crate) async fn save_changes(hub: Arc<Hub>) {
         let bytes = serde_json::to_vec(&*records.borrow_and_update()).unwrap_or_default();
         let target = path.clone();
         // The writer of the state file warns of a disk that fails.
-        if let Ok(Err(error)) = spawn_blocking(move || file::replace(&target, &bytes, FILE_MODE)).await {
+        if let Ok(Err(error)) =
+            spawn_blocking(move || file::replace(&target, &bytes, FILE_MODE)).await
+        {
             debug!("cannot save {}: {error}", path.display());
         }
-        let _ = timeout(SAVE_PERIOD, hub.shutdown_signal.wait_requested(ShutdownMode::Graceful)).await;
+        let _ = timeout(
+            SAVE_PERIOD,
+            hub.shutdown_signal.wait_requested(ShutdownMode::Graceful),
+        )
+        .await;
     }
 }

@@ -3,7 +3,8 @@
 //! - `losses`: keeps the cluster's losses and numbers of keys in `dir`
 //! - `rules`: keeps the cluster's prefix rules in `dir`
 //! - `secret`: checks the secrets of the cluster, and reloads them
-//! - `snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the load
+//! - `snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the
+//!   load
 //! - `users`: keeps the cluster's users in `dir`
 
 mod losses;
@@ -50,9 +51,11 @@ const PEER_PORT_OFFSET: u16 = 10_000;
 const HOST_MAX_BYTES: usize = 253;
 /// Weight, in MiB, of a node without a memory limit.
 const WEIGHT_UNBOUNDED: u64 = 1024;
-/// Workers for each replication thread. Without a pipeline, a write costs its worker several times as much.
+/// Workers for each replication thread. Without a pipeline, a write costs its worker several times
+/// as much.
 const WORKERS_PER_REPLICATION_THREAD: usize = 2;
-/// Most replication threads. One thread seals the changes of all shards, and could not keep more of them busy.
+/// Most replication threads. One thread seals the changes of all shards, and could not keep more of
+/// them busy.
 const REPLICATION_THREADS_MAX: usize = 16;
 
 /// The control thread of a running cluster node.
@@ -63,8 +66,8 @@ pub(crate) struct NodeThread {
 }
 
 impl NodeThread {
-    /// Waits until the node has stopped serving for a shutdown. Returns its state for the next process, and the slots
-    /// with its keys.
+    /// Waits until the node has stopped serving for a shutdown. Returns its state for the next
+    /// process, and the slots with its keys.
     pub(crate) fn wait_until_stopped(&self) -> Option<(SavedNode, SlotSet)> {
         self.stopped.recv().ok()
     }
@@ -96,7 +99,10 @@ impl ReplicationThread {
             let _ = runtime.block_on(released);
         });
         let thread = thread.context("cannot start a replication thread")?;
-        Ok(Self { runtime: handle, running: Some((is_needed, thread)) })
+        Ok(Self {
+            runtime: handle,
+            running: Some((is_needed, thread)),
+        })
     }
 }
 
@@ -120,7 +126,8 @@ pub(super) fn new_runtime() -> anyhow::Result<Runtime> {
         .context("cannot start the cluster runtime")
 }
 
-/// Starts the cluster node if the configuration enables one. `clients` are the addresses that serve clients.
+/// Starts the cluster node if the configuration enables one. `clients` are the addresses that serve
+/// clients.
 ///
 /// # Errors
 /// One line for the operator.
@@ -130,16 +137,27 @@ pub(crate) fn start(
     clients: &[SocketAddr],
     restored: Option<RestoredNode>,
 ) -> anyhow::Result<NodeThread> {
-    let (saved, file) = restored.map(|restored| (restored.node, restored.file)).unzip();
-    let loaded = saved.clone().zip(file).map(|(node, file)| LoadedSnapshot::new(hub, node, file));
-    let mut settings = NodeConfig { saved, ..settings(config, clients)? };
+    let (saved, file) = restored
+        .map(|restored| (restored.node, restored.file))
+        .unzip();
+    let loaded = saved
+        .clone()
+        .zip(file)
+        .map(|(node, file)| LoadedSnapshot::new(hub, node, file));
+    let mut settings = NodeConfig {
+        saved,
+        ..settings(config, clients)?
+    };
     losses::load(hub);
     let (has_no_clients, clients_gone) = oneshot::channel();
     let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
     let (report, started) = mpsc::sync_channel(1);
-    let count = (config.worker_count() / WORKERS_PER_REPLICATION_THREAD).clamp(1, REPLICATION_THREADS_MAX);
-    let replication = (0..count).map(ReplicationThread::start).collect::<anyhow::Result<Vec<_>>>()?;
+    let count =
+        (config.worker_count() / WORKERS_PER_REPLICATION_THREAD).clamp(1, REPLICATION_THREADS_MAX);
+    let replication = (0..count)
+        .map(ReplicationThread::start)
+        .collect::<anyhow::Result<Vec<_>>>()?;
     let run = move || {
         let runtime = match new_runtime() {
             Ok(runtime) => runtime,
@@ -153,8 +171,20 @@ pub(crate) fn start(
                 settings.set_ip(detect_own_ip(&settings).await);
             }
             let listen = settings.listen.clone();
-            let threads = NodeThreads::new(replication.iter().map(|thread| thread.runtime.clone()).collect());
-            match start_node(Arc::clone(&hub), settings, Arc::new(TcpNet), threads, Rng::from_entropy()).await
+            let threads = NodeThreads::new(
+                replication
+                    .iter()
+                    .map(|thread| thread.runtime.clone())
+                    .collect(),
+            );
+            match start_node(
+                Arc::clone(&hub),
+                settings,
+                Arc::new(TcpNet),
+                threads,
+                Rng::from_entropy(),
+            )
+            .await
             {
                 Ok(node) => {
                     follow_maxmemory(&hub, &node);
@@ -176,10 +206,18 @@ pub(crate) fn start(
             }
         })
     };
-    let spawned = thread::Builder::new().name("larder-cluster".to_owned()).spawn(run);
+    let spawned = thread::Builder::new()
+        .name("larder-cluster".to_owned())
+        .spawn(run);
     let thread = spawned.context("cannot start the cluster thread")?;
-    started.recv().unwrap_or_else(|_| Err(anyhow!("the cluster thread ended during the start")))?;
-    Ok(NodeThread { has_no_clients, stopped, thread })
+    started
+        .recv()
+        .unwrap_or_else(|_| Err(anyhow!("the cluster thread ended during the start")))?;
+    Ok(NodeThread {
+        has_no_clients,
+        stopped,
+        thread,
+    })
 }
 
 /// Waits until the departure has stopped the node, or stops it at the end of the shutdown.
@@ -194,12 +232,13 @@ async fn until_stopped(node: &Node) -> Option<(SavedNode, SlotSet)> {
 /// Keeps the node's weight equal to its memory limit after CONFIG SET.
 fn follow_maxmemory(hub: &Hub, node: &Arc<Node>) {
     let node = Arc::downgrade(node);
-    hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
-        if let Some(node) = node.upgrade().filter(|_| weight(before) != weight(after)) {
-            node.set_weight(weight(after));
-        }
-        Ok(())
-    }));
+    hub.config
+        .on_change(Box::new(move |before: &Config, after: &Config| {
+            if let Some(node) = node.upgrade().filter(|_| weight(before) != weight(after)) {
+                node.set_weight(weight(after));
+            }
+            Ok(())
+        }));
 }
 
 fn weight(config: &Config) -> u64 {
@@ -236,9 +275,13 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
     let listen = listen_addresses(config, clients, port)?;
     let (cluster_secret, accepted_secret) = secret::keys(config, &listen)?;
     let known = announced_ips(config, clients, &listen)?;
-    let (peer_ip, client_ip) = known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
+    let (peer_ip, client_ip) =
+        known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
-    let outside_port = announced(config.cluster_announce_external_port, config.cluster_external_port);
+    let outside_port = announced(
+        config.cluster_announce_external_port,
+        config.cluster_external_port,
+    );
     if !config.cluster_announce_external_host.is_empty() && outside_port == 0 {
         bail!("cluster-announce-external-host: requires cluster-external-port");
     }
@@ -273,15 +316,23 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
 /// Rejects texts that other nodes or clients would ignore, since they would not report the reason.
 fn check_texts(config: &Config) -> anyhow::Result<()> {
     for (name, host) in [
-        ("cluster-announce-hostname", &config.cluster_announce_hostname),
-        ("cluster-announce-external-host", &config.cluster_announce_external_host),
+        (
+            "cluster-announce-hostname",
+            &config.cluster_announce_hostname,
+        ),
+        (
+            "cluster-announce-external-host",
+            &config.cluster_announce_external_host,
+        ),
     ] {
         if !is_host(host) {
             bail!("{name}: '{host}' is neither an IP address nor a host name");
         }
     }
     if config.sentinel_master_name.is_empty() || !is_safe_text(&config.sentinel_master_name) {
-        bail!("sentinel-master-name: use letters, digits and characters such as - _ . without spaces");
+        bail!(
+            "sentinel-master-name: use letters, digits and characters such as - _ . without spaces"
+        );
     }
     if !is_safe_text(&config.cluster_zone) {
         bail!(
@@ -299,44 +350,67 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
 
 /// Whether a text is a valid host in replies and gossip; empty is valid.
 fn is_host(text: &str) -> bool {
-    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
+    let is_safe =
+        |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
     text.len() <= HOST_MAX_BYTES && text.bytes().all(is_safe)
 }
 
-/// Listening addresses for other nodes: those of `cluster-bind` that this machine has, or else those for clients.
-fn listen_addresses(config: &Config, clients: &[SocketAddr], port: u16) -> anyhow::Result<Vec<SocketAddr>> {
+/// Listening addresses for other nodes: those of `cluster-bind` that this machine has, or else
+/// those for clients.
+fn listen_addresses(
+    config: &Config,
+    clients: &[SocketAddr],
+    port: u16,
+) -> anyhow::Result<Vec<SocketAddr>> {
     // Binding is the only test for an address; the port does not matter.
-    let is_there = |address: &&BindAddress| !address.optional || UdpSocket::bind((address.ip, 0)).is_ok();
+    let is_there =
+        |address: &&BindAddress| !address.optional || UdpSocket::bind((address.ip, 0)).is_ok();
     let mut ips: Vec<IpAddr> = match config.cluster_bind.as_slice() {
         [] => clients.iter().map(SocketAddr::ip).collect(),
-        addresses => addresses.iter().filter(is_there).map(|address| address.ip).collect(),
+        addresses => addresses
+            .iter()
+            .filter(is_there)
+            .map(|address| address.ip)
+            .collect(),
     };
     if ips.is_empty() {
         bail!("cluster-bind: this machine has none of these addresses");
     }
     ips.dedup();
-    Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    Ok(ips
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect())
 }
 
 /// The addresses to announce, for nodes and for clients.
 ///
-/// `cluster-announce-ip` sets both. Otherwise each is the first listening address of its kind, so they may be in
-/// different networks. A wildcard address takes the other kind's; if both are wildcards, the result is `None` and
-/// the address must be detected.
+/// `cluster-announce-ip` sets both. Otherwise each is the first listening address of its kind, so
+/// they may be in different networks. A wildcard address takes the other kind's; if both are
+/// wildcards, the result is `None` and the address must be detected.
 fn announced_ips(
     config: &Config,
     clients: &[SocketAddr],
     peers: &[SocketAddr],
 ) -> anyhow::Result<Option<(IpAddr, IpAddr)>> {
     if config.cluster_announce_ip.is_empty() {
-        let first = |served: &[SocketAddr]| served.iter().map(SocketAddr::ip).find(|ip| !ip.is_unspecified());
+        let first = |served: &[SocketAddr]| {
+            served
+                .iter()
+                .map(SocketAddr::ip)
+                .find(|ip| !ip.is_unspecified())
+        };
         let peer = first(peers);
         let client = first(clients);
         return Ok(peer.or(client).zip(client.or(peer)));
     }
     let ip = config.cluster_announce_ip.parse();
-    ip.map(|ip| Some((ip, ip)))
-        .map_err(|_| anyhow!("cluster-announce-ip: '{}' is not an IP address", config.cluster_announce_ip))
+    ip.map(|ip| Some((ip, ip))).map_err(|_| {
+        anyhow!(
+            "cluster-announce-ip: '{}' is not an IP address",
+            config.cluster_announce_ip
+        )
+    })
 }
 
 /// This machine's address as other nodes see it; loopback on a machine without a network.
@@ -362,45 +436,89 @@ mod tests {
     use larder_peer::start::NodeConfig;
 
     fn of(change: impl FnOnce(&mut Config), client: &str) -> Result<NodeConfig, String> {
-        let mut config = Config { cluster_enabled: true, cluster_port: 9, ..Config::default() };
+        let mut config = Config {
+            cluster_enabled: true,
+            cluster_port: 9,
+            ..Config::default()
+        };
         config.cluster_allow_insecure = true;
         change(&mut config);
-        settings(&config, &[client.parse().expect("an address")]).map_err(|error| format!("{error:#}"))
+        settings(&config, &[client.parse().expect("an address")])
+            .map_err(|error| format!("{error:#}"))
     }
 
     fn bound(at: &[&str]) -> Vec<BindAddress> {
-        at.iter().map(|text| BindAddress::parse(text).expect("an address")).collect()
+        at.iter()
+            .map(|text| BindAddress::parse(text).expect("an address"))
+            .collect()
     }
 
     /// The announced addresses when nodes are served at `nodes` and clients at `client`.
     fn announced(nodes: &[&str], client: &str) -> (SocketAddr, String, bool) {
         let settings = of(|config| config.cluster_bind = bound(nodes), client).expect("settings");
-        (settings.peer_address, settings.client_address.host, settings.detects_address)
+        (
+            settings.peer_address,
+            settings.client_address.host,
+            settings.detects_address,
+        )
     }
 
     #[test]
     fn announced_addresses_follow_the_listeners() {
         let at = |ip: &str, host: &str| {
-            (SocketAddr::new(ip.parse().expect("an address"), 9), host.to_owned(), false)
+            (
+                SocketAddr::new(ip.parse().expect("an address"), 9),
+                host.to_owned(),
+                false,
+            )
         };
         assert_eq!(announced(&[], "127.0.0.1:7"), at("127.0.0.1", "127.0.0.1"));
-        assert_eq!(announced(&["127.0.0.2"], "127.0.0.1:7"), at("127.0.0.2", "127.0.0.1"));
-        assert_eq!(announced(&["127.0.0.2"], "0.0.0.0:7"), at("127.0.0.2", "127.0.0.2"));
-        assert_eq!(announced(&["*"], "127.0.0.1:7"), at("127.0.0.1", "127.0.0.1"));
+        assert_eq!(
+            announced(&["127.0.0.2"], "127.0.0.1:7"),
+            at("127.0.0.2", "127.0.0.1")
+        );
+        assert_eq!(
+            announced(&["127.0.0.2"], "0.0.0.0:7"),
+            at("127.0.0.2", "127.0.0.2")
+        );
+        assert_eq!(
+            announced(&["*"], "127.0.0.1:7"),
+            at("127.0.0.1", "127.0.0.1")
+        );
         assert!(announced(&["*"], "0.0.0.0:7").2, "both must be detected");
         // 192.0.2.0/24 is reserved for documentation.
-        assert_eq!(announced(&["-192.0.2.1", "127.0.0.2"], "127.0.0.1:7"), at("127.0.0.2", "127.0.0.1"));
-        let nowhere = of(|config| config.cluster_bind = bound(&["-192.0.2.1"]), "127.0.0.1:7");
+        assert_eq!(
+            announced(&["-192.0.2.1", "127.0.0.2"], "127.0.0.1:7"),
+            at("127.0.0.2", "127.0.0.1")
+        );
+        let nowhere = of(
+            |config| config.cluster_bind = bound(&["-192.0.2.1"]),
+            "127.0.0.1:7",
+        );
         assert!(nowhere.is_err_and(|why| why.starts_with("cluster-bind: ")));
     }
 
     #[test]
     fn invalid_texts_are_rejected() {
-        let zone = |zone: &str| of(|config| config.cluster_zone = zone.to_owned(), "127.0.0.1:7").err();
+        let zone = |zone: &str| {
+            of(
+                |config| config.cluster_zone = zone.to_owned(),
+                "127.0.0.1:7",
+            )
+            .err()
+        };
         assert_eq!(zone("eu-west-1/rack:7"), None);
         assert!(zone("rack 1").is_some_and(|why| why.starts_with("cluster-zone: 'rack 1'")));
-        let name = |length: usize| of(|config| config.cluster_name = "n".repeat(length), "127.0.0.1:7").err();
+        let name = |length: usize| {
+            of(
+                |config| config.cluster_name = "n".repeat(length),
+                "127.0.0.1:7",
+            )
+            .err()
+        };
         assert_eq!(name(CLUSTER_NAME_MAX_BYTES), None);
-        assert!(name(CLUSTER_NAME_MAX_BYTES + 1).is_some_and(|why| why.starts_with("cluster-name: ")));
+        assert!(
+            name(CLUSTER_NAME_MAX_BYTES + 1).is_some_and(|why| why.starts_with("cluster-name: "))
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Checks `cluster-secret` and `cluster-secret-accepted`, derives their keys, and reloads their files.
+//! Checks `cluster-secret` and `cluster-secret-accepted`, derives their keys, and reloads their
+//! files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,12 +25,18 @@ type Keys = (Vec<u8>, Option<Vec<u8>>);
 pub(crate) fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
     config.check_cluster_secret(listen.iter().map(SocketAddr::ip))?;
     let key = |secret: &Secret| {
-        Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
+        Some(secret.expose())
+            .filter(|text| !text.is_empty())
+            .map(|text| stretch(text, &config.cluster_name))
     };
-    Ok((key(&config.cluster_secret).unwrap_or_default(), key(&config.cluster_secret_accepted)))
+    Ok((
+        key(&config.cluster_secret).unwrap_or_default(),
+        key(&config.cluster_secret_accepted),
+    ))
 }
 
-/// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends with the node.
+/// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends
+/// with the node.
 pub(crate) fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
     let mut config = Config::clone(&node.hub().config.load());
     let node = Arc::downgrade(node);
@@ -42,9 +49,16 @@ pub(crate) fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
             thread::sleep(FILE_CHECK);
             let result = reload(&mut config, &listen);
             let Some(node) = node.upgrade() else { return };
-            let result = node.hub().security.reloads.record(Reloaded::ClusterSecret, result);
+            let result = node
+                .hub()
+                .security
+                .reloads
+                .record(Reloaded::ClusterSecret, result);
             if let Ok(Some((own, accepted))) = &result {
-                node.rpc().pool().set_secrets(Secrets { own, accepted: accepted.as_deref() });
+                node.rpc().pool().set_secrets(Secrets {
+                    own,
+                    accepted: accepted.as_deref(),
+                });
                 info!("loaded a new cluster secret from its file");
             }
             let error = result.err().map(|error| format!("{error:#}"));
@@ -54,7 +68,10 @@ pub(crate) fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
             last_error = error;
         }
     };
-    if let Err(error) = thread::Builder::new().name("larder-secret".to_owned()).spawn(run) {
+    if let Err(error) = thread::Builder::new()
+        .name("larder-secret".to_owned())
+        .spawn(run)
+    {
         error!("cannot start a thread: {error}; a new cluster-secret needs a restart");
     }
 }
@@ -74,9 +91,12 @@ fn reload(config: &mut Config, listen: &[SocketAddr]) -> anyhow::Result<Option<K
         );
     }
     let mut effective = new.clone();
-    // Two files do not change at once. Other nodes may still send the previous secret while both have the new one.
+    // Two files do not change at once. Other nodes may still send the previous secret while both
+    // have the new one.
     if is_replaced && new.cluster_secret.expose() == new.cluster_secret_accepted.expose() {
-        warn!("the previous cluster-secret stays accepted until cluster-secret-accepted-file changes");
+        warn!(
+            "the previous cluster-secret stays accepted until cluster-secret-accepted-file changes"
+        );
         effective.cluster_secret_accepted = config.cluster_secret.clone();
     }
     let keys = keys(&effective, listen)?;

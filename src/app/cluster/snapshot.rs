@@ -1,4 +1,5 @@
-//! The snapshot of a cluster node: the reports of its progress, and the fate of the file after the load.
+//! The snapshot of a cluster node: the reports of its progress, and the fate of the file after the
+//! load.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,14 +26,22 @@ pub(crate) struct ProgressReports {
 
 impl ProgressReports {
     /// Reports the load of the snapshot of `saved`. `clients` are the addresses that serve clients.
-    pub(crate) fn of_load(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+    pub(crate) fn of_load(
+        hub: &Arc<Hub>,
+        clients: &[SocketAddr],
+        saved: SavedNode,
+    ) -> Option<Self> {
         Self::start(hub, clients, saved, |hub| SnapshotProgress::Loading {
             bytes: hub.persistence.status().load.loaded_bytes,
         })
     }
 
     /// Reports the save at a shutdown.
-    pub(crate) fn of_save(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+    pub(crate) fn of_save(
+        hub: &Arc<Hub>,
+        clients: &[SocketAddr],
+        saved: SavedNode,
+    ) -> Option<Self> {
         Self::start(hub, clients, saved, |hub| SnapshotProgress::Saving {
             keys: hub.persistence.status().final_saved_keys.unwrap_or(0),
         })
@@ -65,11 +74,17 @@ impl ProgressReports {
                     result = report => result,
                 }
             };
-            new_runtime().and_then(|runtime| runtime.block_on(until_released)).unwrap_or_else(warn);
+            new_runtime()
+                .and_then(|runtime| runtime.block_on(until_released))
+                .unwrap_or_else(warn);
         };
-        let spawned = thread::Builder::new().name("larder-progress".to_owned()).spawn(run);
+        let spawned = thread::Builder::new()
+            .name("larder-progress".to_owned())
+            .spawn(run);
         spawned.map_err(|error| warn(error.into())).ok()?;
-        Some(Self { _is_needed: is_needed })
+        Some(Self {
+            _is_needed: is_needed,
+        })
     }
 }
 
@@ -84,15 +99,20 @@ pub(crate) struct LoadedSnapshot {
 impl LoadedSnapshot {
     /// Call it before the node starts, because that purges keys.
     pub(crate) fn new(hub: &Hub, node: SavedNode, file: LoadedFile) -> Self {
-        let keys = SlotSet::all().iter().map(|slot| (slot, hub.keyspace.slot_len(slot) as u64)).collect();
+        let keys = SlotSet::all()
+            .iter()
+            .map(|slot| (slot, hub.keyspace.slot_len(slot) as u64))
+            .collect();
         Self { node, file, keys }
     }
 
-    /// Removes the file once the slot table lists this process: no later process can use it, and the next one needs its
-    /// room. A file with keys that the cluster has not taken is kept.
+    /// Removes the file once the slot table lists this process: no later process can use it, and
+    /// the next one needs its room. A file with keys that the cluster has not taken is kept.
     pub(crate) async fn release(self, node: Arc<Node>) {
         if node.ownership().predecessor().is_none() {
-            return self.file.keep("it belongs to another node or cluster, so its keys are discarded");
+            return self
+                .file
+                .keep("it belongs to another node or cluster, so its keys are discarded");
         }
         let mut tables = node.ownership().subscribe();
         while node.ownership().predecessor().is_some() {
@@ -124,6 +144,10 @@ impl LoadedSnapshot {
     }
 
     fn keys_in(&self, slots: &SlotSet) -> u64 {
-        self.keys.iter().filter(|(slot, _)| slots.contains(*slot)).map(|(_, keys)| keys).sum()
+        self.keys
+            .iter()
+            .filter(|(slot, _)| slots.contains(*slot))
+            .map(|(_, keys)| keys)
+            .sum()
     }
 }

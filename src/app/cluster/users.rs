@@ -1,6 +1,8 @@
-//! Keeps the cluster's users in `dir`, so that a restarted node knows them before it accepts its first client.
+//! Keeps the cluster's users in `dir`, so that a restarted node knows them before it accepts its
+//! first client.
 //!
-//! The other files cannot serve for that: only voters save the slot table, and a crash leaves no snapshot.
+//! The other files cannot serve for that: only voters save the slot table, and a crash leaves no
+//! snapshot.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,25 +34,41 @@ fn path(config: &Config) -> Option<PathBuf> {
 /// # Errors
 /// The file cannot be read or is invalid.
 pub(crate) fn load(hub: &Hub) -> anyhow::Result<()> {
-    let Some(path) = path(&hub.config.load()) else { return Ok(()) };
+    let Some(path) = path(&hub.config.load()) else {
+        return Ok(());
+    };
     let bytes = match file::read(&path, FILE_MAX_BYTES) {
         // The start of the node reports a `dir` that is no directory.
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             return Ok(());
         }
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    let invalid =
-        || format!("{} is invalid; remove it, and the node gets the users when it joins", path.display());
-    sources::install_agreed(hub, &postcard::from_bytes(&bytes).ok().with_context(invalid)?);
+    let invalid = || {
+        format!(
+            "{} is invalid; remove it, and the node gets the users when it joins",
+            path.display()
+        )
+    };
+    sources::install_agreed(
+        hub,
+        &postcard::from_bytes(&bytes).ok().with_context(invalid)?,
+    );
     Ok(())
 }
 
-/// Saves the users whenever they change, as long as the node runs. After a failure, the next slot table causes another
-/// attempt.
+/// Saves the users whenever they change, as long as the node runs. After a failure, the next slot
+/// table causes another attempt.
 pub(crate) async fn save_changes(node: Arc<Node>) {
     let hub = node.hub();
-    let Some(path) = path(&hub.config.load()) else { return };
+    let Some(path) = path(&hub.config.load()) else {
+        return;
+    };
     let mut tables = node.ownership().subscribe();
     // A cluster that has never had users needs no file.
     let mut saved = (!path.exists()).then(TableVersion::default);
@@ -58,7 +76,10 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
         let table = Arc::clone(&tables.borrow_and_update());
         let version = AgreedUsers::version_in(&table);
         // The first tables of a restarted node may be older than the file.
-        let is_installed = hub.security.users.read(|sources| sources.agreed_version == version);
+        let is_installed = hub
+            .security
+            .users
+            .read(|sources| sources.agreed_version == version);
         if is_installed && saved != Some(version) {
             let target = path.clone();
             match spawn_blocking(move || save(&target, &AgreedUsers::of(&table))).await {
@@ -75,5 +96,9 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
 }
 
 fn save(path: &Path, users: &AgreedUsers) -> io::Result<()> {
-    file::replace(path, &postcard::to_allocvec(users).map_err(io::Error::other)?, FILE_MODE)
+    file::replace(
+        path,
+        &postcard::to_allocvec(users).map_err(io::Error::other)?,
+        FILE_MODE,
+    )
 }

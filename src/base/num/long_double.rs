@@ -1,10 +1,11 @@
 //! Decimal addition of INCRBYFLOAT and HINCRBYFLOAT, with Redis's rounding.
 //!
-//! Redis computes in the x87 `long double` (64 bits of mantissa) and prints 17 decimals without trailing zeros.
-//! That rounding is visible in replies: 5 + 1000000.1 = 1000005.10000000000002274. `rustc_apfloat` parses and adds
-//! in that format on every CPU. This file adapts its syntax to that of C's `strtold`, and prints the decimals,
-//! because the library cannot round to a number of them. Infinity and NaN are never results: an infinite operand or
-//! sum is an error. The cost is bounded by [`DOUBLE_TEXT_MAX`] and [`SIGNIFICANT_DIGITS_MAX`].
+//! Redis computes in the x87 `long double` (64 bits of mantissa) and prints 17 decimals without
+//! trailing zeros. That rounding is visible in replies: 5 + 1000000.1 = 1000005.10000000000002274.
+//! `rustc_apfloat` parses and adds in that format on every CPU. This file adapts its syntax to that
+//! of C's `strtold`, and prints the decimals, because the library cannot round to a number of them.
+//! Infinity and NaN are never results: an infinite operand or sum is an error. The cost is bounded
+//! by [`DOUBLE_TEXT_MAX`] and [`SIGNIFICANT_DIGITS_MAX`].
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -18,8 +19,9 @@ use crate::num::DOUBLE_TEXT_MAX;
 const DECIMALS: u32 = 17;
 /// Most decimal digits before the point of a finite value.
 const INTEGER_DIGITS_MAX: usize = 4_933;
-/// Decimal digits that the library gets. For 5,000 digits close to the middle between two values, it would need 40 ms.
-/// Only a number that equals that middle in all of these digits can be rounded otherwise than by Redis.
+/// Decimal digits that the library gets. For 5,000 digits close to the middle between two values,
+/// it would need 40 ms. Only a number that equals that middle in all of these digits can be rounded
+/// otherwise than by Redis.
 const SIGNIFICANT_DIGITS_MAX: usize = 800;
 /// The highest of the format's 80 bits. Below it are 15 bits of exponent and 64 bits of mantissa.
 const SIGN_BIT: u128 = 1 << 79;
@@ -50,8 +52,8 @@ pub enum ParsedDecimal {
 /// Adds two decimal texts and formats the sum as Redis does.
 ///
 /// # Errors
-/// [`DecimalAddError::NotAFloat`] if [`parse`] rejects either text, [`DecimalAddError::Infinite`] if an operand or
-/// the sum is infinite.
+/// [`DecimalAddError::NotAFloat`] if [`parse`] rejects either text, [`DecimalAddError::Infinite`]
+/// if an operand or the sum is infinite.
 pub fn add_decimals(left: &[u8], right: &[u8]) -> Result<String, DecimalAddError> {
     let left = parse(left).ok_or(DecimalAddError::NotAFloat)?;
     let right = parse(right).ok_or(DecimalAddError::NotAFloat)?;
@@ -62,9 +64,9 @@ pub fn add_decimals(left: &[u8], right: &[u8]) -> Result<String, DecimalAddError
     Ok(sum.text())
 }
 
-/// Parses a number: an optional sign, digits with an optional point, and an optional exponent. Hexadecimal numbers
-/// (`0x` before the digits, `p` before the exponent) and infinities are accepted. Returns `None` for anything
-/// else, including spaces, overflow and underflow to zero.
+/// Parses a number: an optional sign, digits with an optional point, and an optional exponent.
+/// Hexadecimal numbers (`0x` before the digits, `p` before the exponent) and infinities are
+/// accepted. Returns `None` for anything else, including spaces, overflow and underflow to zero.
 pub fn parse(text: &[u8]) -> Option<ParsedDecimal> {
     if text.len() >= DOUBLE_TEXT_MAX {
         return None;
@@ -91,18 +93,27 @@ pub fn parse(text: &[u8]) -> Option<ParsedDecimal> {
 
 /// A hexadecimal number with an exponent, which the library requires.
 fn with_binary_exponent(text: &str) -> Cow<'_, str> {
-    if text.contains(['p', 'P']) { text.into() } else { format!("{text}p0").into() }
+    if text.contains(['p', 'P']) {
+        text.into()
+    } else {
+        format!("{text}p0").into()
+    }
 }
 
-/// Replaces the digits after the first [`SIGNIFICANT_DIGITS_MAX`] by zeros, to bound the time of parsing. If one of them was
-/// not zero, the first becomes a 1 (a sticky digit), so that a number just above a rounding tie still rounds up.
+/// Replaces the digits after the first [`SIGNIFICANT_DIGITS_MAX`] by zeros, to bound the time of
+/// parsing. If one of them was not zero, the first becomes a 1 (a sticky digit), so that a number
+/// just above a rounding tie still rounds up.
 fn with_bounded_digits(text: &str) -> Cow<'_, str> {
     if text.len() <= SIGNIFICANT_DIGITS_MAX {
         return text.into();
     }
     let mut bytes = text.as_bytes().to_vec();
-    let mantissa = bytes.iter_mut().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-    let significant = mantissa.filter(|byte| byte.is_ascii_digit()).skip_while(|digit| **digit == b'0');
+    let mantissa = bytes
+        .iter_mut()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let significant = mantissa
+        .filter(|byte| byte.is_ascii_digit())
+        .skip_while(|digit| **digit == b'0');
     let mut excess = significant.skip(SIGNIFICANT_DIGITS_MAX);
     if let Some(first) = excess.next() {
         let mut is_inexact = *first != b'0';
@@ -125,9 +136,15 @@ pub struct HexDigits {
     pub length: usize,
 }
 
-/// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is no digit.
+/// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is
+/// no digit.
 pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
-    let mut read = HexDigits { mantissa: 0, exponent: 0, is_inexact: false, length: 0 };
+    let mut read = HexDigits {
+        mantissa: 0,
+        exponent: 0,
+        is_inexact: false,
+        length: 0,
+    };
     let mut after_point = false;
     let mut has_digit = false;
     for &byte in text {
@@ -154,7 +171,11 @@ pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
 impl Ord for LongDouble {
     fn cmp(&self, other: &Self) -> Ordering {
         let order = self.bits.cmp(&other.bits);
-        if (self.bits | other.bits) & SIGN_BIT == 0 { order } else { order.reverse() }
+        if (self.bits | other.bits) & SIGN_BIT == 0 {
+            order
+        } else {
+            order.reverse()
+        }
     }
 }
 
@@ -167,10 +188,14 @@ impl PartialOrd for LongDouble {
 impl LongDouble {
     pub const ZERO: Self = Self { bits: 0 };
     /// The largest finite number.
-    pub const MAX: Self = Self { bits: 0x7ffe_ffff_ffff_ffff_ffff };
+    pub const MAX: Self = Self {
+        bits: 0x7ffe_ffff_ffff_ffff_ffff,
+    };
 
     fn finite(value: X87DoubleExtended) -> Option<Self> {
-        value.is_finite().then(|| Self { bits: value.to_bits() })
+        value.is_finite().then(|| Self {
+            bits: value.to_bits(),
+        })
     }
 
     fn value(self) -> X87DoubleExtended {
@@ -179,10 +204,13 @@ impl LongDouble {
 
     /// The number with the other sign.
     pub const fn negated(self) -> Self {
-        Self { bits: self.bits ^ SIGN_BIT }
+        Self {
+            bits: self.bits ^ SIGN_BIT,
+        }
     }
 
-    /// The nearest double, or infinity. Only zero becomes zero, because a timeout of zero means none.
+    /// The nearest double, or infinity. Only zero becomes zero, because a timeout of zero means
+    /// none.
     pub fn to_f64(self) -> f64 {
         let value = self.value();
         let mut double: Double = value.convert(&mut false).value;
@@ -197,14 +225,16 @@ impl LongDouble {
         Self::finite((self.value() + other.value()).value)
     }
 
-    /// Formats 17 decimals, rounded half to even, without trailing zeros or a trailing point, and never `-0`.
+    /// Formats 17 decimals, rounded half to even, without trailing zeros or a trailing point, and
+    /// never `-0`.
     pub fn text(self) -> String {
         let value = self.value();
         if value.is_zero() {
             return "0".to_owned();
         }
         let Ok(fraction_bits @ 1..) = u32::try_from(63 - value.ilogb()) else {
-            // An integer. This width and precision make the library print all digits, and no exponent.
+            // An integer. This width and precision make the library print all digits, and no
+            // exponent.
             return format!("{value:INTEGER_DIGITS_MAX$.INTEGER_DIGITS_MAX$}");
         };
         let unit = 10u128.pow(DECIMALS);
@@ -215,9 +245,17 @@ impl LongDouble {
         let half = 1u128.checked_shl(fraction_bits - 1).unwrap_or(u128::MAX);
         let up = rest > half || (rest == half && kept & 1 == 1);
         let rounded = kept + u128::from(up);
-        let sign = if value.is_negative() && rounded != 0 { "-" } else { "" };
-        let mut text =
-            format!("{sign}{}.{:0width$}", rounded / unit, rounded % unit, width = DECIMALS as usize);
+        let sign = if value.is_negative() && rounded != 0 {
+            "-"
+        } else {
+            ""
+        };
+        let mut text = format!(
+            "{sign}{}.{:0width$}",
+            rounded / unit,
+            rounded % unit,
+            width = DECIMALS as usize
+        );
         text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
         text
     }
@@ -225,7 +263,9 @@ impl LongDouble {
 
 #[cfg(test)]
 mod tests {
-    use super::{DecimalAddError, LongDouble, ParsedDecimal, SIGNIFICANT_DIGITS_MAX, add_decimals, parse};
+    use super::{
+        DecimalAddError, LongDouble, ParsedDecimal, SIGNIFICANT_DIGITS_MAX, add_decimals, parse,
+    };
     use crate::clock::Clock;
     use crate::rng::Rng;
     use std::io::{Read, Write};
@@ -265,7 +305,11 @@ mod tests {
         ("0", "0x0p99999", "0"),
         ("0", "0x10000000000000000000000000000000000000001p-160", "1"),
         ("0", "0x1.0000000000000001p63", "9223372036854775808"),
-        ("0", "0x1.000000000000000100000000000000000000000000000001p63", "9223372036854775809"),
+        (
+            "0",
+            "0x1.000000000000000100000000000000000000000000000001p63",
+            "9223372036854775809",
+        ),
         ("0", "0x1.0000000000000003p63", "9223372036854775810"),
     ];
 
@@ -299,7 +343,16 @@ mod tests {
         ] {
             assert_eq!(added("1", text), "not a float", "{text}");
         }
-        for text in ["0x", "0x.", "0x1p", "0xg", "0x1.2.3", "0x-1", "0x1p16384", "0x1p-16446"] {
+        for text in [
+            "0x",
+            "0x.",
+            "0x1p",
+            "0xg",
+            "0x1.2.3",
+            "0x-1",
+            "0x1p16384",
+            "0x1p-16446",
+        ] {
             assert_eq!(added("1", text), "not a float", "{text}");
         }
         assert_eq!(added("1", "inf"), "infinite");
@@ -318,21 +371,28 @@ mod tests {
 
     #[test]
     fn a_digit_beyond_the_significant_ones_breaks_a_tie() {
-        let tie = format!("9223372036854775808.5{}", "0".repeat(2 * SIGNIFICANT_DIGITS_MAX));
+        let tie = format!(
+            "9223372036854775808.5{}",
+            "0".repeat(2 * SIGNIFICANT_DIGITS_MAX)
+        );
         assert_eq!(added("0", &tie), "9223372036854775808");
         assert_eq!(added("0", &format!("{tie}1")), "9223372036854775809");
         assert_eq!(added("0", &format!("{tie}e1")), "92233720368547758088");
     }
 
     fn finite(text: &str) -> LongDouble {
-        let Some(ParsedDecimal::Finite(number)) = parse(text.as_bytes()) else { panic!("{text}") };
+        let Some(ParsedDecimal::Finite(number)) = parse(text.as_bytes()) else {
+            panic!("{text}")
+        };
         number
     }
 
     #[test]
     fn numbers_are_ordered() {
-        let ascending =
-            ["-1e4932", "-2", "-1e-4940", "-0", "0", "1e-4940", "1e-400", "2", "1e4932"].map(finite);
+        let ascending = [
+            "-1e4932", "-2", "-1e-4940", "-0", "0", "1e-4940", "1e-400", "2", "1e4932",
+        ]
+        .map(finite);
         assert!(ascending.is_sorted_by(|low, high| low < high));
         assert_eq!(finite("0xffffffffffffffffp16320"), LongDouble::MAX);
     }
@@ -426,7 +486,11 @@ mod tests {
         match rng.below(4) {
             0 => format!("{sign}{whole}"),
             1 => format!("{sign}{whole}.{}", rng.below(limit)),
-            2 => format!("{sign}{whole}.{}e{}", rng.below(limit), rng.below(60) as i64 - 30),
+            2 => format!(
+                "{sign}{whole}.{}e{}",
+                rng.below(limit),
+                rng.below(60) as i64 - 30
+            ),
             _ => format!("{sign}{whole}e{}", rng.below(10_200) as i64 - 5100),
         }
     }

@@ -1,7 +1,7 @@
 //! Integers and doubles: parsing and formatting as Redis does.
 //!
-//! Parsing is strict: the whole text must be a number, and nothing is trimmed. No function allocates. The
-//! extended-precision arithmetic of INCRBYFLOAT is in [`long_double`].
+//! Parsing is strict: the whole text must be a number, and nothing is trimmed. No function
+//! allocates. The extended-precision arithmetic of INCRBYFLOAT is in [`long_double`].
 
 pub mod long_double;
 
@@ -14,7 +14,8 @@ const DOUBLE_BUFFER: usize = 32;
 /// Most digits of a double's shortest representation.
 const DOUBLE_DIGITS_MAX: usize = 17;
 
-/// Parses a decimal `i64`. Rejects empty texts, spaces, a leading `+`, leading zeros, `-0` and overflow.
+/// Parses a decimal `i64`. Rejects empty texts, spaces, a leading `+`, leading zeros, `-0` and
+/// overflow.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -35,10 +36,15 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         }
         magnitude = magnitude.checked_mul(10)?.checked_add(u64::from(digit))?;
     }
-    if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
+    if negative {
+        0i64.checked_sub_unsigned(magnitude)
+    } else {
+        i64::try_from(magnitude).ok()
+    }
 }
 
-/// Parses a decimal `u64` by the rules of [`parse_i64`], without a sign. SCAN cursors have this format.
+/// Parses a decimal `u64` by the rules of [`parse_i64`], without a sign. SCAN cursors have this
+/// format.
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if text == b"0" {
         return Some(0);
@@ -55,8 +61,9 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// Parses a double: decimal digits with an optional sign, point and exponent, or `inf`/`infinity` in any case.
-/// Rejects spaces, NaN, hexadecimal numbers, overflow to infinity and underflow to zero.
+/// Parses a double: decimal digits with an optional sign, point and exponent, or `inf`/`infinity`
+/// in any case. Rejects spaces, NaN, hexadecimal numbers, overflow to infinity and underflow to
+/// zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     if text.is_empty() || text.len() >= DOUBLE_TEXT_MAX {
         return None;
@@ -75,7 +82,9 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 }
 
 fn has_nonzero_mantissa(text: &[u8]) -> bool {
-    text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e')).any(|byte| (b'1'..=b'9').contains(byte))
+    text.iter()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'))
+        .any(|byte| (b'1'..=b'9').contains(byte))
 }
 
 /// A stack buffer for the text of one integer.
@@ -118,11 +127,15 @@ impl Default for DoubleText {
 impl DoubleText {
     /// Creates an empty buffer.
     pub fn new() -> Self {
-        Self { bytes: [0; DOUBLE_BUFFER], len: 0 }
+        Self {
+            bytes: [0; DOUBLE_BUFFER],
+            len: 0,
+        }
     }
 
-    /// Formats `value` as Redis 7.4 replies it. Integers have no decimal point. Other values use the fewest digits
-    /// that parse back to the same double, with an exponent only where fixed notation is much longer.
+    /// Formats `value` as Redis 7.4 replies it. Integers have no decimal point. Other values use
+    /// the fewest digits that parse back to the same double, with an exponent only where fixed
+    /// notation is much longer.
     pub fn format(&mut self, value: f64) -> &[u8] {
         self.len = 0;
         if value.is_nan() {
@@ -130,7 +143,11 @@ impl DoubleText {
         } else if value.is_infinite() {
             self.push(if value < 0.0 { b"-inf" } else { b"inf" });
         } else if value == 0.0 {
-            self.push(if value.is_sign_negative() { b"-0" } else { b"0" });
+            self.push(if value.is_sign_negative() {
+                b"-0"
+            } else {
+                b"0"
+            });
         } else if value.abs() <= (i64::MAX / 2) as f64 && value.trunc() == value {
             self.push(itoa::Buffer::new().format(value as i64).as_bytes());
         } else {
@@ -180,13 +197,17 @@ impl DoubleText {
                 self.push(&digits[1..]);
             }
             self.push(if exponent < 0 { b"e-" } else { b"e+" });
-            self.push(itoa::Buffer::new().format(exponent.unsigned_abs()).as_bytes());
+            self.push(
+                itoa::Buffer::new()
+                    .format(exponent.unsigned_abs())
+                    .as_bytes(),
+            );
         }
     }
 }
 
-/// The shortest digits of a finite positive double: `(digits, count, scale)`, where the last digit counts
-/// 10^`scale`.
+/// The shortest digits of a finite positive double: `(digits, count, scale)`, where the last digit
+/// counts 10^`scale`.
 fn shortest_digits(value: f64) -> ([u8; DOUBLE_DIGITS_MAX], usize, i32) {
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value);
@@ -283,8 +304,10 @@ mod tests {
         for &(text, value) in accepted {
             assert_eq!(parse_f64(text.as_bytes()), Some(value), "{text}");
         }
-        for text in ["", " 1", "1 ", "nan", "-NaN", "1e400", "-1e400", "1e-400", ".", "e5", "1e", "1x", "--1"]
-        {
+        for text in [
+            "", " 1", "1 ", "nan", "-NaN", "1e400", "-1e400", "1e-400", ".", "e5", "1e", "1x",
+            "--1",
+        ] {
             assert_eq!(parse_f64(text.as_bytes()), None, "{text}");
         }
         assert_eq!(parse_f64(b"\xff"), None);

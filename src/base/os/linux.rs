@@ -1,4 +1,5 @@
-//! Linux: numbers from `/proc` and from cgroups v1 and v2, and the system calls that only Linux has.
+//! Linux: numbers from `/proc` and from cgroups v1 and v2, and the system calls that only Linux
+//! has.
 
 use std::fs::{File, read_to_string};
 use std::io;
@@ -31,7 +32,10 @@ impl OperatingSystem for Linux {
     }
 
     fn machine_name(&self) -> String {
-        read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+        read_to_string("/proc/sys/kernel/hostname")
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
     }
 
     fn physical_bytes(&self) -> Option<u64> {
@@ -52,7 +56,10 @@ impl OperatingSystem for Linux {
     }
 
     fn cpu_seconds(&self) -> CpuSeconds {
-        read_to_string("/proc/self/stat").ok().and_then(|text| cpu_of(&text)).unwrap_or_default()
+        read_to_string("/proc/self/stat")
+            .ok()
+            .and_then(|text| cpu_of(&text))
+            .unwrap_or_default()
     }
 
     fn open_fds(&self) -> u64 {
@@ -80,7 +87,9 @@ fn cgroup_limit_bytes(membership: &Path, mount: &Path) -> Option<u64> {
     let mut tightest: Option<u64> = None;
     for line in text.lines() {
         let mut fields = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else {
+        let (Some(_), Some(controllers), Some(path)) =
+            (fields.next(), fields.next(), fields.next())
+        else {
             continue;
         };
         let (root, file) = if controllers.is_empty() {
@@ -98,7 +107,8 @@ fn cgroup_limit_bytes(membership: &Path, mount: &Path) -> Option<u64> {
 }
 
 /// The smallest limit in `file`, from the cgroup at `path` up to the root.
-/// Inside a container, `path` may name host directories that are not mounted; then only the root's file is read.
+/// Inside a container, `path` may name host directories that are not mounted; then only the root's
+/// file is read.
 fn limit_on_path(root: &Path, path: &str, file: &str) -> Option<u64> {
     let mut directory = PathBuf::from(path.trim_start_matches('/'));
     let mut tightest: Option<u64> = None;
@@ -131,10 +141,16 @@ fn field_bytes(text: &str, field: &str) -> Option<u64> {
 fn cpu_of(stat: &str) -> Option<CpuSeconds> {
     // The program's name is in parentheses and may contain anything; numeric fields follow it.
     let fields = stat.rsplit_once(')')?.1;
-    let mut times = fields.split_whitespace().skip(11).map(|field| field.parse::<f64>().ok());
+    let mut times = fields
+        .split_whitespace()
+        .skip(11)
+        .map(|field| field.parse::<f64>().ok());
     let user = times.next()??;
     let system = times.next()??;
-    Some(CpuSeconds { user: user / TICKS_PER_SECOND, system: system / TICKS_PER_SECOND })
+    Some(CpuSeconds {
+        user: user / TICKS_PER_SECOND,
+        system: system / TICKS_PER_SECOND,
+    })
 }
 
 #[cfg(test)]
@@ -170,7 +186,10 @@ mod tests {
     #[test]
     fn cgroup_v1_has_its_own_file_and_value_for_no_limit() {
         let limited = [("memory/pod/memory.limit_in_bytes", "2097152\n")];
-        assert_eq!(limit("5:cpu,cpuacct:/pod\n4:memory:/pod\n", &limited), Some(2_097_152));
+        assert_eq!(
+            limit("5:cpu,cpuacct:/pod\n4:memory:/pod\n", &limited),
+            Some(2_097_152)
+        );
         let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
         assert_eq!(limit("4:memory:/\n", &unlimited), None);
     }
@@ -183,11 +202,20 @@ mod tests {
 
     #[test]
     fn proc_files_are_parsed() {
-        assert_eq!(field_bytes("VmPeak:\t  9 kB\nVmRSS:\t    2048 kB\n", "VmRSS:"), Some(2 << 20));
+        assert_eq!(
+            field_bytes("VmPeak:\t  9 kB\nVmRSS:\t    2048 kB\n", "VmRSS:"),
+            Some(2 << 20)
+        );
         assert_eq!(field_bytes("MemTotal: many\n", "MemTotal:"), None);
         assert_eq!(field_bytes("nothing", "VmRSS:"), None);
         let stat = "7 (a) b)) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0 100 1000 200";
-        assert_eq!(cpu_of(stat), Some(CpuSeconds { user: 2.5, system: 0.5 }));
+        assert_eq!(
+            cpu_of(stat),
+            Some(CpuSeconds {
+                user: 2.5,
+                system: 0.5
+            })
+        );
         assert_eq!(cpu_of("7 (a"), None);
     }
 }

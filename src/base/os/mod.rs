@@ -1,11 +1,14 @@
-//! All that differs between operating systems. No other file names a system, or a path such as `/proc`.
+//! All that differs between operating systems. No other file names a system, or a path such as
+//! `/proc`.
 //!
-//! Linux is the system for production. `portable` stands in on macOS, for development. Its code also runs on Linux,
-//! where the tests of this file compare the two.
+//! Linux is the system for production. `portable` stands in on macOS, for development. Its code
+//! also runs on Linux, where the tests of this file compare the two.
 //!
 //! macOS lacks two things:
-//! - A time limit for unacknowledged data. A link to a node that has vanished closes later; its lease ends on time.
-//! - jemalloc's background threads. Freed pages return to the system during later allocations, not while the server idles.
+//! - A time limit for unacknowledged data. A link to a node that has vanished closes later; its
+//!   lease ends on time.
+//! - jemalloc's background threads. Freed pages return to the system during later allocations, not
+//!   while the server idles.
 //!
 //! `tests/macos` builds the program for macOS on Linux.
 
@@ -31,7 +34,8 @@ use self::portable::Portable as Native;
 /// The system that the program is built for.
 pub const OS: Native = Native;
 
-/// The services of an operating system. A number that cannot be read is `None` or 0, never an error.
+/// The services of an operating system. A number that cannot be read is `None` or 0, never an
+/// error.
 pub trait OperatingSystem {
     /// The monotonic clock that keeps running while the machine sleeps, as leases require.
     fn boot_clock(&self) -> ClockId;
@@ -39,7 +43,8 @@ pub trait OperatingSystem {
     /// The name of the interface by which threads wait for sockets.
     fn multiplexing_api(&self) -> &'static str;
 
-    /// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
+    /// The name of the machine, which is that of the pod or the id of the container; empty if it is
+    /// unknown.
     fn machine_name(&self) -> String;
 
     /// The memory of the machine.
@@ -51,8 +56,8 @@ pub trait OperatingSystem {
     /// Resident memory of this process.
     fn resident_bytes(&self) -> u64;
 
-    /// Resident memory without the pages of the program's file, which the system may load and drop at any time. It is all
-    /// resident memory if the system does not tell them apart.
+    /// Resident memory without the pages of the program's file, which the system may load and drop
+    /// at any time. It is all resident memory if the system does not tell them apart.
     fn anonymous_bytes(&self) -> u64 {
         self.resident_bytes()
     }
@@ -74,7 +79,8 @@ pub trait OperatingSystem {
     /// Hints that retransmissions of a TCP connection should keep an even pace.
     fn retransmit_evenly(&self, socket: &Socket);
 
-    /// Ends a TCP connection whose data stays unacknowledged for this long, if the system can. `None` restores its default.
+    /// Ends a TCP connection whose data stays unacknowledged for this long, if the system can.
+    /// `None` restores its default.
     ///
     /// # Errors
     /// Those of the system.
@@ -88,7 +94,8 @@ pub struct CpuSeconds {
     pub system: f64,
 }
 
-/// Counts the entries of a directory that lists the open descriptors, without the one that reads the list.
+/// Counts the entries of a directory that lists the open descriptors, without the one that reads
+/// the list.
 fn count_fds(directory: &str) -> u64 {
     read_dir(directory).map_or(0, |list| (list.count() as u64).saturating_sub(1))
 }
@@ -126,7 +133,10 @@ mod tests {
         let before = OS.cpu_seconds().user;
         let portable = Portable.cpu_seconds().user;
         // Linux rounds down to hundredths.
-        assert!((before - 0.02..OS.cpu_seconds().user + 0.02).contains(&portable), "{before} {portable}");
+        assert!(
+            (before - 0.02..OS.cpu_seconds().user + 0.02).contains(&portable),
+            "{before} {portable}"
+        );
     }
 
     #[test]

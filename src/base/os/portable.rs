@@ -14,12 +14,16 @@ use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUp
 use crate::lock::{Mutex, MutexGuard};
 use crate::os::{CpuSeconds, OperatingSystem, count_fds};
 
-/// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and never release it.
+/// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and
+/// never release it.
 static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new()));
 
 /// A system without the extensions of Linux.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(target_os = "linux", expect(unreachable_pub, reason = "on Linux, only the tests use it"))]
+#[cfg_attr(
+    target_os = "linux",
+    expect(unreachable_pub, reason = "on Linux, only the tests use it")
+)]
 pub struct Portable;
 
 impl OperatingSystem for Portable {
@@ -54,9 +58,14 @@ impl OperatingSystem for Portable {
     }
 
     fn cpu_seconds(&self) -> CpuSeconds {
-        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return CpuSeconds::default() };
+        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {
+            return CpuSeconds::default();
+        };
         let seconds = |time: TimeVal| time.num_microseconds() as f64 / 1e6;
-        CpuSeconds { user: seconds(usage.user_time()), system: seconds(usage.system_time()) }
+        CpuSeconds {
+            user: seconds(usage.user_time()),
+            system: seconds(usage.system_time()),
+        }
     }
 
     fn open_fds(&self) -> u64 {

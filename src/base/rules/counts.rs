@@ -1,6 +1,7 @@
 //! The counters of a rule at one moment, for PREFIX STATS and Prometheus.
 
-/// Buckets of the costs of loads. Bucket `n` counts costs below 2^n ms, and the last one all others.
+/// Buckets of the costs of loads. Bucket `n` counts costs below 2^n ms, and the last one all
+/// others.
 pub(crate) const COST_BUCKETS: usize = 18;
 
 /// The values of a [`RuleStats`](super::stats::RuleStats), which describes them.
@@ -29,17 +30,24 @@ impl RuleCounts {
             fills: self.fills.saturating_sub(earlier.fills),
             waits: self.waits.saturating_sub(earlier.waits),
             wait_timeouts: self.wait_timeouts.saturating_sub(earlier.wait_timeouts),
-            timed_out_wait_ms: self.timed_out_wait_ms.saturating_sub(earlier.timed_out_wait_ms),
+            timed_out_wait_ms: self
+                .timed_out_wait_ms
+                .saturating_sub(earlier.timed_out_wait_ms),
             early_refreshes: self.early_refreshes.saturating_sub(earlier.early_refreshes),
             refused_fills: self.refused_fills.saturating_sub(earlier.refused_fills),
-            unread_evictions: self.unread_evictions.saturating_sub(earlier.unread_evictions),
-            costs: std::array::from_fn(|bucket| self.costs[bucket].saturating_sub(earlier.costs[bucket])),
+            unread_evictions: self
+                .unread_evictions
+                .saturating_sub(earlier.unread_evictions),
+            costs: std::array::from_fn(|bucket| {
+                self.costs[bucket].saturating_sub(earlier.costs[bucket])
+            }),
             cost_sum_ms: self.cost_sum_ms.saturating_sub(earlier.cost_sum_ms),
         }
     }
 }
 
-/// A time in ms within which this percentage of the loads has ended: the next power of two. `None` without loads.
+/// A time in ms within which this percentage of the loads has ended: the next power of two. `None`
+/// without loads.
 pub fn cost_percentile_ms(costs: &[u64; COST_BUCKETS], percent: u64) -> Option<u64> {
     let wanted = (costs.iter().sum::<u64>() * percent).div_ceil(100).max(1);
     let mut loads = 0;

@@ -1,7 +1,8 @@
-//! The keys and the options of a rule, and its text: `prefix [DB n] [GUARD yes|no] [REFRESH yes|no] [JITTER percent] …`.
+//! The keys and the options of a rule, and its text:
+//! `prefix [DB n] [GUARD yes|no] [REFRESH yes|no] [JITTER percent] …`.
 //!
-//! PREFIX SET has these words as arguments. The configuration, the slot table and `dir` have them as lines. In a line,
-//! `""` is the empty prefix, and `\xHH` stands for any byte, such as a space.
+//! PREFIX SET has these words as arguments. The configuration, the slot table and `dir` have them
+//! as lines. In a line, `""` is the empty prefix, and `\xHH` stands for any byte, such as a space.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,8 @@ use std::fmt;
 use crate::limits::DATABASES_MAX;
 use crate::num::parse_u64;
 
-/// Rules of the configuration, and again rules of PREFIX SET. Each has its own labels in the metrics.
+/// Rules of the configuration, and again rules of PREFIX SET. Each has its own labels in the
+/// metrics.
 pub const RULES_MAX: usize = 1000;
 /// Longest prefix of a rule.
 const PREFIX_BYTES_MAX: usize = 128;
@@ -32,7 +34,8 @@ pub struct RuleScope {
 pub struct RuleOptions {
     /// `GUARD yes`: readers of a missing key wait for the client that loads it.
     pub guard: bool,
-    /// `REFRESH yes`: one reader gets null shortly before a filled key expires. It includes `guard`.
+    /// `REFRESH yes`: one reader gets null shortly before a filled key expires. It includes
+    /// `guard`.
     pub refresh: bool,
     /// `JITTER`: the largest part by which a TTL is shortened.
     pub jitter_percent: u8,
@@ -84,7 +87,9 @@ pub enum RuleError {
     TtlAboveMax,
     #[error("a prefix must not exceed {PREFIX_BYTES_MAX} bytes")]
     LongPrefix,
-    #[error("there must not be more than {RULES_MAX} rules; use shorter prefixes that cover more keys")]
+    #[error(
+        "there must not be more than {RULES_MAX} rules; use shorter prefixes that cover more keys"
+    )]
     TooMany,
     #[error("there are two rules for {0}; keep one of them")]
     Repeated(RuleScope),
@@ -101,13 +106,23 @@ pub fn parse<'a>(
     if prefix.len() > PREFIX_BYTES_MAX {
         return Err(RuleError::LongPrefix);
     }
-    let mut scope = RuleScope { prefix: prefix.into(), db: None };
+    let mut scope = RuleScope {
+        prefix: prefix.into(),
+        db: None,
+    };
     let mut options = RuleOptions::default();
-    let mut unused = vec!["DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT", "COMPRESS"];
+    let mut unused = vec![
+        "DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT", "COMPRESS",
+    ];
     while let Some(word) = words.next() {
-        let Some(at) = unused.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
+        let Some(at) = unused
+            .iter()
+            .position(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+        else {
             return Err(RuleError::Option(
-                word[..word.len().min(PREFIX_BYTES_MAX)].escape_ascii().to_string(),
+                word[..word.len().min(PREFIX_BYTES_MAX)]
+                    .escape_ascii()
+                    .to_string(),
             ));
         };
         let name = unused.swap_remove(at);
@@ -116,7 +131,9 @@ pub fn parse<'a>(
             "DB" => scope.db = Some(number(name, value, DATABASES_MAX as u64 - 1)? as usize),
             "GUARD" => options.guard = is_yes(name, value)?,
             "REFRESH" => options.refresh = is_yes(name, value)?,
-            "JITTER" => options.jitter_percent = number(name, value, JITTER_PERCENT_MAX.into())? as u8,
+            "JITTER" => {
+                options.jitter_percent = number(name, value, JITTER_PERCENT_MAX.into())? as u8
+            }
             "TTL" => options.ttl_seconds = number(name, value, u32::MAX.into())? as u32,
             "MAXTTL" => options.max_ttl_seconds = number(name, value, u32::MAX.into())? as u32,
             "EVICT" => options.is_pinned = !is_yes(name, value)?,
@@ -127,13 +144,17 @@ pub fn parse<'a>(
         return Err(RuleError::RefreshWithoutGuard);
     }
     options.guard |= options.refresh;
-    // The server cannot tell a copy from a key that is the state itself, so the operator must say where the copies are.
+    // The server cannot tell a copy from a key that is the state itself, so the operator must say
+    // where the copies are.
     if scope == RuleScope::default() {
         if options.refresh {
             return Err(RuleError::EndsAllKeysEarly("REFRESH yes".into()));
         }
         if options.jitter_percent != 0 {
-            return Err(RuleError::EndsAllKeysEarly(format!("JITTER {}", options.jitter_percent)));
+            return Err(RuleError::EndsAllKeysEarly(format!(
+                "JITTER {}",
+                options.jitter_percent
+            )));
         }
     }
     if options.max_ttl_seconds != 0 && options.ttl_seconds > options.max_ttl_seconds {
@@ -143,12 +164,18 @@ pub fn parse<'a>(
 }
 
 fn number(name: &'static str, value: &[u8], max: u64) -> Result<u64, RuleError> {
-    parse_u64(value).filter(|number| *number <= max).ok_or(RuleError::OutOfRange(name, max))
+    parse_u64(value)
+        .filter(|number| *number <= max)
+        .ok_or(RuleError::OutOfRange(name, max))
 }
 
 fn is_yes(name: &'static str, value: &[u8]) -> Result<bool, RuleError> {
     let is_yes = value.eq_ignore_ascii_case(b"yes");
-    if is_yes || value.eq_ignore_ascii_case(b"no") { Ok(is_yes) } else { Err(RuleError::NotYesOrNo(name)) }
+    if is_yes || value.eq_ignore_ascii_case(b"no") {
+        Ok(is_yes)
+    } else {
+        Err(RuleError::NotYesOrNo(name))
+    }
 }
 
 /// Parses one rule on each line that is not empty.
@@ -173,11 +200,15 @@ pub fn parse_lines(text: &str) -> Result<RuleDefinitions, RuleError> {
 
 /// The text that [`parse_lines`] reads as these rules.
 pub fn print_lines(rules: &RuleDefinitions) -> String {
-    let lines: Vec<String> = rules.iter().map(|(scope, options)| format!("{scope}{options}")).collect();
+    let lines: Vec<String> = rules
+        .iter()
+        .map(|(scope, options)| format!("{scope}{options}"))
+        .collect();
     lines.join("\n")
 }
 
-/// The bytes of a prefix in a line. Any other backslash stands for itself, as in the names of PHP's classes.
+/// The bytes of a prefix in a line. Any other backslash stands for itself, as in the names of PHP's
+/// classes.
 fn unescape(word: &[u8]) -> Vec<u8> {
     let mut rest = match word {
         [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => inner,
@@ -226,9 +257,11 @@ impl fmt::Display for RuleOptions {
             out.write_str(" REFRESH yes")?;
         }
         let jitter = u32::from(self.jitter_percent);
-        for (name, number) in
-            [("JITTER", jitter), ("TTL", self.ttl_seconds), ("MAXTTL", self.max_ttl_seconds)]
-        {
+        for (name, number) in [
+            ("JITTER", jitter),
+            ("TTL", self.ttl_seconds),
+            ("MAXTTL", self.max_ttl_seconds),
+        ] {
             if number != 0 {
                 write!(out, " {name} {number}")?;
             }
@@ -245,7 +278,9 @@ impl fmt::Display for RuleOptions {
 
 #[cfg(test)]
 mod tests {
-    use super::{RULES_MAX, RuleDefinitions, RuleError, RuleOptions, RuleScope, parse_lines, print_lines};
+    use super::{
+        RULES_MAX, RuleDefinitions, RuleError, RuleOptions, RuleScope, parse_lines, print_lines,
+    };
 
     #[test]
     fn printed_rules_parse_to_the_same_rules() {
@@ -259,9 +294,29 @@ mod tests {
             is_plain: true,
         };
         let mut rules = RuleDefinitions::new();
-        for prefix in [&b""[..], b"\"\"", b"''", b"a b\n", b"\\x41", b"\xff\0", b"DB"] {
-            rules.insert(RuleScope { prefix: prefix.into(), db: None }, RuleOptions::default());
-            rules.insert(RuleScope { prefix: prefix.into(), db: Some(15) }, all);
+        for prefix in [
+            &b""[..],
+            b"\"\"",
+            b"''",
+            b"a b\n",
+            b"\\x41",
+            b"\xff\0",
+            b"DB",
+        ] {
+            rules.insert(
+                RuleScope {
+                    prefix: prefix.into(),
+                    db: None,
+                },
+                RuleOptions::default(),
+            );
+            rules.insert(
+                RuleScope {
+                    prefix: prefix.into(),
+                    db: Some(15),
+                },
+                all,
+            );
         }
         assert_eq!(parse_lines(&print_lines(&rules)), Ok(rules));
     }
@@ -274,9 +329,19 @@ mod tests {
 
     #[test]
     fn lines_are_bounded_and_unique() {
-        let lines = |count: usize| (0..count).map(|number| format!("{number}:\n")).collect::<String>();
-        assert_eq!(parse_lines(&lines(RULES_MAX)).map(|rules| rules.len()), Ok(RULES_MAX));
+        let lines = |count: usize| {
+            (0..count)
+                .map(|number| format!("{number}:\n"))
+                .collect::<String>()
+        };
+        assert_eq!(
+            parse_lines(&lines(RULES_MAX)).map(|rules| rules.len()),
+            Ok(RULES_MAX)
+        );
         assert_eq!(parse_lines(&lines(10_000)), Err(RuleError::TooMany));
-        assert!(matches!(parse_lines("a DB 1\na db 1 TTL 5"), Err(RuleError::Repeated(_))));
+        assert!(matches!(
+            parse_lines("a DB 1\na db 1 TTL 5"),
+            Err(RuleError::Repeated(_))
+        ));
     }
 }

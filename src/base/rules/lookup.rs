@@ -1,5 +1,5 @@
-//! The rules in effect, and the search for the rule of a key. All of it is immutable except for the counters, so readers
-//! take no lock.
+//! The rules in effect, and the search for the rule of a key. All of it is immutable except for the
+//! counters, so readers take no lock.
 
 use std::sync::Arc;
 
@@ -36,7 +36,12 @@ impl RuleSet {
         let has_guard = rules.iter().any(|rule| rule.options.guard);
         let has_refresh = rules.iter().any(|rule| rule.options.refresh);
         let tables = std::array::from_fn(|db| Arc::new(RuleTable::new(&rules, db)));
-        Self { rules, tables, has_guard, has_refresh }
+        Self {
+            rules,
+            tables,
+            has_guard,
+            has_refresh,
+        }
     }
 
     /// Whether any rule has GUARD.
@@ -57,7 +62,10 @@ impl RuleSet {
 
     /// The rule with exactly this scope.
     pub fn with_scope(&self, scope: &RuleScope) -> Option<&Rule> {
-        self.rules.binary_search_by(|rule| rule.scope.cmp(scope)).ok().map(|at| &*self.rules[at])
+        self.rules
+            .binary_search_by(|rule| rule.scope.cmp(scope))
+            .ok()
+            .map(|at| &*self.rules[at])
     }
 
     /// The rules that hold in a database.
@@ -92,16 +100,23 @@ impl RuleTable {
     /// `rules` are ordered by scope.
     fn new(rules: &[Arc<Rule>], db: usize) -> Self {
         let mut table = Self::default();
-        for rule in rules.iter().filter(|rule| rule.scope.db.is_none_or(|own| own == db)) {
+        for rule in rules
+            .iter()
+            .filter(|rule| rule.scope.db.is_none_or(|own| own == db))
+        {
             let prefix = &rule.scope.prefix;
             if prefix.is_empty() {
                 table.of_all_keys = Some(Arc::clone(rule));
                 continue;
             }
-            // The rule for one database follows the one with the same prefix for all, and replaces it.
+            // The rule for one database follows the one with the same prefix for all, and replaces
+            // it.
             table.nodes.pop_if(|last| last.rule.scope.prefix == *prefix);
             let parent = table.longest_match(prefix);
-            table.nodes.push(Node { rule: Arc::clone(rule), parent });
+            table.nodes.push(Node {
+                rule: Arc::clone(rule),
+                parent,
+            });
         }
         table
     }
@@ -117,10 +132,14 @@ impl RuleTable {
     }
 
     fn options(&self) -> impl Iterator<Item = RuleOptions> {
-        self.of_all_keys.iter().chain(self.nodes.iter().map(|node| &node.rule)).map(|rule| rule.options)
+        self.of_all_keys
+            .iter()
+            .chain(self.nodes.iter().map(|node| &node.rule))
+            .map(|rule| rule.options)
     }
 
-    /// The rule with the longest prefix of the key. Of two with that prefix, the one that names the database wins.
+    /// The rule with the longest prefix of the key. Of two with that prefix, the one that names the
+    /// database wins.
     #[inline]
     pub fn find(&self, key: &[u8]) -> Option<&Rule> {
         if !self.nodes.is_empty()
@@ -131,10 +150,13 @@ impl RuleTable {
         self.of_all_keys.as_deref()
     }
 
-    /// Each prefix of the key is also a prefix of the last node that is not above the key. So it is among that node and
-    /// its ancestors.
+    /// Each prefix of the key is also a prefix of the last node that is not above the key. So it is
+    /// among that node and its ancestors.
     fn longest_match(&self, key: &[u8]) -> Option<usize> {
-        let mut at = self.nodes.partition_point(|node| *node.rule.scope.prefix <= *key).checked_sub(1)?;
+        let mut at = self
+            .nodes
+            .partition_point(|node| *node.rule.scope.prefix <= *key)
+            .checked_sub(1)?;
         while !key.starts_with(&self.nodes[at].rule.scope.prefix) {
             at = self.nodes[at].parent?;
         }
@@ -152,7 +174,9 @@ mod tests {
     use crate::rules::stats::RuleStats;
 
     fn word(rng: &mut Rng) -> Box<[u8]> {
-        (0..rng.below(6)).map(|_| b'a' + rng.below(2) as u8).collect()
+        (0..rng.below(6))
+            .map(|_| b'a' + rng.below(2) as u8)
+            .collect()
     }
 
     #[test]
@@ -162,7 +186,13 @@ mod tests {
             let mut rules = RuleDefinitions::new();
             for _ in 0..count {
                 let db = (rng.below(3) as usize).checked_sub(1);
-                rules.insert(RuleScope { prefix: word(&mut rng), db }, RuleOptions::default());
+                rules.insert(
+                    RuleScope {
+                        prefix: word(&mut rng),
+                        db,
+                    },
+                    RuleOptions::default(),
+                );
             }
             let rule = |(scope, options)| Rule {
                 scope,
@@ -176,7 +206,9 @@ mod tests {
                 let db = rng.below(3) as usize;
                 let expected = rules
                     .keys()
-                    .filter(|scope| key.starts_with(&scope.prefix) && scope.db.is_none_or(|own| own == db))
+                    .filter(|scope| {
+                        key.starts_with(&scope.prefix) && scope.db.is_none_or(|own| own == db)
+                    })
                     .max_by_key(|scope| (scope.prefix.len(), scope.db));
                 assert_eq!(set.find(db, &key).map(|rule| &rule.scope), expected);
             }

@@ -1,5 +1,5 @@
-//! Prefix rules: options that hold for all keys with a prefix. The configuration, the store and the commands share
-//! these types. `docs/reference/cache-commands.md` explains their use.
+//! Prefix rules: options that hold for all keys with a prefix. The configuration, the store and the
+//! commands share these types. `docs/reference/cache-commands.md` explains their use.
 //!
 //! ```text
 //! definition  the keys and the options of a rule, and its text

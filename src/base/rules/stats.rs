@@ -1,6 +1,7 @@
 //! The counters of a rule on this node. They only grow, as Prometheus requires.
 //!
-//! Each thread counts reads in its own cache line. The other events are rare beside them, and share their counters.
+//! Each thread counts reads in its own cache line. The other events are rare beside them, and share
+//! their counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -55,10 +56,14 @@ pub struct RuleStats {
 impl RuleStats {
     /// Creates the counters for this many threads that run commands.
     pub fn new(threads: usize) -> Self {
-        Self { reads: (0..threads).map(|_| Reads::default()).collect(), ..Self::default() }
+        Self {
+            reads: (0..threads).map(|_| Reads::default()).collect(),
+            ..Self::default()
+        }
     }
 
-    /// Counts a read, without a locked instruction. Two threads with the same number may lose counts.
+    /// Counts a read, without a locked instruction. Two threads with the same number may lose
+    /// counts.
     #[inline]
     pub fn count_read(&self, thread: usize, is_hit: bool) {
         if let Some(reads) = self.reads.get(thread) {
@@ -69,20 +74,28 @@ impl RuleStats {
 
     /// Reads that have found their key.
     pub(crate) fn hits(&self) -> u64 {
-        self.reads.iter().map(|reads| reads.hits.load(Ordering::Relaxed)).sum()
+        self.reads
+            .iter()
+            .map(|reads| reads.hits.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// Reads that have not found their key.
     pub(crate) fn misses(&self) -> u64 {
-        self.reads.iter().map(|reads| reads.misses.load(Ordering::Relaxed)).sum()
+        self.reads
+            .iter()
+            .map(|reads| reads.misses.load(Ordering::Relaxed))
+            .sum()
     }
 
-    /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended without one.
+    /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended
+    /// without one.
     pub fn record_wait(&self, timed_out_ms: Option<u64>) {
         self.waits.increment();
         if let Some(timed_out_ms) = timed_out_ms {
             self.wait_timeouts.increment();
-            self.timed_out_wait_ms.fetch_add(timed_out_ms, Ordering::Relaxed);
+            self.timed_out_wait_ms
+                .fetch_add(timed_out_ms, Ordering::Relaxed);
         }
     }
 

@@ -25,7 +25,10 @@ impl ClusterInfo {
 
     /// The ids of the voters.
     pub(crate) fn voters(&self) -> Vec<&str> {
-        self.text("cluster_voters").split(',').filter(|id| !id.is_empty()).collect()
+        self.text("cluster_voters")
+            .split(',')
+            .filter(|id| !id.is_empty())
+            .collect()
     }
 
     /// The state of the node with its reason. It completes "the node is".

@@ -1,7 +1,9 @@
-//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `move-database`, `config` and `wait`: cluster
-//! administration through the nodes' client ports. A gateway port names the client port of its node.
+//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `move-database`, `config`
+//! and `wait`: cluster administration through the nodes' client ports. A gateway port names the
+//! client port of its node.
 //!
-//! Flags name one node, which lists the others. Most subcommands send a CLUSTER command, whose handler is in `src/command/cluster`.
+//! Flags name one node, which lists the others. Most subcommands send a CLUSTER command, whose
+//! handler is in `src/command/cluster`.
 //!
 //! - `status`: `larder cluster status`
 //! - `wait`: whether the last step is complete
@@ -34,13 +36,15 @@ use std::time::Duration;
 /// Interval of status queries in `wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Longest wait for the outcome of a change. A recovery first waits for two leases, each of up to a minute.
+/// Longest wait for the outcome of a change. A recovery first waits for two leases, each of up to a
+/// minute.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ClusterTask {
-    /// Show health, nodes, slots, databases and migrations; exit with 0 if ok, 2 if degraded, 3 if down
+    /// Show health, nodes, slots, databases and migrations; exit with 0 if ok, 2 if degraded, 3 if
+    /// down
     Status {
         #[command(flatten)]
         server: ServerFlags,
@@ -117,7 +121,11 @@ pub(crate) enum ConfigTask {
         #[command(flatten)]
         server: ServerFlags,
         /// Pairs of a parameter and its value
-        #[arg(required = true, value_name = "NAME VALUE", allow_negative_numbers = true)]
+        #[arg(
+            required = true,
+            value_name = "NAME VALUE",
+            allow_negative_numbers = true
+        )]
         pairs: Vec<String>,
     },
 }
@@ -185,14 +193,25 @@ impl ClusterCommand {
 
     fn drain(&self, node: &str, force: bool) -> anyhow::Result<String> {
         let target = self.node()?;
-        let NodeEntry { id, address, is_absent, .. } = nodes::find(&target, node)?;
+        let NodeEntry {
+            id,
+            address,
+            is_absent,
+            ..
+        } = nodes::find(&target, node)?;
         let mut words = vec!["CLUSTER", "DRAIN", &id];
         if force {
             words.push("FORCE");
         }
         change(&target, &words)?;
-        let effect = if is_absent { "is down, and the cluster forgets it" } else { "is draining" };
-        Ok(format!("{id} at {address} {effect}; `larder cluster status` shows the progress\n"))
+        let effect = if is_absent {
+            "is down, and the cluster forgets it"
+        } else {
+            "is draining"
+        };
+        Ok(format!(
+            "{id} at {address} {effect}; `larder cluster status` shows the progress\n"
+        ))
     }
 
     fn undrain(&self, node: Option<&str>) -> anyhow::Result<String> {
@@ -203,13 +222,19 @@ impl ClusterCommand {
             Some(node) => nodes::find(&target, node)?.id,
         };
         change(&target, &["CLUSTER", "UNDRAIN", &id])?;
-        Ok(format!("{id} is no longer draining; `larder cluster status` shows the progress\n"))
+        Ok(format!(
+            "{id} is no longer draining; `larder cluster status` shows the progress\n"
+        ))
     }
 
     fn recover(&self, force: bool) -> anyhow::Result<String> {
         change(
             &self.node()?,
-            if force { &["CLUSTER", "RECOVER", "FORCE"] } else { &["CLUSTER", "RECOVER"] },
+            if force {
+                &["CLUSTER", "RECOVER", "FORCE"]
+            } else {
+                &["CLUSTER", "RECOVER"]
+            },
         )?;
         Ok(String::from(
             "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
@@ -217,16 +242,24 @@ impl ClusterCommand {
     }
 
     fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
-        change(&self.node()?, &["CLUSTER", "SET-REPLICAS", &count.to_string()])?;
+        change(
+            &self.node()?,
+            &["CLUSTER", "SET-REPLICAS", &count.to_string()],
+        )?;
         let replicas = counted(count, "replica");
-        Ok(format!("each slot will have {replicas}; `larder cluster status` shows the progress\n"))
+        Ok(format!(
+            "each slot will have {replicas}; `larder cluster status` shows the progress\n"
+        ))
     }
 
     /// Returns when the slot table has the move, so that `larder cluster wait` may follow.
     fn move_database(&self, database: u64, node: &str) -> anyhow::Result<String> {
         let target = self.node()?;
         let NodeEntry { id, address, .. } = nodes::find(&target, node)?;
-        change(&target, &["CLUSTER", "MOVE-DATABASE", &database.to_string(), &id])?;
+        change(
+            &target,
+            &["CLUSTER", "MOVE-DATABASE", &database.to_string(), &id],
+        )?;
         Ok(format!(
             "database {database} moves to {id} at {address}; `larder cluster status` shows the progress\n"
         ))
@@ -238,8 +271,10 @@ impl ClusterCommand {
         if !pairs.len().is_multiple_of(2) {
             bail!("expected pairs of a name and a value; put a value of several words in quotes");
         }
-        let words: Vec<&str> =
-            ["CONFIG", "SET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+        let words: Vec<&str> = ["CONFIG", "SET"]
+            .into_iter()
+            .chain(pairs.iter().map(String::as_str))
+            .collect();
         let mut connection = ServerConnection::open(&target)?;
         let mut others = nodes::list(&mut connection)?;
         let count = others.len();
@@ -269,8 +304,12 @@ impl ClusterCommand {
                 Ok(round) => match round.first_problem(size) {
                     Some(problem) => problem,
                     None => {
-                        let nodes =
-                            counted_with_verb(round.present_nodes() as u64, "node", "serves", "serve");
+                        let nodes = counted_with_verb(
+                            round.present_nodes() as u64,
+                            "node",
+                            "serves",
+                            "serve",
+                        );
                         return Ok(format!("{nodes} all slots\n"));
                     }
                 },

@@ -39,7 +39,9 @@ fn parse(text: &str) -> Vec<NodeEntry> {
     let mut nodes = Vec::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split(' ').collect();
-        let [id, address, flags, _, _, _, _, _, ..] = words[..] else { continue };
+        let [id, address, flags, _, _, _, _, _, ..] = words[..] else {
+            continue;
+        };
         let has_flag = |wanted: &str| flags.split(',').any(|flag| flag == wanted);
         nodes.push(NodeEntry {
             id: id.to_owned(),
@@ -52,7 +54,8 @@ fn parse(text: &str) -> Vec<NodeEntry> {
     nodes
 }
 
-/// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by address.
+/// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by
+/// address.
 pub(crate) fn find(target: &ServerTarget, wanted: &str) -> anyhow::Result<NodeEntry> {
     let mut connection = ServerConnection::open(target)?;
     let nodes = list(&mut connection)?;
@@ -61,37 +64,54 @@ pub(crate) fn find(target: &ServerTarget, wanted: &str) -> anyhow::Result<NodeEn
 }
 
 /// The only node that fits. The report has the names.
-fn choose<'a>(nodes: &'a [NodeEntry], health: &HealthReport, wanted: &str) -> anyhow::Result<&'a NodeEntry> {
+fn choose<'a>(
+    nodes: &'a [NodeEntry],
+    health: &HealthReport,
+    wanted: &str,
+) -> anyhow::Result<&'a NodeEntry> {
     let fits = |node: &&NodeEntry| {
         let name = health.member(&node.id).map_or("", |member| &member.name);
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
         !wanted.is_empty()
-            && ([node.address.as_str(), name, host].contains(&wanted) || node.id.starts_with(wanted))
+            && ([node.address.as_str(), name, host].contains(&wanted)
+                || node.id.starts_with(wanted))
     };
     let mut fitting = nodes.iter().filter(fits);
     match (fitting.next(), fitting.next()) {
         (Some(node), None) => Ok(node),
         (None, _) => {
-            bail!("unknown node '{wanted}'; use its name, its id, a unique prefix of it, or host:port")
+            bail!(
+                "unknown node '{wanted}'; use its name, its id, a unique prefix of it, or host:port"
+            )
         }
         (Some(_), Some(_)) => bail!("'{wanted}' fits several nodes; use more digits of the id"),
     }
 }
 
-/// The client port of the node that has sent this `INFO health` at `target`, which may be its gateway port.
-pub(crate) fn client_port(target: &ServerTarget, info: &HealthInfo) -> anyhow::Result<ServerTarget> {
-    let Some(address) = &info.client_address else { return Ok(target.clone()) };
+/// The client port of the node that has sent this `INFO health` at `target`, which may be its
+/// gateway port.
+pub(crate) fn client_port(
+    target: &ServerTarget,
+    info: &HealthInfo,
+) -> anyhow::Result<ServerTarget> {
+    let Some(address) = &info.client_address else {
+        return Ok(target.clone());
+    };
     if address.is_empty() {
         bail!("this is the gateway port of a node that has not joined; use its client port");
     }
     let node = target_at(target, address)?;
     // A load balancer or a container often exposes nothing but the gateway port.
-    ServerConnection::open_without_login(&ServerTarget { timeout: SHORT_TIMEOUT, ..node.clone() })
-        .context("this is a gateway port, and the client port of its node is out of reach")?;
+    ServerConnection::open_without_login(&ServerTarget {
+        timeout: SHORT_TIMEOUT,
+        ..node.clone()
+    })
+    .context("this is a gateway port, and the client port of its node is out of reach")?;
     Ok(node)
 }
 
-/// Calls `ask` with a connection to each node, several at a time. Returns the results in the order of the nodes.
+/// Calls `ask` with a connection to each node, several at a time. Returns the results in the order
+/// of the nodes.
 pub(crate) fn ask_each<T: Send>(
     target: &ServerTarget,
     nodes: &[NodeEntry],
@@ -99,7 +119,11 @@ pub(crate) fn ask_each<T: Send>(
 ) -> Vec<anyhow::Result<T>> {
     let ask_node = |node: &NodeEntry| {
         // The contacted node may announce an address that this program cannot reach.
-        let mut target = if node.myself { target.clone() } else { target_at(target, &node.address)? };
+        let mut target = if node.myself {
+            target.clone()
+        } else {
+            target_at(target, &node.address)?
+        };
         if node.is_absent || node.is_suspected {
             target.timeout = SHORT_TIMEOUT;
         }
@@ -108,7 +132,10 @@ pub(crate) fn ask_each<T: Send>(
     let mut results = Vec::new();
     for chunk in nodes.chunks(CONCURRENT_NODES_MAX) {
         thread::scope(|scope| {
-            let queries: Vec<_> = chunk.iter().map(|node| scope.spawn(|| ask_node(node))).collect();
+            let queries: Vec<_> = chunk
+                .iter()
+                .map(|node| scope.spawn(|| ask_node(node)))
+                .collect();
             for query in queries {
                 results.push(query.join().unwrap_or_else(|_| Err(anyhow!("not queried"))));
             }
@@ -120,7 +147,9 @@ pub(crate) fn ask_each<T: Send>(
 /// The target with another `host:port`.
 fn target_at(target: &ServerTarget, address: &str) -> anyhow::Result<ServerTarget> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let port = port.parse().map_err(|_| anyhow!("'{address}' is not an address"))?;
+    let port = port
+        .parse()
+        .map_err(|_| anyhow!("'{address}' is not an address"))?;
     Ok(target.at(host, port))
 }
 
@@ -136,9 +165,14 @@ mod tests {
             "aa 10.0.0.1:7000@17000,one.example myself,master - 0 0 4 connected 0-9 20\n\
              bb ::1:7001@17001 master,fail? - 0 0 0 disconnected\nnonsense\n",
         );
-        let seen: Vec<_> =
-            seen.iter().map(|node| (node.address.as_str(), node.myself, node.is_suspected)).collect();
-        assert_eq!(seen, [("10.0.0.1:7000", true, false), ("::1:7001", false, true)]);
+        let seen: Vec<_> = seen
+            .iter()
+            .map(|node| (node.address.as_str(), node.myself, node.is_suspected))
+            .collect();
+        assert_eq!(
+            seen,
+            [("10.0.0.1:7000", true, false), ("::1:7001", false, true)]
+        );
     }
 
     #[test]
@@ -147,10 +181,19 @@ mod tests {
             "aa11 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8191\n\
              aa22 10.0.0.2:7000@17000,two.example master - 0 0 1 connected 8192-16383\n",
         );
-        let named = NodeRow { id: "aa22".to_owned(), name: "two:7000".to_owned(), ..NodeRow::default() };
-        let health = HealthReport { members: vec![named], ..HealthReport::default() };
+        let named = NodeRow {
+            id: "aa22".to_owned(),
+            name: "two:7000".to_owned(),
+            ..NodeRow::default()
+        };
+        let health = HealthReport {
+            members: vec![named],
+            ..HealthReport::default()
+        };
         let id_of = |name: &str| {
-            choose(&nodes, &health, name).map(|node| node.id.as_str()).map_err(|error| error.to_string())
+            choose(&nodes, &health, name)
+                .map(|node| node.id.as_str())
+                .map_err(|error| error.to_string())
         };
         for name in ["aa22", "10.0.0.2:7000", "two:7000", "two"] {
             assert_eq!(id_of(name), Ok("aa22"), "{name}");

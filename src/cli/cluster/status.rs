@@ -1,6 +1,7 @@
 //! `larder cluster status`: the overview, with the contacted node's view of the slot table.
 //!
-//! Only `INFO health` is required. The overview or the node's client port may be missing, and a note then says why.
+//! Only `INFO health` is required. The overview or the node's client port may be missing, and a
+//! note then says why.
 
 use serde_json::{Value, json};
 
@@ -42,15 +43,23 @@ const JSON_NUMBERS: [(&str, &str); 9] = [
 /// Runs the subcommand at any port of a node. The error is one line for the user.
 pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let status = Status::query(target)?;
-    let report = status.overview.as_ref().map_or_else(|| status.health.report.clone(), HealthReport::of);
-    Ok(report.output(if json { format!("{}\n", status.json(&report)) } else { status.text() }))
+    let report = status
+        .overview
+        .as_ref()
+        .map_or_else(|| status.health.report.clone(), HealthReport::of);
+    Ok(report.output(if json {
+        format!("{}\n", status.json(&report))
+    } else {
+        status.text()
+    }))
 }
 
 struct Status {
     health: HealthInfo,
     info: Option<ClusterInfo>,
     overview: Option<Overview>,
-    /// The members that have stopped for a restart or are about to, each with its progress in words.
+    /// The members that have stopped for a restart or are about to, each with its progress in
+    /// words.
     restarts: Vec<(NodeRow, String)>,
     /// The reason for each part that is missing.
     notes: Vec<String>,
@@ -60,15 +69,24 @@ impl Status {
     fn query(target: &ServerTarget) -> anyhow::Result<Self> {
         let health = HealthInfo::query(&mut ServerConnection::open(target)?, target)?;
         let restarts = ask_restarting(target, &health.report);
-        let mut status = Self { health, info: None, overview: None, restarts, notes: Vec::new() };
+        let mut status = Self {
+            health,
+            info: None,
+            overview: None,
+            restarts,
+            notes: Vec::new(),
+        };
         match nodes::client_port(target, &status.health) {
             // A single server fails here.
-            Ok(node) => status.info = Some(ClusterInfo::query(&mut ServerConnection::open(&node)?)?),
+            Ok(node) => {
+                status.info = Some(ClusterInfo::query(&mut ServerConnection::open(&node)?)?)
+            }
             Err(why) => status.notes.push(format!("no details: {why:#}")),
         }
         match fetch(target) {
             Ok(mut overview) => {
-                // The overview has the addresses within the cluster. This client may need the external ones.
+                // The overview has the addresses within the cluster. This client may need the
+                // external ones.
                 for node in &mut overview.nodes {
                     if let Some(member) = status.health.report.member(&node.id) {
                         node.address.clone_from(&member.address);
@@ -81,9 +99,13 @@ impl Status {
         Ok(status)
     }
 
-    /// The name, id and address of a member, or else the start of the id. A name alone may fit several members.
+    /// The name, id and address of a member, or else the start of the id. A name alone may fit
+    /// several members.
     fn label_of(&self, id: &str) -> String {
-        self.health.report.member(id).map_or_else(|| short(id), label)
+        self.health
+            .report
+            .member(id)
+            .map_or_else(|| short(id), label)
     }
 
     fn text(&self) -> String {
@@ -103,9 +125,18 @@ impl Status {
         for (member, progress) in &self.restarts {
             text += &line("restart", &format!("{} is {progress}", label(member)));
         }
-        // docker/upgrade looks for this line. The line `rollout` has only the first obstacle, which may be another one.
-        if let Some((id, shortfall)) = self.health.shortfalls.iter().max_by_key(|(_, found)| found.bytes) {
-            text += &line("memory", &format!("if {} leaves, {shortfall}", self.label_of(id)));
+        // docker/upgrade looks for this line. The line `rollout` has only the first obstacle, which
+        // may be another one.
+        if let Some((id, shortfall)) = self
+            .health
+            .shortfalls
+            .iter()
+            .max_by_key(|(_, found)| found.bytes)
+        {
+            text += &line(
+                "memory",
+                &format!("if {} leaves, {shortfall}", self.label_of(id)),
+            );
         }
         for note in &self.notes {
             text += &line("note", note);
@@ -130,16 +161,46 @@ impl Status {
             slots += &format!(", about {} left", duration(left_ms));
         }
         let version = number("cluster_table_version");
-        let mut text =
-            line("cluster", &format!("{} ({})", info.text("cluster_name"), info.text("cluster_id")));
+        let mut text = line(
+            "cluster",
+            &format!(
+                "{} ({})",
+                info.text("cluster_name"),
+                info.text("cluster_id")
+            ),
+        );
         text += &line("node", &format!("this node is {}", info.node_state()));
-        text += &line("table", &format!("version {version}, generation {}", number("cluster_generation")));
-        text += &line("leader", &format!("{leader}, term {}", number("cluster_term")));
-        text += &line("voters", &if voters.is_empty() { "none".to_owned() } else { voters.join(", ") });
+        text += &line(
+            "table",
+            &format!(
+                "version {version}, generation {}",
+                number("cluster_generation")
+            ),
+        );
+        text += &line(
+            "leader",
+            &format!("{leader}, term {}", number("cluster_term")),
+        );
+        text += &line(
+            "voters",
+            &if voters.is_empty() {
+                "none".to_owned()
+            } else {
+                voters.join(", ")
+            },
+        );
         text += &line("slots", &slots);
         if let wanted @ 1.. = number("cluster_replicas") {
-            let lacking = counted_with_verb(number("cluster_slots_under_replicated"), "slot", "has", "have");
-            text += &line("replicas", &format!("{wanted} of each slot, {lacking} fewer in sync"));
+            let lacking = counted_with_verb(
+                number("cluster_slots_under_replicated"),
+                "slot",
+                "has",
+                "have",
+            );
+            text += &line(
+                "replicas",
+                &format!("{wanted} of each slot, {lacking} fewer in sync"),
+            );
         }
         text
     }
@@ -160,7 +221,9 @@ impl Status {
         }
         let databases = Table::new(&overview.databases)
             .left("database", |database| database.db.to_string())
-            .left("node", |database| report::name_of(overview, database.owner).to_owned())
+            .left("node", |database| {
+                report::name_of(overview, database.owner).to_owned()
+            })
             .left("id", |database| short(id_of(overview, database.owner)));
         nodes.text() + "\n" + &databases.text()
     }
@@ -182,7 +245,8 @@ impl Status {
         }
         let mut restarts = Vec::new();
         for (member, progress) in &self.restarts {
-            restarts.push(json!({ "id": member.id, "address": member.address, "progress": progress }));
+            restarts
+                .push(json!({ "id": member.id, "address": member.address, "progress": progress }));
         }
         let mut shortfalls = Vec::new();
         for (id, shortfall) in &self.health.shortfalls {
@@ -195,7 +259,8 @@ impl Status {
     }
 }
 
-/// Asks the restarting members for their progress. A node sends no report for the overview while it loads its snapshot.
+/// Asks the restarting members for their progress. A node sends no report for the overview while it
+/// loads its snapshot.
 fn ask_restarting(target: &ServerTarget, health: &HealthReport) -> Vec<(NodeRow, String)> {
     let mut members = health.members.clone();
     members.retain(|member| member.condition == Condition::Restarting);
@@ -205,8 +270,9 @@ fn ask_restarting(target: &ServerTarget, health: &HealthReport) -> Vec<(NodeRow,
         ..NodeEntry::default()
     };
     let entries: Vec<NodeEntry> = members.iter().map(entry).collect();
-    let progress =
-        nodes::ask_each(target, &entries, ClusterInfo::query).into_iter().map(|answer| match answer {
+    let progress = nodes::ask_each(target, &entries, ClusterInfo::query)
+        .into_iter()
+        .map(|answer| match answer {
             Ok(info) => info.node_state(),
             Err(why) => format!("not reachable yet: {why:#}"),
         });
@@ -215,7 +281,8 @@ fn ask_restarting(target: &ServerTarget, health: &HealthReport) -> Vec<(NodeRow,
 
 /// The id of the node at a position of [`Overview::nodes`]; empty for none.
 fn id_of(overview: &Overview, node: Option<usize>) -> &str {
-    node.and_then(|at| overview.nodes.get(at)).map_or("", |node| &node.id)
+    node.and_then(|at| overview.nodes.get(at))
+        .map_or("", |node| &node.id)
 }
 
 /// Adds the overview's part to a JSON object. Databases and migrations name their nodes by id.
@@ -224,12 +291,14 @@ fn add_overview(object: &mut Value, overview: &Overview) {
     let mut databases = Vec::new();
     for database in &overview.databases {
         let target = id(database.target.or(database.owner));
-        databases.push(json!({ "database": database.db, "node": id(database.owner), "target": target }));
+        databases
+            .push(json!({ "database": database.db, "node": id(database.owner), "target": target }));
     }
     let mut migrations = Vec::new();
     for run in overview.slots.iter().filter(|run| run.target.is_some()) {
         let slots = format!("{}-{}", run.start, run.end);
-        migrations.push(json!({ "slots": slots, "source": id(run.owner), "target": id(run.target) }));
+        migrations
+            .push(json!({ "slots": slots, "source": id(run.owner), "target": id(run.target) }));
     }
     object["stop_obstacle"] = json!(overview.stop_obstacle);
     object["compression"] = json!(overview.compression);

@@ -1,7 +1,7 @@
 //! The question of `larder cluster wait`: whether the last step of an operator is complete.
 //!
-//! The overview cannot answer it, because it has the slot table and the forecast of one node only. The next step may
-//! be taken at any node, so each one is asked.
+//! The overview cannot answer it, because it has the slot table and the forecast of one node only.
+//! The next step may be taken at any node, so each one is asked.
 
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::nodes::{self, NodeEntry};
@@ -32,7 +32,12 @@ impl Round {
         let has_absent_nodes = listed.iter().any(|node| node.is_absent);
         listed.retain(|node| !node.is_absent);
         let answers = nodes::ask_each(target, &listed, ClusterInfo::query);
-        Ok(Self { own, health, present: listed.into_iter().zip(answers).collect(), has_absent_nodes })
+        Ok(Self {
+            own,
+            health,
+            present: listed.into_iter().zip(answers).collect(),
+            has_absent_nodes,
+        })
     }
 
     /// Number of nodes that are not absent.
@@ -40,16 +45,23 @@ impl Round {
         self.present.len()
     }
 
-    /// The first reason why fewer than `size` nodes serve, why the forecast of one of them has unfinished work, or
-    /// why the health status is not `ok` although all nodes are present.
+    /// The first reason why fewer than `size` nodes serve, why the forecast of one of them has
+    /// unfinished work, or why the health status is not `ok` although all nodes are present.
     pub(crate) fn first_problem(&self, size: usize) -> Option<String> {
         let own = &self.own;
         if own.text("cluster_state") != "ok" {
-            let why = [own.text("cluster_node_state"), own.text("cluster_node_state_reason")].join(" ");
+            let why = [
+                own.text("cluster_node_state"),
+                own.text("cluster_node_state_reason"),
+            ]
+            .join(" ");
             return Some(format!("the contacted node is not serving: {}", why.trim()));
         }
         if self.present_nodes() < size {
-            return Some(format!("{} of {size} nodes have joined", self.present_nodes()));
+            return Some(format!(
+                "{} of {size} nodes have joined",
+                self.present_nodes()
+            ));
         }
         let mut unfinished_work = "";
         for (NodeEntry { address, .. }, answer) in &self.present {
@@ -62,7 +74,9 @@ impl Round {
                 return Some(format!("{address} is not serving: its state is {state}"));
             }
             if info.text("cluster_table_version") != own.text("cluster_table_version") {
-                return Some(format!("{address} has a different version of the slot table"));
+                return Some(format!(
+                    "{address} has a different version of the slot table"
+                ));
             }
             // A later node that does not serve would explain the work, so it is named instead.
             if unfinished_work.is_empty() {
@@ -72,8 +86,10 @@ impl Round {
         if !unfinished_work.is_empty() {
             return Some(unfinished_work.to_owned());
         }
-        // A script may ask for the status next. With an absent node, the health status stays degraded until it is replaced.
-        (!self.health.is_ok_apart_from_zones() && !self.has_absent_nodes).then(|| self.health.reason.clone())
+        // A script may ask for the status next. With an absent node, the health status stays
+        // degraded until it is replaced.
+        (!self.health.is_ok_apart_from_zones() && !self.has_absent_nodes)
+            .then(|| self.health.reason.clone())
     }
 }
 
@@ -98,18 +114,41 @@ mod tests {
         assert_eq!(round.first_problem(1).as_deref(), Some("one is not heard"));
         round.health.status = HealthStatus::Ok;
         assert_eq!(round.first_problem(1), None);
-        assert!(round.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
-        round.present.push((NodeEntry::default(), Err(anyhow!("gone"))));
-        assert!(round.first_problem(2).is_some_and(|why| why.contains("gone")));
+        assert!(
+            round
+                .first_problem(2)
+                .is_some_and(|why| why.contains("1 of 2 nodes"))
+        );
+        round
+            .present
+            .push((NodeEntry::default(), Err(anyhow!("gone"))));
+        assert!(
+            round
+                .first_problem(2)
+                .is_some_and(|why| why.contains("gone"))
+        );
         round.present[1].1 = Ok(info("cluster_state:ok\r\ncluster_table_version:3\r\n"));
-        assert!(round.first_problem(2).is_some_and(|why| why.contains("a different version")));
+        assert!(
+            round
+                .first_problem(2)
+                .is_some_and(|why| why.contains("a different version"))
+        );
         round.present[1].1 = Ok(info(good));
         assert_eq!(round.first_problem(2), None);
         round.has_absent_nodes = true;
         round.health.status = HealthStatus::Degraded;
         assert_eq!(round.first_problem(2), None);
-        assert!(round.first_problem(3).is_some_and(|why| why.contains("2 of 3 nodes")));
-        round.present[1].1 = Ok(info(&format!("{good}cluster_unfinished_work:7 slots are misplaced\r\n")));
-        assert_eq!(round.first_problem(2).as_deref(), Some("7 slots are misplaced"));
+        assert!(
+            round
+                .first_problem(3)
+                .is_some_and(|why| why.contains("2 of 3 nodes"))
+        );
+        round.present[1].1 = Ok(info(&format!(
+            "{good}cluster_unfinished_work:7 slots are misplaced\r\n"
+        )));
+        assert_eq!(
+            round.first_problem(2).as_deref(),
+            Some("7 slots are misplaced")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The flags of `larder cli`, which are those of redis-cli. The comments on fields are the help texts.
+//! The flags of `larder cli`, which are those of redis-cli. The comments on fields are the help
+//! texts.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -14,14 +15,35 @@ use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
 
 /// The modes of redis-cli that this client lacks, each with its replacement.
 const MISSING_MODES: [(&[&str], &str); 8] = [
-    (&["--cluster"], "Larder places its slots; use `larder cluster status` and its siblings"),
-    (&["--keystats", "--keystats-samples"], "use --bigkeys and --memkeys"),
+    (
+        &["--cluster"],
+        "Larder places its slots; use `larder cluster status` and its siblings",
+    ),
+    (
+        &["--keystats", "--keystats-samples"],
+        "use --bigkeys and --memkeys",
+    ),
     (&["--latency-dist"], "use --latency-history"),
-    (&["--intrinsic-latency"], "use --latency, which includes the server"),
-    (&["--lru-test"], "`larder advise` predicts the hit ratio of your own traffic"),
-    (&["--replica", "--slave"], "use the command MONITOR to see the writes, or --rdb for a copy"),
-    (&["--ldb", "--ldb-sync-mode"], "Larder has no Lua debugger; use --eval, and redis.log in the script"),
-    (&["--vset-recall"], "Larder has no vector sets; use the client that comes with Redis"),
+    (
+        &["--intrinsic-latency"],
+        "use --latency, which includes the server",
+    ),
+    (
+        &["--lru-test"],
+        "`larder advise` predicts the hit ratio of your own traffic",
+    ),
+    (
+        &["--replica", "--slave"],
+        "use the command MONITOR to see the writes, or --rdb for a copy",
+    ),
+    (
+        &["--ldb", "--ldb-sync-mode"],
+        "Larder has no Lua debugger; use --eval, and redis.log in the script",
+    ),
+    (
+        &["--vset-recall"],
+        "Larder has no vector sets; use the client that comes with Redis",
+    ),
 ];
 
 /// The arguments of `larder cli`.
@@ -60,7 +82,11 @@ pub(crate) struct ConsoleArgs {
     #[arg(short = 'x')]
     pub(super) reads_last_argument: bool,
     /// Replace the argument TAG by the standard input
-    #[arg(short = 'X', value_name = "TAG", conflicts_with = "reads_last_argument")]
+    #[arg(
+        short = 'X',
+        value_name = "TAG",
+        conflicts_with = "reads_last_argument"
+    )]
     pub(super) input_tag: Option<OsString>,
     /// Read quotes and escapes in the arguments, as the prompt does
     #[arg(long)]
@@ -80,7 +106,8 @@ pub(crate) struct ConsoleArgs {
     /// Print version
     #[arg(short = 'v', short_alias = 'V', long)]
     pub version: bool,
-    /// A command with its arguments; without one, commands come from a prompt or from the standard input
+    /// A command with its arguments; without one, commands come from a prompt or from the standard
+    /// input
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     pub(super) command: Vec<OsString>,
     #[command(flatten)]
@@ -176,8 +203,8 @@ fn take_any_value(arg: Arg) -> Arg {
     arg.allow_hyphen_values(has_value)
 }
 
-/// Flags of redis-cli that change no result here. This client tries all addresses of a host, offers only strong ciphers
-/// and does not warn of passwords. The other flags belong to missing modes.
+/// Flags of redis-cli that change no result here. This client tries all addresses of a host, offers
+/// only strong ciphers and does not warn of passwords. The other flags belong to missing modes.
 fn flags_without_effect() -> Vec<Arg> {
     let hidden = |name: &'static str| Arg::new(name).hide(true);
     let switch = |name| hidden(name).action(clap::ArgAction::SetTrue);
@@ -197,18 +224,30 @@ fn flags_without_effect() -> Vec<Arg> {
     flags
 }
 
-/// The error for a call of `larder cli` that has the flag of a missing mode. `words` begin with the subcommand.
+/// The error for a call of `larder cli` that has the flag of a missing mode. `words` begin with the
+/// subcommand.
 pub(crate) fn missing_mode(words: &[OsString]) -> Option<anyhow::Error> {
     words.first().filter(|subcommand| *subcommand == "cli")?;
-    words.iter().filter_map(|word| word.to_str()).find_map(|word| {
-        let (_, replacement) = MISSING_MODES.iter().find(|(flags, _)| flags.contains(&word))?;
-        Some(anyhow!("{word}: this client lacks that mode of redis-cli; {replacement}"))
-    })
+    words
+        .iter()
+        .filter_map(|word| word.to_str())
+        .find_map(|word| {
+            let (_, replacement) = MISSING_MODES
+                .iter()
+                .find(|(flags, _)| flags.contains(&word))?;
+            Some(anyhow!(
+                "{word}: this client lacks that mode of redis-cli; {replacement}"
+            ))
+        })
 }
 
-/// Reads a number as redis-cli does: it ignores the rest of the text, and takes 0 if there is no number.
+/// Reads a number as redis-cli does: it ignores the rest of the text, and takes 0 if there is no
+/// number.
 fn leading_number<T: FromStr + Default>(text: &str) -> Result<T, Infallible> {
-    Ok((1..=text.len()).rev().find_map(|end| text.get(..end)?.trim().parse().ok()).unwrap_or_default())
+    Ok((1..=text.len())
+        .rev()
+        .find_map(|end| text.get(..end)?.trim().parse().ok())
+        .unwrap_or_default())
 }
 
 fn parse_interval(text: &str) -> Result<Duration, Infallible> {
@@ -216,21 +255,29 @@ fn parse_interval(text: &str) -> Result<Duration, Infallible> {
 }
 
 fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
-    let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let duration = text
+        .parse()
+        .ok()
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     duration.context("expected seconds, such as 0.5")
 }
 
-/// An unset variable of a script means database 0. A mistake does not, because the command may be FLUSHDB.
+/// An unset variable of a script means database 0. A mistake does not, because the command may be
+/// FLUSHDB.
 fn parse_database(text: &str) -> anyhow::Result<u64> {
     if text.is_empty() {
         Ok(0)
     } else {
-        text.trim().parse().ok().context("expected the number of a database")
+        text.trim()
+            .parse()
+            .ok()
+            .context("expected the number of a database")
     }
 }
 
 impl ConsoleArgs {
-    /// Sets the flags that `-u` stands for. As in redis-cli, the later one of a flag and the URL counts.
+    /// Sets the flags that `-u` stands for. As in redis-cli, the later one of a flag and the URL
+    /// counts.
     ///
     /// # Errors
     /// The URL is invalid.
@@ -240,7 +287,9 @@ impl ConsoleArgs {
                 *flag = part;
             }
         }
-        let Some(url) = self.url.take() else { return Ok(()) };
+        let Some(url) = self.url.take() else {
+            return Ok(());
+        };
         let url = ServerUrl::parse(&url).context("-u")?;
         let flags = &mut self.server;
         flags.tls |= url.uses_tls;

@@ -1,4 +1,5 @@
-//! `help` and the completion by Tab. Both come from this program's command table, so they need no server.
+//! `help` and the completion by Tab. Both come from this program's command table, so they need no
+//! server.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +21,12 @@ pub(super) fn is_help(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"help") || word == b"?"
 }
 
-/// The syntax and the summary of the command that `words` begin with, or of each of its subcommands. A word such as
-/// `@hash` stands for all commands of that group.
+/// The syntax and the summary of the command that `words` begin with, or of each of its
+/// subcommands. A word such as `@hash` stands for all commands of that group.
 pub(super) fn help(words: &[Vec<u8>]) -> String {
-    let Some(name) = words.first() else { return GENERAL_HELP.to_owned() };
+    let Some(name) = words.first() else {
+        return GENERAL_HELP.to_owned();
+    };
     let table = families::table();
     let commands: Vec<&Command> = match name.strip_prefix(b"@") {
         Some(group) => table
@@ -33,11 +36,15 @@ pub(super) fn help(words: &[Vec<u8>]) -> String {
         None => Vec::from_iter(find(name, words.get(1).map(Vec::as_slice))),
     };
     if commands.is_empty() {
-        return format!("There is no command '{}'. COMMAND LIST names all.\n", name.escape_ascii());
+        return format!(
+            "There is no command '{}'. COMMAND LIST names all.\n",
+            name.escape_ascii()
+        );
     }
     let mut text = String::new();
-    for described in
-        commands.into_iter().flat_map(|command| std::iter::once(command).chain(table.subcommands(command)))
+    for described in commands
+        .into_iter()
+        .flat_map(|command| std::iter::once(command).chain(table.subcommands(command)))
     {
         if let Some(syntax) = described.syntax() {
             text += &format!("{syntax}\n    {}\n", described.spec.summary);
@@ -50,17 +57,29 @@ pub(super) fn help(words: &[Vec<u8>]) -> String {
 fn find(name: &[u8], next_word: Option<&[u8]>) -> Option<&'static Command> {
     let table = families::table();
     let command = table.find(name)?;
-    Some(next_word.and_then(|word| table.find_subcommand(command, word)).unwrap_or(command))
+    Some(
+        next_word
+            .and_then(|word| table.find_subcommand(command, word))
+            .unwrap_or(command),
+    )
 }
 
 /// The keywords that may follow these words, in upper case: commands, subcommands or options.
 fn keywords_after(words: &[&str]) -> BTreeSet<String> {
     let table = families::table();
-    let name_of =
-        |command: &Command| command.full_name.rsplit('|').next().unwrap_or_default().to_ascii_uppercase();
+    let name_of = |command: &Command| {
+        command
+            .full_name
+            .rsplit('|')
+            .next()
+            .unwrap_or_default()
+            .to_ascii_uppercase()
+    };
     let asks_for_help = words.first().is_some_and(|word| is_help(word.as_bytes()));
     let words = &words[usize::from(asks_for_help)..];
-    let Some(name) = words.first() else { return table.commands().map(name_of).collect() };
+    let Some(name) = words.first() else {
+        return table.commands().map(name_of).collect();
+    };
     let mut keywords = BTreeSet::new();
     if let Some(command) = find(name.as_bytes(), words.get(1).map(|word| word.as_bytes())) {
         if words.len() == 1 {
@@ -99,7 +118,11 @@ impl Completer for Completion {
         let mut candidates = Vec::new();
         for keyword in keywords_after(&earlier) {
             if keyword.starts_with(&beginning) {
-                candidates.push(if typed == beginning { keyword } else { keyword.to_ascii_lowercase() });
+                candidates.push(if typed == beginning {
+                    keyword
+                } else {
+                    keyword.to_ascii_lowercase()
+                });
             }
         }
         Ok((start, candidates))

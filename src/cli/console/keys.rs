@@ -25,7 +25,8 @@ const TYPES: [(&str, &str, &str); 6] = [
 ];
 /// A search for big or hot keys pauses after this many SCANs.
 const SCANS_PER_PAUSE: u64 = 100;
-/// Most commands that are sent before their replies are read. These replies are so short that they fit into a socket.
+/// Most commands that are sent before their replies are read. These replies are so short that they
+/// fit into a socket.
 const PIPELINE_MAX: usize = 1000;
 const HOT_KEYS_MAX: usize = 16;
 
@@ -63,7 +64,9 @@ struct Progress {
 impl Progress {
     /// Prints the introduction.
     fn begin(connection: &mut ServerConnection, kind: &str) -> anyhow::Result<Self> {
-        let total = connection.call_text(&["DBSIZE"]).context("Couldn't determine DBSIZE")?;
+        let total = connection
+            .call_text(&["DBSIZE"])
+            .context("Couldn't determine DBSIZE")?;
         // A replica in a cluster would redirect the reads. Other servers refuse the command.
         let _ = connection.call_status(&["READONLY"]);
         let introduction = format!(
@@ -72,30 +75,48 @@ impl Progress {
              # per 100 SCAN commands (not usually needed).\n\n"
         );
         print(introduction.as_bytes())?;
-        Ok(Self { total_keys: total.parse().unwrap_or(0), sampled_keys: 0 })
+        Ok(Self {
+            total_keys: total.parse().unwrap_or(0),
+            sampled_keys: 0,
+        })
     }
 
     /// The start of a line about a find, such as `[07.50%]`.
     fn label(&self) -> String {
-        format!("[{:05.2}%]", 100.0 * ratio(self.sampled_keys, self.total_keys))
+        format!(
+            "[{:05.2}%]",
+            100.0 * ratio(self.sampled_keys, self.total_keys)
+        )
     }
 
     fn summary_heading(&self) -> String {
-        format!("\n-------- summary -------\n\nSampled {} keys in the keyspace!\n", self.sampled_keys)
+        format!(
+            "\n-------- summary -------\n\nSampled {} keys in the keyspace!\n",
+            self.sampled_keys
+        )
     }
 }
 
 fn ratio(part: u64, whole: u64) -> f64 {
-    if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
+    if whole == 0 {
+        0.0
+    } else {
+        part as f64 / whole as f64
+    }
 }
 
 /// The number in a reply; `None` for other replies.
 fn number(reply: &[u8]) -> Option<u64> {
-    parse_i64(reply.strip_prefix(b":")?.trim_ascii_end())?.try_into().ok()
+    parse_i64(reply.strip_prefix(b":")?.trim_ascii_end())?
+        .try_into()
+        .ok()
 }
 
 /// Sends the commands together, and returns their replies.
-fn call_all(connection: &mut ServerConnection, commands: &[Vec<&[u8]>]) -> anyhow::Result<Vec<Vec<u8>>> {
+fn call_all(
+    connection: &mut ServerConnection,
+    commands: &[Vec<&[u8]>],
+) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut replies = Vec::new();
     for part in commands.chunks(PIPELINE_MAX) {
         connection.send_commands(part)?;
@@ -130,9 +151,14 @@ impl Scan {
                 bail!("SCAN error: {text}");
             }
             let parts = split_elements(&reply).unwrap_or_default();
-            let [next, keys] = parts[..] else { bail!("unexpected reply to SCAN") };
-            let keys: Vec<&[u8]> =
-                split_elements(keys).unwrap_or_default().into_iter().map(contents).collect();
+            let [next, keys] = parts[..] else {
+                bail!("unexpected reply to SCAN")
+            };
+            let keys: Vec<&[u8]> = split_elements(keys)
+                .unwrap_or_default()
+                .into_iter()
+                .map(contents)
+                .collect();
             visit(connection, &keys)?;
             cursor = contents(next).to_vec();
             if cursor == b"0" {
@@ -163,7 +189,11 @@ impl Scan {
     }
 
     /// Prints the biggest key and the totals of each type.
-    pub(crate) fn biggest_keys(&self, options: &SessionOptions, measure: Measure) -> anyhow::Result<()> {
+    pub(crate) fn biggest_keys(
+        &self,
+        options: &SessionOptions,
+        measure: Measure,
+    ) -> anyhow::Result<()> {
         let mut connection = options.connect_for_mode()?;
         let mut progress = Progress::begin(&mut connection, "biggest")?;
         let mut totals: [TypeTotals; TYPES.len()] = Default::default();
@@ -180,8 +210,10 @@ impl Scan {
                     total.biggest_size = size;
                     total.biggest = quoted(name);
                     let unit = measure.unit(kind);
-                    let find =
-                        format!("{:<6} found so far {} with {size} {unit}", TYPES[kind].0, total.biggest);
+                    let find = format!(
+                        "{:<6} found so far {} with {size} {unit}",
+                        TYPES[kind].0, total.biggest
+                    );
                     print(format!("{label} Biggest {find}\n").as_bytes())?;
                 }
             }
@@ -189,20 +221,37 @@ impl Scan {
         })?;
         let mut biggest_lines = String::new();
         let mut total_lines = String::new();
-        for (kind, TypeTotals { keys, size, biggest_size, biggest }) in totals.into_iter().enumerate() {
+        for (
+            kind,
+            TypeTotals {
+                keys,
+                size,
+                biggest_size,
+                biggest,
+            },
+        ) in totals.into_iter().enumerate()
+        {
             let name = TYPES[kind].0;
             let unit = measure.unit(kind);
             if biggest_size > 0 {
-                biggest_lines += &format!("Biggest {name:>6} found {biggest} has {biggest_size} {unit}\n");
+                biggest_lines +=
+                    &format!("Biggest {name:>6} found {biggest} has {biggest_size} {unit}\n");
             }
             let share = 100.0 * ratio(keys, progress.sampled_keys);
             let mean = ratio(size, keys);
-            total_lines +=
-                &format!("{keys} {name}s with {size} {unit} ({share:05.2}% of keys, avg size {mean:.2})\n");
+            total_lines += &format!(
+                "{keys} {name}s with {size} {unit} ({share:05.2}% of keys, avg size {mean:.2})\n"
+            );
         }
         let mean = ratio(name_bytes, progress.sampled_keys);
         let names = format!("Total key length in bytes is {name_bytes} (avg len {mean:.2})");
-        print(format!("{}{names}\n\n{biggest_lines}\n{total_lines}", progress.summary_heading()).as_bytes())
+        print(
+            format!(
+                "{}{names}\n\n{biggest_lines}\n{total_lines}",
+                progress.summary_heading()
+            )
+            .as_bytes(),
+        )
     }
 
     /// Prints the keys with the highest counters of an LFU policy.
@@ -213,8 +262,10 @@ impl Scan {
         let mut hottest: Vec<(u64, String)> = Vec::new();
         self.run(&mut connection, SCANS_PER_PAUSE, |connection, keys| {
             let label = progress.label();
-            let commands: Vec<Vec<&[u8]>> =
-                keys.iter().map(|key| vec![&b"OBJECT"[..], b"FREQ", *key]).collect();
+            let commands: Vec<Vec<&[u8]>> = keys
+                .iter()
+                .map(|key| vec![&b"OBJECT"[..], b"FREQ", *key])
+                .collect();
             for (key, reply) in keys.iter().zip(call_all(connection, &commands)?) {
                 if let Some(text) = error_text(&reply) {
                     bail!("Error: {text}");
@@ -224,7 +275,10 @@ impl Scan {
                 let rank = hottest.partition_point(|(known, _)| *known >= counter);
                 if counter > 0 && rank < HOT_KEYS_MAX {
                     let key = quoted(key);
-                    print(format!("{label} Hot key {key} found so far with counter {counter}\n").as_bytes())?;
+                    print(
+                        format!("{label} Hot key {key} found so far with counter {counter}\n")
+                            .as_bytes(),
+                    )?;
                     hottest.insert(rank, (counter, key));
                     hottest.truncate(HOT_KEYS_MAX);
                 }
@@ -248,10 +302,15 @@ struct SizedKey<'a> {
 
 impl Measure {
     fn unit(self, kind: usize) -> &'static str {
-        if matches!(self, Self::Elements) { TYPES[kind].2 } else { "bytes" }
+        if matches!(self, Self::Elements) {
+            TYPES[kind].2
+        } else {
+            "bytes"
+        }
     }
 
-    /// Asks for the types and the sizes of keys. It leaves out those that are gone, and those of a Redis module.
+    /// Asks for the types and the sizes of keys. It leaves out those that are gone, and those of a
+    /// Redis module.
     fn sizes<'a>(
         self,
         connection: &mut ServerConnection,
@@ -263,11 +322,19 @@ impl Measure {
             if let Some(text) = error_text(&reply) {
                 bail!("TYPE returned an error: {text}");
             }
-            let kind = TYPES.iter().position(|(known, ..)| known.as_bytes() == contents(&reply));
-            sized.extend(kind.map(|kind| SizedKey { name, kind, size: 0 }));
+            let kind = TYPES
+                .iter()
+                .position(|(known, ..)| known.as_bytes() == contents(&reply));
+            sized.extend(kind.map(|kind| SizedKey {
+                name,
+                kind,
+                size: 0,
+            }));
         }
         let samples = match self {
-            Self::Memory { samples: Some(samples) } => vec!["SAMPLES".to_owned(), samples.to_string()],
+            Self::Memory {
+                samples: Some(samples),
+            } => vec!["SAMPLES".to_owned(), samples.to_string()],
             _ => Vec::new(),
         };
         let mut commands: Vec<Vec<&[u8]>> = Vec::new();
@@ -282,7 +349,10 @@ impl Measure {
         for (key, reply) in sized.iter_mut().zip(call_all(connection, &commands)?) {
             key.size = number(&reply).unwrap_or(0);
             if let Some(text) = error_text(&reply) {
-                complain(&format!("Warning: the size of {} is unknown: {text}", quoted(key.name)));
+                complain(&format!(
+                    "Warning: the size of {} is unknown: {text}",
+                    quoted(key.name)
+                ));
             }
         }
         Ok(sized)

@@ -45,7 +45,8 @@ use larder_base::version;
 
 /// Longest value that `-x` or `--eval` reads: the default of `proto-max-bulk-len`.
 const INPUT_BYTES_MAX: u64 = 512 << 20;
-/// Keys for each SCAN. With pauses, it is the small number of redis-cli, so that they spare the server as much.
+/// Keys for each SCAN. With pauses, it is the small number of redis-cli, so that they spare the
+/// server as much.
 const SCAN_COUNT: i64 = 1000;
 const PAUSED_SCAN_COUNT: i64 = 10;
 
@@ -54,13 +55,14 @@ const PAUSED_SCAN_COUNT: i64 = 10;
 pub(crate) enum Manner {
     /// A refused login or an error reply ends it with the exit code 1.
     Larder,
-    /// As in redis-cli, they do not. Health checks rely on that, for example with a password that the server does not
-    /// have. The text is the name.
+    /// As in redis-cli, they do not. Health checks rely on that, for example with a password that
+    /// the server does not have. The text is the name.
     RedisCli(&'static str),
 }
 
 impl Manner {
-    /// The line of `--version`. Scripts take the second word for a version of Redis, so it is `redis-version`.
+    /// The line of `--version`. Scripts take the second word for a version of Redis, so it is
+    /// `redis-version`.
     ///
     /// # Errors
     /// The configuration cannot be read.
@@ -102,15 +104,23 @@ impl Console {
             };
         }
         let (mut target, _) = match defaults.target(&args.server) {
-            // redis-cli knows none of the server's variables, so a mistake in them must not stop it.
+            // redis-cli knows none of the server's variables, so a mistake in them must not stop
+            // it.
             Err(_) if manner != Manner::Larder => {
                 let password = defaults.password.clone();
-                Defaults { environment: Default::default(), password }.target(&args.server)?
+                Defaults {
+                    environment: Default::default(),
+                    password,
+                }
+                .target(&args.server)?
             }
             found => found?,
         };
         // As in redis-cli, 0 sets no limit of its own.
-        target.timeout = args.timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(target.timeout);
+        target.timeout = args
+            .timeout
+            .filter(|timeout| !timeout.is_zero())
+            .unwrap_or(target.timeout);
         let printer = printer(&args.output);
         let is_json = matches!(printer.style, Style::Json | Style::QuotedJson);
         let options = SessionOptions {
@@ -122,13 +132,16 @@ impl Console {
             follows_redirects: args.follows_redirects,
             manner,
             fails_on_error: args.fails_on_error || manner == Manner::Larder,
-            prints_tables: printer.style == Style::Typed && !args.output.no_raw && manner == Manner::Larder,
+            prints_tables: printer.style == Style::Typed
+                && !args.output.no_raw
+                && manner == Manner::Larder,
             printer,
         };
         Ok(Self { options, args })
     }
 
-    /// Runs the mode, the command or the prompt. Returns the exit code; the error is one line for the user.
+    /// Runs the mode, the command or the prompt. Returns the exit code; the error is one line for
+    /// the user.
     pub(crate) fn run(self) -> anyhow::Result<u8> {
         let Self { mut options, args } = self;
         let manner = options.manner;
@@ -157,12 +170,21 @@ fn printer(flags: &OutputFlags) -> Printer {
         (flags.quoted_json, Style::QuotedJson),
         (flags.no_raw || is_terminal, Style::Typed),
     ];
-    let delimiter = |flag: &Option<OsString>| flag.clone().map_or_else(|| b"\n".to_vec(), OsString::into_vec);
+    let delimiter = |flag: &Option<OsString>| {
+        flag.clone()
+            .map_or_else(|| b"\n".to_vec(), OsString::into_vec)
+    };
     Printer {
-        style: styles.into_iter().find(|(is_chosen, _)| *is_chosen).map_or(Style::Raw, |(_, style)| style),
+        style: styles
+            .into_iter()
+            .find(|(is_chosen, _)| *is_chosen)
+            .map_or(Style::Raw, |(_, style)| style),
         element_delimiter: delimiter(&flags.element_delimiter),
         reply_delimiter: delimiter(&flags.reply_delimiter),
-        shows_pushes: flags.show_pushes.as_ref().map_or(is_terminal, |answer| answer.starts_with(['y', 'Y'])),
+        shows_pushes: flags
+            .show_pushes
+            .as_ref()
+            .map_or(is_terminal, |answer| answer.starts_with(['y', 'Y'])),
         escapes_controls: is_terminal && !flags.raw,
     }
 }
@@ -171,10 +193,17 @@ fn printer(flags: &OutputFlags) -> Printer {
 fn run(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
     let modes = &args.modes;
     let interval = args.interval.filter(|interval| !interval.is_zero());
-    let pattern = modes.pattern.clone().map_or_else(|| b"*".to_vec(), OsString::into_vec);
+    let pattern = modes
+        .pattern
+        .clone()
+        .map_or_else(|| b"*".to_vec(), OsString::into_vec);
     let scan = Scan {
         pattern: modes.quoted_pattern.as_ref().map_or(Ok(pattern), unquote)?,
-        count: modes.count.unwrap_or(if interval.is_some() { PAUSED_SCAN_COUNT } else { SCAN_COUNT }),
+        count: modes.count.unwrap_or(if interval.is_some() {
+            PAUSED_SCAN_COUNT
+        } else {
+            SCAN_COUNT
+        }),
         pause: interval.unwrap_or_default(),
     };
     let options = &session.options;
@@ -190,7 +219,12 @@ fn run(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
     } else if modes.bigkeys {
         scan.biggest_keys(options, Measure::Elements)
     } else if modes.memkeys || modes.memkeys_samples.is_some() {
-        scan.biggest_keys(options, Measure::Memory { samples: modes.memkeys_samples })
+        scan.biggest_keys(
+            options,
+            Measure::Memory {
+                samples: modes.memkeys_samples,
+            },
+        )
     } else if modes.hotkeys {
         scan.hot_keys(options)
     } else if modes.stat {
@@ -223,19 +257,34 @@ fn run_command(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> 
 
 /// The command of the arguments, with the script or the value that the flags add.
 fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
-    let mut words: Vec<Vec<u8>> = args.command.iter().cloned().map(OsString::into_vec).collect();
+    let mut words: Vec<Vec<u8>> = args
+        .command
+        .iter()
+        .cloned()
+        .map(OsString::into_vec)
+        .collect();
     if let Some(path) = &args.eval {
         // The file may be a pipe, such as /dev/stdin.
         let script = File::open(path).and_then(read_value);
         let script = script.with_context(|| format!("Can't open file '{}'", path.display()))?;
-        let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
+        let keys = words
+            .iter()
+            .position(|word| word == b",")
+            .unwrap_or(words.len());
         let arguments = words.get(keys + 1..).unwrap_or_default();
-        return Ok(
-            [&[b"EVAL".to_vec(), script, keys.to_string().into_bytes()], &words[..keys], arguments].concat()
-        );
+        return Ok([
+            &[b"EVAL".to_vec(), script, keys.to_string().into_bytes()],
+            &words[..keys],
+            arguments,
+        ]
+        .concat());
     }
     if args.quoted_input {
-        words = args.command.iter().map(unquote).collect::<anyhow::Result<_>>()?;
+        words = args
+            .command
+            .iter()
+            .map(unquote)
+            .collect::<anyhow::Result<_>>()?;
     }
     let input = || read_value(io::stdin()).context("cannot read the standard input");
     if args.reads_last_argument {
@@ -251,7 +300,9 @@ fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
 fn read_value(source: impl Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     if source.take(INPUT_BYTES_MAX + 1).read_to_end(&mut value)? as u64 > INPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("longer than {INPUT_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!(
+            "longer than {INPUT_BYTES_MAX} bytes"
+        )));
     }
     Ok(value)
 }

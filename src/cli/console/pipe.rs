@@ -21,12 +21,16 @@ const CHUNKS_MAX: usize = 16;
 /// Pause when neither the input nor the socket is ready.
 const IDLE_PAUSE: Duration = Duration::from_micros(500);
 
-/// Returns the number of errors. After the end of the input, a silence of `timeout` counts as one, unless that is zero.
+/// Returns the number of errors. After the end of the input, a silence of `timeout` counts as one,
+/// unless that is zero.
 pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result<u64> {
     let mut connection = options.connect_for_mode()?.into_duplex()?;
     let mark = format!("{:020}", Rng::from_entropy().next_u64());
     // The line feed ends an inline command that has none.
-    let chunks = read_input(format!("\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{mark}\r\n", mark.len()))?;
+    let chunks = read_input(format!(
+        "\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{mark}\r\n",
+        mark.len()
+    ))?;
     let mut chunk = Vec::new();
     let mut sent = 0;
     let mut is_all_sent = false;
@@ -50,7 +54,8 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
         }
         let written = connection.send_some(&chunk[sent..]);
         let replies_before = replies;
-        // A failed write is reported after the replies, because the last one may say why the server has closed.
+        // A failed write is reported after the replies, because the last one may say why the server
+        // has closed.
         while !has_last_reply && let Some(reply) = connection.arrived_reply()? {
             has_last_reply = contents(reply) == mark.as_bytes();
             replies += u64::from(!has_last_reply);
@@ -67,7 +72,10 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
             && !timeout.is_zero()
             && Duration::from_nanos(system_boot_ns() - active_ns) > timeout
         {
-            complain(&format!("No replies for {} seconds: exiting.", timeout.as_secs()));
+            complain(&format!(
+                "No replies for {} seconds: exiting.",
+                timeout.as_secs()
+            ));
             errors += 1;
             break;
         } else {
@@ -81,18 +89,23 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
     Ok(errors)
 }
 
-/// Reads the standard input, and then `end`. It has its own thread, so that replies are read while the input stalls.
+/// Reads the standard input, and then `end`. It has its own thread, so that replies are read while
+/// the input stalls.
 fn read_input(end: String) -> io::Result<Receiver<io::Result<Vec<u8>>>> {
     let (sender, receiver) = mpsc::sync_channel(CHUNKS_MAX);
-    thread::Builder::new().name("larder-input".to_owned()).spawn(move || {
-        let mut input = io::stdin().chain(end.as_bytes());
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            let chunk = input.read(&mut buffer).map(|length| buffer[..length].to_vec());
-            if chunk.as_ref().is_ok_and(Vec::is_empty) || sender.send(chunk).is_err() {
-                return;
+    thread::Builder::new()
+        .name("larder-input".to_owned())
+        .spawn(move || {
+            let mut input = io::stdin().chain(end.as_bytes());
+            let mut buffer = vec![0; CHUNK_BYTES];
+            loop {
+                let chunk = input
+                    .read(&mut buffer)
+                    .map(|length| buffer[..length].to_vec());
+                if chunk.as_ref().is_ok_and(Vec::is_empty) || sender.send(chunk).is_err() {
+                    return;
+                }
             }
-        }
-    })?;
+        })?;
     Ok(receiver)
 }

@@ -1,4 +1,5 @@
-//! The reply to PREFIX STATS as a table, for a terminal. As a list, each prefix would fill a screen.
+//! The reply to PREFIX STATS as a table, for a terminal. As a list, each prefix would fill a
+//! screen.
 
 use ratatui::crossterm::terminal;
 
@@ -22,18 +23,25 @@ const NUMBERS: [&str; 10] = [
 ];
 /// The field that gets a column only if compression saves memory.
 const RATIO: &str = "compression_ratio";
-const NOTE: &str = "Some numbers are estimates. `larder cli --no-raw` prints all fields, and says which.\n";
+const NOTE: &str =
+    "Some numbers are estimates. `larder cli --no-raw` prints all fields, and says which.\n";
 
 /// The names and the encoded values of one prefix, in turns.
 type Row<'a> = Vec<&'a [u8]>;
 
-/// The table for a reply to the command `words`. `None` for other commands, for an error, and if there are no rows.
+/// The table for a reply to the command `words`. `None` for other commands, for an error, and if
+/// there are no rows.
 pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
-    let [command, subcommand, ..] = words else { return None };
+    let [command, subcommand, ..] = words else {
+        return None;
+    };
     if !command.eq_ignore_ascii_case(b"prefix") || !subcommand.eq_ignore_ascii_case(b"stats") {
         return None;
     }
-    let rows: Vec<Row<'_>> = split_elements(reply)?.into_iter().map(split_elements).collect::<Option<_>>()?;
+    let rows: Vec<Row<'_>> = split_elements(reply)?
+        .into_iter()
+        .map(split_elements)
+        .collect::<Option<_>>()?;
     if rows.is_empty() {
         return None;
     }
@@ -48,16 +56,26 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
             value.parse().map_or(value, format)
         });
     }
-    if rows.iter().any(|row| text(row, RATIO).parse().is_ok_and(|ratio: f64| ratio > 1.0)) {
+    if rows
+        .iter()
+        .any(|row| text(row, RATIO).parse().is_ok_and(|ratio: f64| ratio > 1.0))
+    {
         table = table.right(RATIO, |row| text(row, RATIO));
     }
     let width = terminal::size().map_or(usize::MAX, |(columns, _)| columns.into());
-    let lines: String = table.lines(width).iter().map(|line| format!("{}\n", line.trim_end())).collect();
+    let lines: String = table
+        .lines(width)
+        .iter()
+        .map(|line| format!("{}\n", line.trim_end()))
+        .collect();
     Some(lines + NOTE)
 }
 
 /// The value of a field; empty if it is null or absent.
 fn text(row: &Row<'_>, field: &str) -> String {
-    let pair = row.chunks_exact(2).find(|pair| contents(pair[0]) == field.as_bytes());
-    pair.map(|pair| printable(contents(pair[1]))).unwrap_or_default()
+    let pair = row
+        .chunks_exact(2)
+        .find(|pair| contents(pair[0]) == field.as_bytes());
+    pair.map(|pair| printable(contents(pair[1])))
+        .unwrap_or_default()
 }

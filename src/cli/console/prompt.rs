@@ -35,13 +35,19 @@ pub(super) fn run(session: &mut Session) -> anyhow::Result<()> {
     let is_terminal = io::stdin().is_terminal();
     // redis-cli ignores `-e` for the lines of its input.
     session.options.fails_on_error = !is_terminal && session.options.manner == Manner::Larder;
-    if is_terminal { converse(session) } else { run_script(session) }
+    if is_terminal {
+        converse(session)
+    } else {
+        run_script(session)
+    }
 }
 
 /// Runs a line. Returns whether further ones may follow.
 fn run_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
     let words = split(line).map_err(|_| InvalidLine("Invalid argument(s)"))?;
-    let Some((first, arguments)) = words.split_first() else { return Ok(true) };
+    let Some((first, arguments)) = words.split_first() else {
+        return Ok(true);
+    };
     match (&first.to_ascii_lowercase()[..], arguments) {
         (b"quit" | b"exit", _) => return Ok(false),
         (b"clear", []) => print_raw(CLEAR_SCREEN)?,
@@ -49,14 +55,19 @@ fn run_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
         (b":set", _) => {}
         (b"connect", [host, port]) => {
             let port = parse_i64(port).and_then(|port| port.try_into().ok());
-            session.connect_to(&String::from_utf8_lossy(host), port.ok_or(InvalidLine("Invalid port"))?)?;
+            session.connect_to(
+                &String::from_utf8_lossy(host),
+                port.ok_or(InvalidLine("Invalid port"))?,
+            )?;
         }
         _ if is_help(first) => print(help(arguments).as_bytes())?,
         (_, []) => session.run(&words)?,
         // A number before a command repeats it.
         _ => match parse_i64(first) {
             None => session.run(&words)?,
-            Some(..=0) => bail!(InvalidLine("Invalid redis-cli repeat command option value.")),
+            Some(..=0) => bail!(InvalidLine(
+                "Invalid redis-cli repeat command option value."
+            )),
             Some(count) => {
                 for _ in 0..count {
                     session.run(arguments)?;
@@ -83,7 +94,9 @@ fn try_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
 
 /// The history stays in memory, because commands may have passwords.
 fn converse(session: &mut Session) -> anyhow::Result<()> {
-    let config = Config::builder().completion_type(CompletionType::List).build();
+    let config = Config::builder()
+        .completion_type(CompletionType::List)
+        .build();
     let mut editor: Editor<Completion, DefaultHistory> =
         Editor::with_config(config).context("cannot use the terminal")?;
     editor.set_helper(Some(Completion));
@@ -100,13 +113,21 @@ fn converse(session: &mut Session) -> anyhow::Result<()> {
     }
 }
 
-/// `larder cli` stops at a line that is no command, at a lost connection and at an error reply. redis-cli goes on.
+/// `larder cli` stops at a line that is no command, at a lost connection and at an error reply.
+/// redis-cli goes on.
 fn run_script(session: &mut Session) -> anyhow::Result<()> {
     let mut input = io::stdin().lock();
-    let run = if session.options.manner == Manner::Larder { run_line } else { try_line };
+    let run = if session.options.manner == Manner::Larder {
+        run_line
+    } else {
+        try_line
+    };
     for number in 1u64.. {
         let mut line = Vec::new();
-        let read = input.by_ref().take(INPUT_BYTES_MAX).read_until(b'\n', &mut line);
+        let read = input
+            .by_ref()
+            .take(INPUT_BYTES_MAX)
+            .read_until(b'\n', &mut line);
         match read.context("cannot read the standard input")? as u64 {
             0 => break,
             INPUT_BYTES_MAX => bail!("line {number}: longer than {INPUT_BYTES_MAX} bytes"),
@@ -147,5 +168,7 @@ fn read_password(end: u8) -> anyhow::Result<String> {
             byte => password.push(byte),
         }
     }
-    String::from_utf8(password).ok().context("--askpass: the password is not valid UTF-8")
+    String::from_utf8(password)
+        .ok()
+        .context("--askpass: the password is not valid UTF-8")
 }

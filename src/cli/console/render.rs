@@ -1,4 +1,5 @@
-//! Replies of RESP2 and RESP3 as text, exactly as redis-cli prints them, because scripts parse that.
+//! Replies of RESP2 and RESP3 as text, exactly as redis-cli prints them, because scripts parse
+//! that.
 //!
 //! All functions take a complete reply whose nesting is bounded.
 
@@ -50,18 +51,27 @@ pub(super) struct Printer {
 impl Printer {
     /// Prints a text that is made of replies.
     pub(crate) fn print(&self, text: &[u8]) -> anyhow::Result<()> {
-        if self.escapes_controls { print(text) } else { print_raw(text) }
+        if self.escapes_controls {
+            print(text)
+        } else {
+            print_raw(text)
+        }
     }
 
     /// Prints a reply to the command `words`.
     pub(crate) fn reply(&self, reply: &[u8], words: &[Vec<u8>]) -> anyhow::Result<()> {
         let is_meant = |names: &&[&str]| {
             names.len() <= words.len()
-                && names.iter().zip(words).all(|(name, word)| word.eq_ignore_ascii_case(name.as_bytes()))
+                && names
+                    .iter()
+                    .zip(words)
+                    .all(|(name, word)| word.eq_ignore_ascii_case(name.as_bytes()))
         };
         let mut text = Vec::new();
         match self.style {
-            _ if TEXT_COMMANDS.iter().any(is_meant) => raw(reply, &self.element_delimiter, &mut text),
+            _ if TEXT_COMMANDS.iter().any(is_meant) => {
+                raw(reply, &self.element_delimiter, &mut text)
+            }
             Style::Typed => typed(reply, 0, &mut text),
             Style::Raw => {
                 raw(reply, &self.element_delimiter, &mut text);
@@ -89,7 +99,10 @@ impl Printer {
             && contents(kind) == b"invalidate"
             && let Some(keys) = split_elements(keys)
         {
-            let keys: Vec<Vec<u8>> = keys.iter().map(|key| [b"'", contents(key), b"'"].concat()).collect();
+            let keys: Vec<Vec<u8>> = keys
+                .iter()
+                .map(|key| [b"'", contents(key), b"'"].concat())
+                .collect();
             return self.print(&[b"-> invalidate: ", &keys.join(&b", "[..])[..], b"\n"].concat());
         }
         self.reply(message, &[])
@@ -115,7 +128,9 @@ pub(super) fn contents(reply: &[u8]) -> &[u8] {
     let behind_header = memchr::memchr(b'\n', line).map_or(&[][..], |end| &line[end + 1..]);
     match reply[0] {
         b'$' | b'!' => behind_header,
-        b'=' => behind_header.get(VERBATIM_FORMAT_BYTES..).unwrap_or_default(),
+        b'=' => behind_header
+            .get(VERBATIM_FORMAT_BYTES..)
+            .unwrap_or_default(),
         _ if is_null(reply) => &[],
         _ => line,
     }
@@ -123,12 +138,20 @@ pub(super) fn contents(reply: &[u8]) -> &[u8] {
 
 /// The text for a boolean of RESP3.
 fn boolean(reply: &[u8]) -> &'static [u8] {
-    if contents(reply) == b"t" { b"(true)" } else { b"(false)" }
+    if contents(reply) == b"t" {
+        b"(true)"
+    } else {
+        b"(false)"
+    }
 }
 
 fn raw(reply: &[u8], delimiter: &[u8], text: &mut Vec<u8>) {
     let Some(elements) = split_elements(reply) else {
-        text.extend_from_slice(if reply[0] == b'#' { boolean(reply) } else { contents(reply) });
+        text.extend_from_slice(if reply[0] == b'#' {
+            boolean(reply)
+        } else {
+            contents(reply)
+        });
         if is_error(reply) {
             text.push(b'\n');
         }
@@ -147,7 +170,11 @@ fn raw(reply: &[u8], delimiter: &[u8], text: &mut Vec<u8>) {
 fn literal(reply: &[u8]) -> Option<&[u8]> {
     match reply[0] {
         b':' | b',' | b'(' => Some(contents(reply)),
-        b'#' => Some(if contents(reply) == b"t" { b"true" } else { b"false" }),
+        b'#' => Some(if contents(reply) == b"t" {
+            b"true"
+        } else {
+            b"false"
+        }),
         _ => None,
     }
 }
@@ -172,7 +199,8 @@ fn csv(reply: &[u8], text: &mut Vec<u8>) {
     }
 }
 
-/// As in redis-cli, some replies give no valid JSON: errors, infinite numbers, and strings that are not UTF-8.
+/// As in redis-cli, some replies give no valid JSON: errors, infinite numbers, and strings that are
+/// not UTF-8.
 fn json(reply: &[u8], style: Style, text: &mut Vec<u8>) {
     if let Some(elements) = split_elements(reply) {
         let is_map = reply[0] == b'%';
@@ -197,7 +225,9 @@ fn json(reply: &[u8], style: Style, text: &mut Vec<u8>) {
             text.extend_from_slice(b"error:");
         }
         match style {
-            Style::QuotedJson => text.extend(quoted(contents(reply)).replace('\\', "\\\\").into_bytes()),
+            Style::QuotedJson => {
+                text.extend(quoted(contents(reply)).replace('\\', "\\\\").into_bytes())
+            }
             _ => json_string(contents(reply), text),
         }
     }

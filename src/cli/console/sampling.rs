@@ -22,10 +22,14 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Moves to the start of the line in a terminal, and erases the line.
 const ERASE_LINE: &str = "\x1b[0G\x1b[2K";
 
-/// Returns the reply to a command. Both modes are used to watch a restart, so it connects again until it has one.
+/// Returns the reply to a command. Both modes are used to watch a restart, so it connects again
+/// until it has one.
 fn ask(connection: &mut ServerConnection, options: &SessionOptions, command: &str) -> Vec<u8> {
     loop {
-        if let Ok(reply) = connection.send_command(&[command]).and_then(|()| connection.encoded_reply()) {
+        if let Ok(reply) = connection
+            .send_command(&[command])
+            .and_then(|()| connection.encoded_reply())
+        {
             return reply.to_vec();
         }
         thread::sleep(RECONNECT_PAUSE);
@@ -46,10 +50,14 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
             bail!("ERROR: {text}");
         }
         let info = fields_of(&String::from_utf8_lossy(contents(&reply)));
-        let number = |field: &str| info.get(field).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
+        let number = |field: &str| {
+            info.get(field)
+                .and_then(|value| value.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
         let databases = info.iter().filter(|(field, _)| field.starts_with("db"));
-        let counts =
-            databases.filter_map(|(_, value)| value.strip_prefix("keys=")?.split(',').next()?.parse().ok());
+        let counts = databases
+            .filter_map(|(_, value)| value.strip_prefix("keys=")?.split(',').next()?.parse().ok());
         let keys = counts.fold(0, u64::saturating_add);
         let requests = number("total_commands_processed");
         let growth = requests.saturating_sub(last_requests.replace(requests).unwrap_or(requests));
@@ -61,7 +69,11 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
         };
         let text = format!(
             "{}{keys:<11}{:<8} {:<8}{:<8}{:<19} {:<12}{child}\n",
-            if line.is_multiple_of(LINES_PER_HEADING) { STAT_HEADING } else { "" },
+            if line.is_multiple_of(LINES_PER_HEADING) {
+                STAT_HEADING
+            } else {
+                ""
+            },
             human_memory(number("used_memory")),
             number("connected_clients"),
             number("blocked_clients"),
@@ -85,27 +97,41 @@ struct Latencies {
 
 impl Latencies {
     fn add(&mut self, ms: u64) {
-        self.min = if self.count == 0 { ms } else { self.min.min(ms) };
+        self.min = if self.count == 0 {
+            ms
+        } else {
+            self.min.min(ms)
+        };
         self.max = self.max.max(ms);
         self.sum += ms;
         self.count += 1;
     }
 
     fn text(&self, style: Style) -> String {
-        let Self { min, max, sum, count } = *self;
+        let Self {
+            min,
+            max,
+            sum,
+            count,
+        } = *self;
         let mean = sum as f64 / count as f64;
         match style {
-            Style::Typed => format!("{ERASE_LINE}min: {min}, max: {max}, avg: {mean:.2} ({count} samples)"),
+            Style::Typed => {
+                format!("{ERASE_LINE}min: {min}, max: {max}, avg: {mean:.2} ({count} samples)")
+            }
             Style::Raw => format!("{min} {max} {mean:.2} {count}\n"),
             Style::Csv => format!("{min},{max},{mean:.2},{count}\n"),
             Style::Json | Style::QuotedJson => {
-                format!("{{\"min\": {min}, \"max\": {max}, \"avg\": {mean:.2}, \"count\": {count}}}\n")
+                format!(
+                    "{{\"min\": {min}, \"max\": {max}, \"avg\": {mean:.2}, \"count\": {count}}}\n"
+                )
             }
         }
     }
 }
 
-/// Measures PING. A script gets one line after the interval; a terminal and a history get each sample, without an end.
+/// Measures PING. A script gets one line after the interval; a terminal and a history get each
+/// sample, without an end.
 pub(super) fn latency(
     options: &SessionOptions,
     interval: Option<Duration>,
@@ -113,7 +139,11 @@ pub(super) fn latency(
 ) -> anyhow::Result<()> {
     let mut connection = options.connect_for_mode()?;
     let style = options.printer.style;
-    let interval = interval.unwrap_or(if has_history { DEFAULT_HISTORY_INTERVAL } else { DEFAULT_INTERVAL });
+    let interval = interval.unwrap_or(if has_history {
+        DEFAULT_HISTORY_INTERVAL
+    } else {
+        DEFAULT_INTERVAL
+    });
     let mut latencies = Latencies::default();
     let mut start_ns = system_boot_ns();
     loop {

@@ -1,4 +1,5 @@
-//! The connection of `larder cli`. A new connection gets the login, the protocol and the database of the last one.
+//! The connection of `larder cli`. A new connection gets the login, the protocol and the database
+//! of the last one.
 
 use std::io;
 use std::slice;
@@ -15,17 +16,20 @@ use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
 use larder_client::topology::Topology;
 
-/// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is a year.
+/// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is
+/// a year.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// After SHUTDOWN, the server is checked this often, for about a minute.
 const SHUTDOWN_POLL: Duration = Duration::from_millis(50);
 const SHUTDOWN_POLLS_MAX: usize = 1200;
 /// Most redirects of one command. Nodes that disagree would send it in a circle.
 const REDIRECTS_MAX: usize = 16;
-/// The arguments of `HELLO 3 AUTH user password`. No other command that changes the session has more.
+/// The arguments of `HELLO 3 AUTH user password`. No other command that changes the session has
+/// more.
 const HELLO_WORDS: usize = 4;
 
-/// The server cannot be reached. The text is that of redis-cli, because scripts that wait for a server look for it.
+/// The server cannot be reached. The text is that of redis-cli, because scripts that wait for a
+/// server look for it.
 #[derive(Debug, thiserror::Error)]
 #[error("Could not connect to Redis at {address}: {reason}")]
 pub(super) struct Unreachable {
@@ -37,7 +41,8 @@ pub(super) struct Unreachable {
 #[derive(Debug)]
 pub(super) struct SessionOptions {
     pub target: ServerTarget,
-    /// The password for another server that the user names. It is never that of the local server's configuration.
+    /// The password for another server that the user names. It is never that of the local server's
+    /// configuration.
     pub given_password: Option<String>,
     pub database: u64,
     /// For CLIENT SETNAME.
@@ -66,10 +71,17 @@ pub(super) struct Session {
 impl Session {
     /// A session that connects at its first command.
     pub(crate) fn new(options: SessionOptions) -> Self {
-        Self { options, has_failed: false, connection: None, lacks_database: false, is_in_transaction: false }
+        Self {
+            options,
+            has_failed: false,
+            connection: None,
+            lacks_database: false,
+            is_in_transaction: false,
+        }
     }
 
-    /// Connects, unless there is a connection. The error is one line for the user, as for all methods.
+    /// Connects, unless there is a connection. The error is one line for the user, as for all
+    /// methods.
     pub(crate) fn connect(&mut self) -> anyhow::Result<()> {
         self.with_connection(|_, _| Ok(()))
     }
@@ -77,7 +89,10 @@ impl Session {
     /// Leaves the server for another one.
     pub(crate) fn connect_to(&mut self, host: &str, port: u16) -> anyhow::Result<()> {
         let password = self.options.given_password.clone();
-        self.options.target = ServerTarget { password, ..self.options.target.at(host, port) };
+        self.options.target = ServerTarget {
+            password,
+            ..self.options.target.at(host, port)
+        };
         self.connection = None;
         self.is_in_transaction = false;
         self.connect()
@@ -89,14 +104,17 @@ impl Session {
             return "not connected> ".to_owned();
         }
         let database = Some(self.options.database).filter(|number| *number != 0);
-        let database = database.map(|number| format!("[{number}]")).unwrap_or_default();
+        let database = database
+            .map(|number| format!("[{number}]"))
+            .unwrap_or_default();
         let transaction = if self.is_in_transaction { "(TX)" } else { "" };
         // After a redirect, the host is a text of the server.
         let address = escape_controls(self.options.target.endpoint.to_string().as_bytes());
         format!("{address}{database}{transaction}> ")
     }
 
-    /// Waits until the server takes no clients. It closes the connection earlier, and a cluster node first hands its slots over.
+    /// Waits until the server takes no clients. It closes the connection earlier, and a cluster
+    /// node first hands its slots over.
     fn await_shutdown(&self) -> anyhow::Result<()> {
         for _ in 0..SHUTDOWN_POLLS_MAX {
             if self.options.connect_for_commands().is_err() {
@@ -104,10 +122,13 @@ impl Session {
             }
             std::thread::sleep(SHUTDOWN_POLL);
         }
-        bail!("the server still takes clients a minute after SHUTDOWN; see its log for the progress")
+        bail!(
+            "the server still takes clients a minute after SHUTDOWN; see its log for the progress"
+        )
     }
 
-    /// Sends a command, and prints its reply. After SUBSCRIBE or MONITOR, it prints messages until the connection ends.
+    /// Sends a command, and prints its reply. After SUBSCRIBE or MONITOR, it prints messages until
+    /// the connection ends.
     pub(crate) fn run(&mut self, words: &[Vec<u8>]) -> anyhow::Result<()> {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
         self.connect()?;
@@ -147,7 +168,9 @@ impl Session {
             _ => 0,
         };
         for _ in 0..further_replies {
-            self.with_connection(|connection, printer| printer.reply(connection.encoded_reply()?, words))?;
+            self.with_connection(|connection, printer| {
+                printer.reply(connection.encoded_reply()?, words)
+            })?;
         }
         Ok(())
     }
@@ -168,7 +191,10 @@ impl Session {
                 }
             })?;
             // The rest of a transaction must not run outside of it, on a new connection.
-            if !self.options.follows_redirects || self.is_in_transaction || !self.follow(&reply, name)? {
+            if !self.options.follows_redirects
+                || self.is_in_transaction
+                || !self.follow(&reply, name)?
+            {
                 return Ok(reply);
             }
         }
@@ -182,13 +208,20 @@ impl Session {
     fn follow(&mut self, reply: &[u8], name: &str) -> anyhow::Result<bool> {
         let text = render::error_text(reply).unwrap_or_default();
         let words: Vec<&str> = text.split(' ').collect();
-        let [kind @ ("MOVED" | "ASK"), slot, address] = words[..] else { return Ok(false) };
-        let Some((host, Ok(port))) = address.rsplit_once(':').map(|(host, port)| (host, port.parse())) else {
+        let [kind @ ("MOVED" | "ASK"), slot, address] = words[..] else {
+            return Ok(false);
+        };
+        let Some((host, Ok(port))) = address
+            .rsplit_once(':')
+            .map(|(host, port)| (host, port.parse()))
+        else {
             return Ok(false);
         };
         let next = self.options.target.at(host, port);
-        // A script can make up any error, and so could have the password sent to a host of its author.
-        if (name.starts_with("eval") || name.starts_with("fcall")) && next.auth_command().is_some() {
+        // A script can make up any error, and so could have the password sent to a host of its
+        // author.
+        if (name.starts_with("eval") || name.starts_with("fcall")) && next.auth_command().is_some()
+        {
             let topology = Topology::discover(slice::from_ref(&self.options.target));
             if !topology.is_ok_and(|topology| topology.primaries.contains(&next)) {
                 complain(&format!(
@@ -264,8 +297,8 @@ impl Session {
 }
 
 impl SessionOptions {
-    /// A connection for a mode such as `--scan`. As in redis-cli, a refused login ends a mode under each name. The modes
-    /// print no replies, so they use RESP2.
+    /// A connection for a mode such as `--scan`. As in redis-cli, a refused login ends a mode under
+    /// each name. The modes print no replies, so they use RESP2.
     pub(crate) fn connect_for_mode(&self) -> anyhow::Result<ServerConnection> {
         Ok(self.connect(true, false)?.0)
     }
@@ -274,15 +307,22 @@ impl SessionOptions {
         self.connect(self.manner == Manner::Larder, self.uses_resp3)
     }
 
-    /// Connects and prepares the connection. Unless it `is_strict`, a step that the server refuses is only reported.
-    /// Also returns whether the database is selected.
-    fn connect(&self, is_strict: bool, uses_resp3: bool) -> anyhow::Result<(ServerConnection, bool)> {
+    /// Connects and prepares the connection. Unless it `is_strict`, a step that the server refuses
+    /// is only reported. Also returns whether the database is selected.
+    fn connect(
+        &self,
+        is_strict: bool,
+        uses_resp3: bool,
+    ) -> anyhow::Result<(ServerConnection, bool)> {
         let opened = ServerConnection::open_without_login(&self.target);
         let mut connection = opened.map_err(|error| self.connection_error(error))?;
         let mut step = |label: &str, words: &[&str]| {
             connection.send_command(words)?;
-            let Some(why) = render::error_text(connection.encoded_reply()?) else { return Ok(true) };
-            // redis-cli would run a command for another database in database 0. Without a login, no command runs.
+            let Some(why) = render::error_text(connection.encoded_reply()?) else {
+                return Ok(true);
+            };
+            // redis-cli would run a command for another database in database 0. Without a login, no
+            // command runs.
             if is_strict || words[0] == "SELECT" && !why.starts_with("NOAUTH") {
                 bail!("{label} failed: {why}");
             }
@@ -293,7 +333,8 @@ impl SessionOptions {
             step("AUTH", &words)?;
         }
         let number = self.database.to_string();
-        let has_database = self.database == 0 || step(&format!("SELECT {number}"), &["SELECT", &number])?;
+        let has_database =
+            self.database == 0 || step(&format!("SELECT {number}"), &["SELECT", &number])?;
         if uses_resp3 {
             step("HELLO 3", &["HELLO", "3"])?;
         }
@@ -309,8 +350,18 @@ impl SessionOptions {
         if self.manner == Manner::Larder {
             return error;
         }
-        let Some(cause) = error.downcast_ref::<io::Error>().map(io::Error::to_string) else { return error };
-        let reason = cause.split(" (os error").next().unwrap_or_default().to_owned();
-        Unreachable { address: self.target.endpoint.to_string(), reason }.into()
+        let Some(cause) = error.downcast_ref::<io::Error>().map(io::Error::to_string) else {
+            return error;
+        };
+        let reason = cause
+            .split(" (os error")
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        Unreachable {
+            address: self.target.endpoint.to_string(),
+            reason,
+        }
+        .into()
     }
 }

@@ -1,4 +1,5 @@
-//! `--rdb` and `--functions-rdb`: the snapshot that one server sends to a replica. `larder export` covers a cluster.
+//! `--rdb` and `--functions-rdb`: the snapshot that one server sends to a replica. `larder export`
+//! covers a cluster.
 
 use std::fs;
 use std::io::{self, Write};
@@ -27,7 +28,11 @@ pub(super) enum Contents {
 }
 
 /// Writes a snapshot to `path`. A transfer that fails leaves an earlier file there as it is.
-pub(super) fn fetch(options: &SessionOptions, path: &Path, contents: Contents) -> anyhow::Result<()> {
+pub(super) fn fetch(
+    options: &SessionOptions,
+    path: &Path,
+    contents: Contents,
+) -> anyhow::Result<()> {
     let unwritable = || format!("Error opening '{}'", path.display());
     let bytes = if path == Path::new("-") {
         transfer(options, contents, &mut io::stdout())?
@@ -41,15 +46,22 @@ pub(super) fn fetch(options: &SessionOptions, path: &Path, contents: Contents) -
     } else {
         let mut file = ReplacingFile::create(path, SavePace::Full).with_context(unwritable)?;
         let bytes = transfer(options, contents, &mut file)?;
-        file.commit().with_context(|| format!("cannot write {}", path.display()))?;
+        file.commit()
+            .with_context(|| format!("cannot write {}", path.display()))?;
         bytes
     };
-    complain(&format!("Transfer finished with success after {bytes} bytes"));
+    complain(&format!(
+        "Transfer finished with success after {bytes} bytes"
+    ));
     Ok(())
 }
 
 /// Returns the number of bytes written.
-fn transfer(options: &SessionOptions, contents: Contents, sink: &mut impl Write) -> anyhow::Result<u64> {
+fn transfer(
+    options: &SessionOptions,
+    contents: Contents,
+    sink: &mut impl Write,
+) -> anyhow::Result<u64> {
     let mut connection = options.connect_for_mode()?;
     // An old server does not know the option, and sends the length first.
     let _ = connection.call_status(&["REPLCONF", "capa", "eof"]);
@@ -66,7 +78,8 @@ fn transfer(options: &SessionOptions, contents: Contents, sink: &mut impl Write)
 }
 
 fn copy_functions(link: &mut ReplicationLink<'_>, sink: &mut impl Write) -> anyhow::Result<u64> {
-    let mut writer = SnapshotWriter::begin(sink, RdbVersion::Redis70, Rng::from_entropy().next_u64())?;
+    let mut writer =
+        SnapshotWriter::begin(sink, RdbVersion::Redis70, Rng::from_entropy().next_u64())?;
     link.read_snapshot(|batch| {
         for (_, item) in batch.items().flatten() {
             if let Item::Function(source) = item {

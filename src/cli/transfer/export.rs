@@ -1,11 +1,11 @@
 //! `larder export`: merges the snapshots of all primaries into one RDB file.
 //!
-//! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken from the first node
-//! that has it. Further rounds fetch the slots that no node had, or whose node has left since the round began.
-//! Each used database of a cluster is one more slot.
+//! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken
+//! from the first node that has it. Further rounds fetch the slots that no node had, or whose node
+//! has left since the round began. Each used database of a cluster is one more slot.
 //!
-//! The file has the RDB version that all servers read, if it can. At the first hash with field TTLs, the export starts
-//! again in the version of the server that `--for` names.
+//! The file has the RDB version that all servers read, if it can. At the first hash with field
+//! TTLs, the export starts again in the version of the server that `--for` names.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -70,12 +70,17 @@ struct Export<'a> {
     records: RecordBuffer,
     /// Slots that the file has.
     slots: SlotSet,
-    /// Whether the function libraries were written already. The export copies those of the first node.
+    /// Whether the function libraries were written already. The export copies those of the first
+    /// node.
     has_functions: bool,
     report: Report<'a>,
 }
 
-pub(super) fn run(server: &ServerTarget, args: &ExportArgs, report: Report<'_>) -> anyhow::Result<String> {
+pub(super) fn run(
+    server: &ServerTarget,
+    args: &ExportArgs,
+    report: Report<'_>,
+) -> anyhow::Result<String> {
     require_larder(server)?;
     write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
         let needs: NeedsVersion = error.downcast()?;
@@ -93,8 +98,8 @@ fn write_file(
     let path = args.file.display();
     let unwritable = || format!("cannot write {path}");
     let file = ReplacingFile::create(&args.file, SavePace::Full).with_context(unwritable)?;
-    let writer =
-        SnapshotWriter::begin(file, version, Rng::from_entropy().next_u64()).with_context(unwritable)?;
+    let writer = SnapshotWriter::begin(file, version, Rng::from_entropy().next_u64())
+        .with_context(unwritable)?;
     let mut export = Export {
         version,
         reader: args.reader,
@@ -113,14 +118,18 @@ fn write_file(
             wanted.insert(*slot);
         }
         let missing = wanted.without(&export.slots);
-        let owners: HashSet<usize> =
-            missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();
+        let owners: HashSet<usize> = missing
+            .iter()
+            .map(|slot| topology.owners[usize::from(slot.number())])
+            .collect();
         for owner in owners {
             let node = &topology.primaries[owner];
             match ReplicationLink::open(node, None, &never) {
                 Ok(link) => export.add_node(node, link)?,
                 Err(error) if round == ROUNDS_MAX => return Err(error),
-                Err(error) => (export.report)(&format!("{error:#}; its slots wait for the next round")),
+                Err(error) => {
+                    (export.report)(&format!("{error:#}; its slots wait for the next round"))
+                }
             }
         }
         seeds.truncate(1);
@@ -142,14 +151,25 @@ fn write_file(
         version.has_field_ttls() || field_ttl_keys.is_empty(),
         "{field_ttl_keys}, which Redis and Valkey store differently: add `--for redis` or `--for valkey`"
     );
-    let (file, bytes) = export.writer.finish(&mut export.records).with_context(unwritable)?;
+    let (file, bytes) = export
+        .writer
+        .finish(&mut export.records)
+        .with_context(unwritable)?;
     file.commit().with_context(unwritable)?;
     let keys = counted(export.records.keys, "key");
-    Ok(format!("exported {keys} ({}) to {path}, for {}\n", human_memory(bytes), version.readers()))
+    Ok(format!(
+        "exported {keys} ({}) to {path}, for {}\n",
+        human_memory(bytes),
+        version.readers()
+    ))
 }
 
 impl Export<'_> {
-    fn add_node(&mut self, node: &ServerTarget, mut link: ReplicationLink<'_>) -> anyhow::Result<()> {
+    fn add_node(
+        &mut self,
+        node: &ServerTarget,
+        mut link: ReplicationLink<'_>,
+    ) -> anyhow::Result<()> {
         let clock = Clock::system();
         let mut added = SlotSet::default();
         let mut timer = ProgressTimer::new(clock.wall_ms());
@@ -173,11 +193,17 @@ impl Export<'_> {
                 written.context("cannot write the file")?;
             }
             if timer.has_elapsed(clock.wall_ms()) {
-                (self.report)(&format!("{}: {} so far", node.endpoint, counted(self.records.keys, "key")));
+                (self.report)(&format!(
+                    "{}: {} so far",
+                    node.endpoint,
+                    counted(self.records.keys, "key")
+                ));
             }
             Ok(())
         });
-        copied.and_then(|copied| copied).with_context(|| node.endpoint.to_string())?;
+        copied
+            .and_then(|copied| copied)
+            .with_context(|| node.endpoint.to_string())?;
         self.slots = self.slots.union(&added);
         Ok(())
     }
@@ -185,7 +211,9 @@ impl Export<'_> {
     fn add_key(&mut self, db: u64, key: &KeyRecord<'_>) -> anyhow::Result<()> {
         self.records.select(db as usize);
         if !kind::has_field_ttls(key.kind) {
-            self.records.push(key.meta, &key.name, |out| out.extend([key.kind].iter().chain(key.body)));
+            self.records.push(key.meta, &key.name, |out| {
+                out.extend([key.kind].iter().chain(key.body))
+            });
             return Ok(());
         }
         // Without `--for`, the export goes on, so that its refusal counts all such keys.
@@ -197,7 +225,9 @@ impl Export<'_> {
         }
         let hash = rdb::decode_body(key.kind, key.body, &Thresholds::default());
         let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;
-        self.records.push(key.meta, &key.name, |out| rdb::encode(hash.as_ref(), self.version.dialect(), out));
+        self.records.push(key.meta, &key.name, |out| {
+            rdb::encode(hash.as_ref(), self.version.dialect(), out)
+        });
         Ok(())
     }
 }

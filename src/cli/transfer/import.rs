@@ -1,6 +1,8 @@
-//! `larder import`: copies a file, or follows each primary of a running source on a thread of its own.
+//! `larder import`: copies a file, or follows each primary of a running source on a thread of its
+//! own.
 //!
-//! The cut-over pauses the writes of the source, waits until the target has all of them, and compares the keys.
+//! The cut-over pauses the writes of the source, waits until the target has all of them, and
+//! compares the keys.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read};
@@ -42,28 +44,45 @@ const RENEWALS_PER_PAUSE: u32 = 4;
 /// The exit code of an import that has ended, but has left out keys.
 const SKIPPED_EXIT_CODE: u8 = 2;
 
-/// The result of an import that has ended: its first line, the keys that it has left out, and `next`.
+/// The result of an import that has ended: its first line, the keys that it has left out, and
+/// `next`.
 fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
     if skipped.total() == 0 {
-        return Output { text: format!("{first_line}\n{next}"), exit_code: 0 };
+        return Output {
+            text: format!("{first_line}\n{next}"),
+            exit_code: 0,
+        };
     }
-    Output { text: format!("{first_line}\nskipped keys: {skipped}\n{next}"), exit_code: SKIPPED_EXIT_CODE }
+    Output {
+        text: format!("{first_line}\nskipped keys: {skipped}\n{next}"),
+        exit_code: SKIPPED_EXIT_CODE,
+    }
 }
 
-/// Fails unless the target is a Larder that is not among the sources. Both have the same default port, and an import into
-/// its own source would overwrite new values with old ones.
+/// Fails unless the target is a Larder that is not among the sources. Both have the same default
+/// port, and an import into its own source would overwrite new values with old ones.
 fn check_target(server: &ServerTarget, sources: &[Source]) -> anyhow::Result<()> {
     for primary in Topology::discover(std::slice::from_ref(server))?.primaries {
         require_larder(&primary)?;
         let info = ServerConnection::open(&primary)?.call_fields(&["INFO", "server"])?;
-        if sources.iter().any(|source| source.run_id.as_ref() == info.get("run_id")) {
-            bail!("{} is also the source; name the target with --host and --port", primary.endpoint);
+        if sources
+            .iter()
+            .any(|source| source.run_id.as_ref() == info.get("run_id"))
+        {
+            bail!(
+                "{} is also the source; name the target with --host and --port",
+                primary.endpoint
+            );
         }
     }
     Ok(())
 }
 
-pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
+pub(super) fn from_file(
+    path: &Path,
+    server: &ServerTarget,
+    report: Report<'_>,
+) -> anyhow::Result<Output> {
     let unreadable = || format!("cannot read {}", path.display());
     let open = || {
         let file = File::open(path).with_context(unreadable)?;
@@ -88,13 +107,22 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
     while let Some(batch) = reader.next_batch().with_context(unreadable)? {
-        keys += copier.copy_batch(&expand_batch(batch, &mut dictionaries).with_context(unreadable)?)?;
+        keys +=
+            copier.copy_batch(&expand_batch(batch, &mut dictionaries).with_context(unreadable)?)?;
         if timer.has_elapsed(clock.wall_ms()) {
-            report(&format!("{} %: {}", reader.position() * 100 / total_bytes, counted(keys, "key")));
+            report(&format!(
+                "{} %: {}",
+                reader.position() * 100 / total_bytes,
+                counted(keys, "key")
+            ));
         }
     }
     copier.check_evictions()?;
-    Ok(output(&format!("imported {}", counted(keys, "key")), copier.skipped(), ""))
+    Ok(output(
+        &format!("imported {}", counted(keys, "key")),
+        copier.skipped(),
+        "",
+    ))
 }
 
 /// The copier of a source whose stream has ended; `None` if it was cancelled.
@@ -103,7 +131,9 @@ type Copied = anyhow::Result<Option<Copier<NetworkTarget>>>;
 /// The results of all threads, or the first error.
 fn join_all<T>(threads: Vec<ScopedJoinHandle<'_, anyhow::Result<T>>>) -> anyhow::Result<Vec<T>> {
     let join = |thread: ScopedJoinHandle<'_, _>| {
-        thread.join().unwrap_or_else(|_| Err(anyhow!("the import has crashed")))
+        thread
+            .join()
+            .unwrap_or_else(|_| Err(anyhow!("the import has crashed")))
     };
     let results: Vec<anyhow::Result<T>> = threads.into_iter().map(join).collect();
     results.into_iter().collect()
@@ -111,7 +141,10 @@ fn join_all<T>(threads: Vec<ScopedJoinHandle<'_, anyhow::Result<T>>>) -> anyhow:
 
 /// Fails if a primary that answers has seen slots move.
 fn check_known_slot_owners(sources: &[Source]) -> anyhow::Result<()> {
-    sources.iter().filter_map(|source| source.check_slot_owners().ok()).collect()
+    sources
+        .iter()
+        .filter_map(|source| source.check_slot_owners().ok())
+        .collect()
 }
 
 impl LiveImport {
@@ -120,14 +153,15 @@ impl LiveImport {
         check_target(server, &sources).context("cannot use the target")?;
         // A missing permission must show now, not after hours of copying.
         self.pause(&sources, 0)?;
-        self.copy_and_compare(&sources, server, report).or_else(|reason| {
-            // The source stays in use.
-            for source in &sources {
-                source.resume();
-            }
-            // A change of the cluster explains the errors that follow from it.
-            check_known_slot_owners(&sources).and(Err(reason))
-        })
+        self.copy_and_compare(&sources, server, report)
+            .or_else(|reason| {
+                // The source stays in use.
+                for source in &sources {
+                    source.resume();
+                }
+                // A change of the cluster explains the errors that follow from it.
+                check_known_slot_owners(&sources).and(Err(reason))
+            })
     }
 
     /// Pauses the writes of all sources for this time, unless the user has stopped the writers.
@@ -163,13 +197,19 @@ impl LiveImport {
                 .map(|source| scope.spawn(move || self.copy(source, server, is_only, report)))
                 .collect();
             let (_running, end) = sync_channel(0);
-            let snapshots = self.wait_for_cut_over(sources, &threads, report).and_then(|()| {
-                report("cutting over");
-                self.pause(sources, self.pause_seconds)?;
-                scope.spawn(move || self.keep_paused(sources, &end));
-                sources.iter().map(Source::end_stream).collect::<anyhow::Result<Vec<_>>>()
-            });
-            // The threads follow their streams until these end, so the join below would wait for ever.
+            let snapshots = self
+                .wait_for_cut_over(sources, &threads, report)
+                .and_then(|()| {
+                    report("cutting over");
+                    self.pause(sources, self.pause_seconds)?;
+                    scope.spawn(move || self.keep_paused(sources, &end));
+                    sources
+                        .iter()
+                        .map(Source::end_stream)
+                        .collect::<anyhow::Result<Vec<_>>>()
+                });
+            // The threads follow their streams until these end, so the join below would wait for
+            // ever.
             if snapshots.is_err() {
                 for source in sources {
                     source.progress.is_cancelled.store(true, Ordering::Release);
@@ -180,9 +220,9 @@ impl LiveImport {
             let mut threads = Vec::new();
             for ((source, snapshot), mut copier) in sources.iter().zip(snapshots?).zip(copiers) {
                 skipped.merge(copier.skipped());
-                threads.push(
-                    scope.spawn(move || verify::compare(source, snapshot, &mut copier, self.compare_seconds)),
-                );
+                threads.push(scope.spawn(move || {
+                    verify::compare(source, snapshot, &mut copier, self.compare_seconds)
+                }));
             }
             let compared = join_all(threads)?;
             for source in sources {
@@ -193,7 +233,13 @@ impl LiveImport {
         })
     }
 
-    fn copy(&self, source: &Source, server: &ServerTarget, is_only: bool, report: Report<'_>) -> Copied {
+    fn copy(
+        &self,
+        source: &Source,
+        server: &ServerTarget,
+        is_only: bool,
+        report: Report<'_>,
+    ) -> Copied {
         let report = |line: &str| report(&format!("{}: {line}", source.server.endpoint));
         let options = FollowOptions {
             source: &|| Ok(source.server.clone()),
@@ -210,7 +256,8 @@ impl LiveImport {
         }
     }
 
-    /// Prints the progress until it is time for the cut-over. Fails if a thread ends before, or slots move.
+    /// Prints the progress until it is time for the cut-over. Fails if a thread ends before, or
+    /// slots move.
     fn wait_for_cut_over(
         &self,
         sources: &[Source],
@@ -223,14 +270,19 @@ impl LiveImport {
         let mut is_wanted = self.cuts_over;
         while !threads.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(POLL);
-            is_wanted |= enter.as_ref().is_some_and(|enter: &Receiver<()>| enter.try_recv().is_ok());
+            is_wanted |= enter
+                .as_ref()
+                .is_some_and(|enter: &Receiver<()>| enter.try_recv().is_ok());
             let is_time = timer.has_elapsed(clock.wall_ms());
             if !is_time && !is_wanted {
                 continue;
             }
             let is_streaming = sources.iter().all(Source::is_streaming);
-            let lag_bytes: Option<u64> =
-                if is_streaming { sources.iter().map(Source::lag_bytes).sum() } else { None };
+            let lag_bytes: Option<u64> = if is_streaming {
+                sources.iter().map(Source::lag_bytes).sum()
+            } else {
+                None
+            };
             if is_time {
                 check_known_slot_owners(sources)?;
                 let (keys, commands) = totals(sources);
@@ -251,7 +303,9 @@ impl LiveImport {
                     return Ok(());
                 }
                 enter.get_or_insert_with(|| {
-                    report("the target follows the source; press Enter to cut over, or Ctrl-C to stop");
+                    report(
+                        "the target follows the source; press Enter to cut over, or Ctrl-C to stop",
+                    );
                     first_line()
                 });
             }
@@ -276,15 +330,26 @@ impl LiveImport {
                 "The source accepts writes again in {seconds} s: switch the clients to the target now."
             ),
         };
-        let copied = format!("{} and {}", counted(keys, "key"), counted(commands, "command"));
-        output(&format!("imported {copied}; {check}"), skipped, &(next + "\n"))
+        let copied = format!(
+            "{} and {}",
+            counted(keys, "key"),
+            counted(commands, "command")
+        );
+        output(
+            &format!("imported {copied}; {check}"),
+            skipped,
+            &(next + "\n"),
+        )
     }
 }
 
 /// The keys and commands that were copied.
 fn totals(sources: &[Source]) -> (u64, u64) {
     let counts = sources.iter().map(|source| {
-        (source.progress.keys.load(Ordering::Relaxed), source.progress.commands.load(Ordering::Relaxed))
+        (
+            source.progress.keys.load(Ordering::Relaxed),
+            source.progress.commands.load(Ordering::Relaxed),
+        )
     });
     counts.fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1))
 }

@@ -1,4 +1,5 @@
-//! The subcommands that move keys between programs. They print their progress on the standard error.
+//! The subcommands that move keys between programs. They print their progress on the standard
+//! error.
 //!
 //! - `import`: `larder import`, from a running Redis or from a file
 //! - `estimate`: `larder estimate`, the memory that an import would take
@@ -57,11 +58,12 @@ pub(crate) struct LiveImport {
 /// The arguments of `larder import`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster; rediss:// for TLS.
-    /// A final /N copies only database N, into database 0
+    /// An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster;
+    /// rediss:// for TLS. A final /N copies only database N, into database 0
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<String>,
-    /// Certificate of the CA of a rediss:// source; "" for those of the system [default: tls-ca-cert-file]
+    /// Certificate of the CA of a rediss:// source; "" for those of the system
+    /// [default: tls-ca-cert-file]
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<String>,
     /// Cut over as soon as the target has caught up, without waiting for Enter
@@ -78,13 +80,16 @@ pub(crate) struct ImportArgs {
 }
 
 impl Transfer {
-    /// The import that the arguments describe. The `tls-` parameters of `config` apply to a source with TLS.
+    /// The import that the arguments describe. The `tls-` parameters of `config` apply to a source
+    /// with TLS.
     ///
     /// # Errors
     /// A source is invalid.
     pub(crate) fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
         let (seeds, only_db) =
-            match Origin::parse(&args.sources, args.source_cacert.as_ref(), config).context("import")? {
+            match Origin::parse(&args.sources, args.source_cacert.as_ref(), config)
+                .context("import")?
+            {
                 Origin::File(path) => return Ok(Self::ImportFile(path)),
                 Origin::Servers { seeds, only_db } => (seeds, only_db),
             };
@@ -97,12 +102,16 @@ impl Transfer {
         }))
     }
 
-    /// Runs the subcommand on a server, or on the cluster of this node. An import that has skipped keys has the exit code 2.
+    /// Runs the subcommand on a server, or on the cluster of this node. An import that has skipped
+    /// keys has the exit code 2.
     ///
     /// # Errors
     /// One line for the user.
     pub(crate) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
-        let server = &ServerTarget { timeout: STEP_TIMEOUT, ..server.clone() };
+        let server = &ServerTarget {
+            timeout: STEP_TIMEOUT,
+            ..server.clone()
+        };
         match self {
             Self::ImportFile(path) => import::from_file(path, server, report),
             Self::ImportLive(import) => import.run(server, report),

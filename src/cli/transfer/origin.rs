@@ -23,7 +23,8 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// The `tls-` parameters of `config` apply to a server with TLS, with `cacert` in place of its CA.
+    /// The `tls-` parameters of `config` apply to a server with TLS, with `cacert` in place of its
+    /// CA.
     ///
     /// # Errors
     /// A source is invalid. The text does not repeat it.

@@ -1,7 +1,8 @@
-//! A primary that `larder import` follows: the permissions of its user, its pause, and its view of the cluster.
+//! A primary that `larder import` follows: the permissions of its user, its pause, and its view of
+//! the cluster.
 //!
-//! An import follows the primaries that it finds at the start. It would miss keys that move to another one, so it fails
-//! if any primary sees a change of the slots' owners.
+//! An import follows the primaries that it finds at the start. It would miss keys that move to
+//! another one, so it fails if any primary sees a change of the slots' owners.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +17,13 @@ use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
 use larder_persistence::redis::follow::source::ReplicationLink;
 
 /// Samples of the commands that show the lag and read the keys.
-const READ_PROBES: [&[&str]; 5] =
-    [&["INFO", "replication"], &["SELECT", "0"], &["SCAN", "0"], &["DUMP", "larder"], &["PTTL", "larder"]];
+const READ_PROBES: [&[&str]; 5] = [
+    &["INFO", "replication"],
+    &["SELECT", "0"],
+    &["SCAN", "0"],
+    &["DUMP", "larder"],
+    &["PTTL", "larder"],
+];
 /// Fields of a line of CLUSTER NODES before the slots.
 const FIELDS_BEFORE_SLOTS: usize = 8;
 const CHANGED: &str = "the source cluster has moved slots or failed over, so the target may lack keys; \
@@ -43,7 +49,9 @@ fn slot_owners(link: &mut ServerConnection) -> anyhow::Result<SlotOwners> {
     let nodes = link.call_text(&["CLUSTER", "NODES"])?;
     let owner = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let slots = fields.get(FIELDS_BEFORE_SLOTS..).filter(|slots| !slots.is_empty())?;
+        let slots = fields
+            .get(FIELDS_BEFORE_SLOTS..)
+            .filter(|slots| !slots.is_empty())?;
         Some(format!("{} {}", fields[0], slots.join(" ")))
     };
     Ok(nodes.lines().filter_map(owner).collect())
@@ -57,18 +65,27 @@ impl Source {
     pub(crate) fn discover(seeds: &[ServerTarget]) -> anyhow::Result<Vec<Self>> {
         let topology = Topology::discover(seeds)?;
         let endpoints = |found: &Topology| -> BTreeSet<String> {
-            found.primaries.iter().map(|primary| primary.endpoint.to_string()).collect()
+            found
+                .primaries
+                .iter()
+                .map(|primary| primary.endpoint.to_string())
+                .collect()
         };
         // A seed that does not answer may be a failed node of the cluster.
-        let is_of_another_cluster =
-            |seed| Topology::discover(seed).is_ok_and(|own| endpoints(&own) != endpoints(&topology));
+        let is_of_another_cluster = |seed| {
+            Topology::discover(seed).is_ok_and(|own| endpoints(&own) != endpoints(&topology))
+        };
         if seeds.len() > 1 && (!topology.is_cluster || seeds.chunks(1).any(is_of_another_cluster)) {
             bail!(
                 "several sources must be nodes of one cluster; import different servers one after the other"
             );
         }
         let open = |server: &ServerTarget| Self::open(server.clone(), topology.is_cluster);
-        let sources = topology.primaries.iter().map(open).collect::<anyhow::Result<_>>()?;
+        let sources = topology
+            .primaries
+            .iter()
+            .map(open)
+            .collect::<anyhow::Result<_>>()?;
         // The primaries may have described a later state than the seed.
         if Topology::discover(seeds)? != topology {
             bail!(CHANGED);
@@ -79,14 +96,25 @@ impl Source {
     fn open(server: ServerTarget, is_cluster: bool) -> anyhow::Result<Self> {
         let mut link = ServerConnection::open(&server)?;
         let slot_owners = is_cluster.then(|| slot_owners(&mut link)).transpose()?;
-        if slot_owners.iter().flatten().any(|owner| owner.contains('[')) {
-            bail!("{} is moving slots; import when the source is stable", server.endpoint);
+        if slot_owners
+            .iter()
+            .flatten()
+            .any(|owner| owner.contains('['))
+        {
+            bail!(
+                "{} is moving slots; import when the source is stable",
+                server.endpoint
+            );
         }
-        let run_id = link.call_fields(&["INFO", "server"]).ok().and_then(|mut info| info.remove("run_id"));
+        let run_id = link
+            .call_fields(&["INFO", "server"])
+            .ok()
+            .and_then(|mut info| info.remove("run_id"));
         let mut may_read = true;
         for words in READ_PROBES {
             link.send_command(words)?;
-            may_read &= !matches!(link.reply()?, OwnedFrame::Error(text) if !text.starts_with("MOVED"));
+            may_read &=
+                !matches!(link.reply()?, OwnedFrame::Error(text) if !text.starts_with("MOVED"));
         }
         Ok(Self {
             server,
@@ -98,11 +126,18 @@ impl Source {
         })
     }
 
-    /// An error if the owners of the slots have changed since the start. The outer one means that it cannot tell.
+    /// An error if the owners of the slots have changed since the start. The outer one means that
+    /// it cannot tell.
     pub(crate) fn check_slot_owners(&self) -> anyhow::Result<anyhow::Result<()>> {
-        let Some(first) = &self.slot_owners else { return Ok(Ok(())) };
+        let Some(first) = &self.slot_owners else {
+            return Ok(Ok(()));
+        };
         let current = slot_owners(&mut ServerConnection::open(&self.server)?)?;
-        Ok(if current == *first { Ok(()) } else { Err(anyhow!(CHANGED)) })
+        Ok(if current == *first {
+            Ok(())
+        } else {
+            Err(anyhow!(CHANGED))
+        })
     }
 
     pub(crate) fn is_streaming(&self) -> bool {
@@ -112,8 +147,14 @@ impl Source {
     /// The end of the source's replication stream.
     fn offset(&self) -> anyhow::Result<u64> {
         let fields = ServerConnection::open(&self.server)?.call_fields(&["INFO", "replication"])?;
-        if fields.get("master_link_status").is_some_and(|status| status != "up") {
-            bail!("{} has lost its own primary, so it may be outdated", self.server.endpoint);
+        if fields
+            .get("master_link_status")
+            .is_some_and(|status| status != "up")
+        {
+            bail!(
+                "{} has lost its own primary, so it may be outdated",
+                self.server.endpoint
+            );
         }
         fields
             .get("master_repl_offset")
@@ -127,8 +168,9 @@ impl Source {
         Some(offset.saturating_sub(self.progress.offset.load(Ordering::Acquire)))
     }
 
-    /// Makes the import end with the changes so far. If the user may not read keys, it asks for a second snapshot, which
-    /// tells both the offset and the keys. It then returns the link on which that arrives.
+    /// Makes the import end with the changes so far. If the user may not read keys, it asks for a
+    /// second snapshot, which tells both the offset and the keys. It then returns the link on which
+    /// that arrives.
     pub(crate) fn end_stream(&self) -> anyhow::Result<Option<ReplicationLink<'_>>> {
         if self.may_read {
             let offset = self.offset()?;
@@ -141,7 +183,8 @@ impl Source {
         Ok(Some(link))
     }
 
-    /// Pauses the writes for at least this time from now. With 0, it only checks that the user may do so.
+    /// Pauses the writes for at least this time from now. With 0, it only checks that the user may
+    /// do so.
     pub(crate) fn pause(&self, seconds: u64) -> anyhow::Result<()> {
         self.is_paused.fetch_or(seconds > 0, Ordering::Relaxed);
         let mut link = ServerConnection::open(&self.server)?;

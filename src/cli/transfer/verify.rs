@@ -1,5 +1,6 @@
-//! Compares the keys of a source with those of the target, at the end of an import: their values by digest, and whether
-//! they expire. Further keys of the target do not count, since it need not be empty at the start.
+//! Compares the keys of a source with those of the target, at the end of an import: their values by
+//! digest, and whether they expire. Further keys of the target do not count, since it need not be
+//! empty at the start.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +11,9 @@ use super::source::Source;
 use larder_base::clock::Clock;
 use larder_client::connection::{fields_of, text_of};
 use larder_persistence::redis::follow::copier::Copier;
-use larder_persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of};
+use larder_persistence::redis::follow::keys::{
+    DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of,
+};
 use larder_persistence::redis::follow::network::NetworkTarget;
 use larder_persistence::redis::follow::source::ReplicationLink;
 use larder_persistence::redis::follow::target::{ImportTarget, Request};
@@ -20,7 +23,8 @@ use larder_resp::args::OwnedArgs;
 use larder_store::value::digest::{StepwiseDigest, of_value};
 use larder_store::value::{Thresholds, ValueRef, rdb};
 
-/// Keys and fields that expire within this time count as expired, because the servers are not read at the same moment.
+/// Keys and fields that expire within this time count as expired, because the servers are not read
+/// at the same moment.
 const EXPIRING_MS: u64 = 2_000;
 /// Keys that are read together. Each may be large.
 const KEYS_PER_STEP: usize = 128;
@@ -30,7 +34,8 @@ const DIGEST_SEED: u64 = 1;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compared {
     pub equal_keys: u64,
-    /// Keys for which the time did not suffice. The number is an estimate, but 0 only if there are none.
+    /// Keys for which the time did not suffice. The number is an estimate, but 0 only if there are
+    /// none.
     pub remaining_keys: u64,
 }
 
@@ -41,7 +46,8 @@ struct Comparison<'a> {
     equal_keys: u64,
 }
 
-/// Compares keys for about `seconds`. It reads them from `snapshot`, or else by SCAN. The source must not change.
+/// Compares keys for about `seconds`. It reads them from `snapshot`, or else by SCAN. The source
+/// must not change.
 ///
 /// # Errors
 /// A key differs, or a server does not answer.
@@ -52,21 +58,38 @@ pub(super) fn compare(
     seconds: u64,
 ) -> anyhow::Result<Compared> {
     let clock = &Clock::system();
-    let mut comparison =
-        Comparison { copier, clock, deadline_ms: clock.wall_ms() + seconds * 1000, equal_keys: 0 };
+    let mut comparison = Comparison {
+        copier,
+        clock,
+        deadline_ms: clock.wall_ms() + seconds * 1000,
+        equal_keys: 0,
+    };
     let (is_complete, total_keys) = match snapshot {
-        Some(link) => (comparison.compare_snapshot(link)?, source.progress.keys.load(Ordering::Relaxed)),
+        Some(link) => (
+            comparison.compare_snapshot(link)?,
+            source.progress.keys.load(Ordering::Relaxed),
+        ),
         None => {
             let server = || Ok(source.server.clone());
             let mut reader = KeyReader::new(&server, &source.progress.is_cancelled, clock);
             let mut databases = key_counts(&mut reader)?;
             databases.retain(|(db, _)| comparison.copier.target_db(*db).is_some());
-            (comparison.scan(&mut reader, &databases)?, databases.iter().map(|(_, keys)| keys).sum())
+            (
+                comparison.scan(&mut reader, &databases)?,
+                databases.iter().map(|(_, keys)| keys).sum(),
+            )
         }
     };
     let equal_keys = comparison.equal_keys;
-    let remaining_keys = if is_complete { 0 } else { total_keys.saturating_sub(equal_keys).max(1) };
-    Ok(Compared { equal_keys, remaining_keys })
+    let remaining_keys = if is_complete {
+        0
+    } else {
+        total_keys.saturating_sub(equal_keys).max(1)
+    };
+    Ok(Compared {
+        equal_keys,
+        remaining_keys,
+    })
 }
 
 /// The databases of the source that have keys, each with their number.
@@ -74,13 +97,19 @@ fn key_counts(reader: &mut KeyReader<'_>) -> anyhow::Result<Vec<(u64, u64)>> {
     let replies = reader.run(&[OwnedArgs::from_slices(&["INFO", "keyspace"])])?;
     let fields = fields_of(&text_of(&replies[0]).context("the source refuses INFO")?);
     let count = |(name, numbers): (&String, &String)| {
-        let keys: u32 = numbers.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
+        let keys: u32 = numbers
+            .strip_prefix("keys=")?
+            .split(',')
+            .next()?
+            .parse()
+            .ok()?;
         Some((name.strip_prefix("db")?.parse().ok()?, keys.into()))
     };
     Ok(fields.iter().filter_map(count).collect())
 }
 
-/// The digest of an encoded value at a time; `None` if it is a hash whose fields have all expired then.
+/// The digest of an encoded value at a time; `None` if it is a hash whose fields have all expired
+/// then.
 fn digest_of(value: &[u8], now_ms: u64) -> Result<Option<u64>, rdb::MalformedValue> {
     let (value, _) = value_dump::read_body(value, &Thresholds::default())?;
     Ok(match value.as_ref() {
@@ -102,7 +131,11 @@ impl Comparison<'_> {
     }
 
     /// Returns whether the time has sufficed for all keys.
-    fn scan(&mut self, reader: &mut KeyReader<'_>, databases: &[(u64, u64)]) -> anyhow::Result<bool> {
+    fn scan(
+        &mut self,
+        reader: &mut KeyReader<'_>,
+        databases: &[(u64, u64)],
+    ) -> anyhow::Result<bool> {
         for (db, _) in databases {
             let mut cursor = "0".to_owned();
             loop {
@@ -110,16 +143,24 @@ impl Comparison<'_> {
                     return Ok(false);
                 }
                 let select = OwnedArgs::from_slices(&["SELECT", &db.to_string()]);
-                let scan = OwnedArgs::from_slices(&["SCAN", &cursor, "COUNT", &KEYS_PER_STEP.to_string()]);
+                let scan =
+                    OwnedArgs::from_slices(&["SCAN", &cursor, "COUNT", &KEYS_PER_STEP.to_string()]);
                 let Some(OwnedFrame::Array(mut reply)) = reader.run(&[select, scan])?.pop() else {
                     bail!("the source refuses SCAN");
                 };
-                let (Some(OwnedFrame::Array(names)), Some(next)) = (reply.pop(), reply.pop()) else {
+                let (Some(OwnedFrame::Array(names)), Some(next)) = (reply.pop(), reply.pop())
+                else {
                     bail!("invalid reply to SCAN");
                 };
-                let keys: Vec<DbKey> = strings_of(names).into_iter().map(|name| (*db, name.into())).collect();
+                let keys: Vec<DbKey> = strings_of(names)
+                    .into_iter()
+                    .map(|name| (*db, name.into()))
+                    .collect();
                 let values = reader.fetch(&keys)?;
-                let originals = keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?)));
+                let originals = keys
+                    .into_iter()
+                    .zip(values)
+                    .filter_map(|(key, value)| Some((key, value?)));
                 self.compare_keys(&originals.collect::<Vec<_>>())?;
                 cursor = text_of(&next).context("invalid reply to SCAN")?;
                 if cursor == "0" {
@@ -139,8 +180,10 @@ impl Comparison<'_> {
                 if let (db, Item::Key(key)) = item?
                     && self.copier.target_db(db).is_some()
                 {
-                    let value =
-                        FetchedValue { value: key.dump_body(), expires_at_ms: key.meta.expires_at_ms };
+                    let value = FetchedValue {
+                        value: key.dump_body(),
+                        expires_at_ms: key.meta.expires_at_ms,
+                    };
                     originals.push(((db, key.name.into()), value));
                 }
             }
@@ -154,25 +197,36 @@ impl Comparison<'_> {
             }
             Ok(())
         })?;
-        if is_complete { visited.map(|()| true) } else { Ok(false) }
+        if is_complete {
+            visited.map(|()| true)
+        } else {
+            Ok(false)
+        }
     }
 
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
         let mut requests = Vec::new();
         for ((db, key), _) in originals {
             let db = self.copier.target_db(*db).unwrap_or(0);
-            requests.extend(VALUE_COMMANDS.map(|name| Request::for_key(db, &[name.as_bytes(), key])));
+            requests
+                .extend(VALUE_COMMANDS.map(|name| Request::for_key(db, &[name.as_bytes(), key])));
         }
         let replies = self.copier.target().run(&requests)?;
         let now_ms = self.clock.wall_ms();
         let horizon_ms = now_ms + EXPIRING_MS;
-        for (((_, key), original), replies) in originals.iter().zip(replies.chunks(VALUE_COMMANDS.len())) {
-            let copy =
-                FetchedValue::from_replies(replies, now_ms).context("the target refuses to read a key")?;
+        for (((_, key), original), replies) in
+            originals.iter().zip(replies.chunks(VALUE_COMMANDS.len()))
+        {
+            let copy = FetchedValue::from_replies(replies, now_ms)
+                .context("the target refuses to read a key")?;
             // The summary names a value that Larder cannot read among the skipped keys.
-            let Ok(digest) = digest_of(&original.value, horizon_ms) else { continue };
+            let Ok(digest) = digest_of(&original.value, horizon_ms) else {
+                continue;
+            };
             let has_expired = digest.is_none()
-                || original.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= horizon_ms);
+                || original
+                    .expires_at_ms
+                    .is_some_and(|expires_at_ms| expires_at_ms <= horizon_ms);
             let is_equal = |copy: FetchedValue| {
                 copy.expires_at_ms.is_some() == original.expires_at_ms.is_some()
                     && digest_of(&copy.value, horizon_ms).is_ok_and(|own| own == digest)

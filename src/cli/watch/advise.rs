@@ -1,4 +1,5 @@
-//! `larder advise`: the worth of more or less memory in words and as a chart, and the suggested rules.
+//! `larder advise`: the worth of more or less memory in words and as a chart, and the suggested
+//! rules.
 
 use std::fmt::Write;
 use std::thread;
@@ -29,7 +30,11 @@ pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
         thread::sleep(REPEAT_PAUSE);
         advice = fetch(target)?.advice;
     }
-    Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice, &target.endpoint) })
+    Ok(if json {
+        serde_json::to_string(&advice)? + "\n"
+    } else {
+        render(&advice, &target.endpoint)
+    })
 }
 
 fn render(advice: &Advice, endpoint: &Endpoint) -> String {
@@ -44,8 +49,13 @@ fn render(advice: &Advice, endpoint: &Endpoint) -> String {
         let _ = writeln!(text, "\n{}", advice.waits.join("\n"));
     }
     for rule in &advice.rules {
-        let _ =
-            writeln!(text, "\n{}\n  larder cli {} {}", rule.reason, address_flags(endpoint), rule.command);
+        let _ = writeln!(
+            text,
+            "\n{}\n  larder cli {} {}",
+            rule.reason,
+            address_flags(endpoint),
+            rule.command
+        );
     }
     if !advice.rules.is_empty() {
         let _ = writeln!(text, "\n{RULES_NOTE}");
@@ -61,5 +71,9 @@ fn chart_line(point: &CurvePoint, present: &CurvePoint) -> String {
     } else {
         format!("{:+.1}", (point.hit_ratio - present.hit_ratio) * 100.0)
     };
-    format!("{:>8}  {bar}  {:>5.1} %  {change:>5}\n", size(point.limit_bytes), point.hit_ratio * 100.0)
+    format!(
+        "{:>8}  {bar}  {:>5.1} %  {change:>5}\n",
+        size(point.limit_bytes),
+        point.hit_ratio * 100.0
+    )
 }

@@ -1,4 +1,5 @@
-//! `larder events`: prints the events of a server or of its cluster, and with `--follow` each new one.
+//! `larder events`: prints the events of a server or of its cluster, and with `--follow` each new
+//! one.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -13,8 +14,8 @@ use larder_client::endpoint::ServerTarget;
 use larder_hub::events::Event;
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
-/// Ids of printed events that are remembered. An overview has far fewer, but the events of a node that could not be
-/// reached return with it.
+/// Ids of printed events that are remembered. An overview has far fewer, but the events of a node
+/// that could not be reached return with it.
 const PRINTED_IDS_MAX: usize = 4096;
 
 /// The flags of `larder events`.
@@ -28,8 +29,8 @@ pub(crate) struct EventsArgs {
     pub json: bool,
 }
 
-/// Prints events until the last one, or with `--follow` until the reader of the output has gone. The standard error gets
-/// a line when the server stops answering, and when it answers again.
+/// Prints events until the last one, or with `--follow` until the reader of the output has gone.
+/// The standard error gets a line when the server stops answering, and when it answers again.
 ///
 /// # Errors
 /// The first request fails, or the output cannot be written. The text is one line for the user.
@@ -40,7 +41,11 @@ pub(crate) fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()>
     loop {
         let mut text = String::new();
         for event in printed.keep_new(events) {
-            text += &if args.json { serde_json::to_string(&event)? + "\n" } else { line(&event) };
+            text += &if args.json {
+                serde_json::to_string(&event)? + "\n"
+            } else {
+                line(&event)
+            };
         }
         print(text.as_bytes())?;
         if !args.follow {
@@ -48,12 +53,14 @@ pub(crate) fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()>
         }
         thread::sleep(POLL_PERIOD);
         let had_answered = connection.is_some();
-        events = ask(target, &mut connection).map(|overview| overview.events).unwrap_or_else(|why| {
-            if had_answered {
-                complain(&format!("{why:#}; trying again each second"));
-            }
-            Vec::new()
-        });
+        events = ask(target, &mut connection)
+            .map(|overview| overview.events)
+            .unwrap_or_else(|why| {
+                if had_answered {
+                    complain(&format!("{why:#}; trying again each second"));
+                }
+                Vec::new()
+            });
         if !had_answered && connection.is_some() {
             complain("the server answers again");
         }
@@ -69,7 +76,8 @@ impl PrintedEvents {
     pub(crate) fn keep_new(&mut self, mut events: Vec<Event>) -> Vec<Event> {
         let ids = &mut self.0;
         events.retain(|event| {
-            // The ids that still occur move to the back, so that only those of past events are forgotten.
+            // The ids that still occur move to the back, so that only those of past events are
+            // forgotten.
             let position = ids.iter().position(|id| *id == event.id);
             if let Some(position) = position {
                 ids.remove(position);

@@ -22,14 +22,18 @@ pub(crate) fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {
     ask(target, &mut None)
 }
 
-/// Makes one request. It keeps the connection only after a success, since a late reply would pass for the next one.
+/// Makes one request. It keeps the connection only after a success, since a late reply would pass
+/// for the next one.
 fn ask(target: &ServerTarget, kept: &mut Option<ServerConnection>) -> anyhow::Result<Overview> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
         None => ServerConnection::open(target)?,
     };
     let reply = connection.call_text(&["OVERVIEW"]);
-    if reply.as_ref().is_err_and(|error| error.to_string().starts_with("ERR unknown command")) {
+    if reply
+        .as_ref()
+        .is_err_and(|error| error.to_string().starts_with("ERR unknown command"))
+    {
         require_larder(target)?;
     }
     let mut overview: Overview = serde_json::from_str(&reply?)

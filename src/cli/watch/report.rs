@@ -1,4 +1,5 @@
-//! `larder status`: the health status of an overview, its failed checks and its nodes, as unstyled text.
+//! `larder status`: the health status of an overview, its failed checks and its nodes, as unstyled
+//! text.
 //!
 //! `larder top` and `larder cluster status` show the same parts.
 
@@ -16,7 +17,11 @@ use larder_hub::overview::model::{Check, CompressionEffect, Load, NodeRow, Overv
 pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
     let report = HealthReport::of(&overview);
-    Ok(report.output(if json { format!("{}\n", report.json()) } else { summary(&overview) }))
+    Ok(report.output(if json {
+        format!("{}\n", report.json())
+    } else {
+        summary(&overview)
+    }))
 }
 
 /// The findings, and the table of the nodes.
@@ -42,7 +47,8 @@ pub(crate) fn findings(overview: &Overview) -> String {
     text
 }
 
-/// The effect of compression, as in `3.4 GB in 1 GB; compression takes 2.5 % of a core`; `None` if it saves nothing.
+/// The effect of compression, as in `3.4 GB in 1 GB; compression takes 2.5 % of a core`; `None` if
+/// it saves nothing.
 pub(crate) fn holding(overview: &Overview) -> Option<String> {
     let plain = plain_size(&overview.total, overview.compression)?;
     let percent = overview.compression.cores * 100.0;
@@ -54,7 +60,8 @@ pub(crate) fn holding(overview: &Overview) -> Option<String> {
 
 /// The memory that the keys would use without compression; `None` if that saves nothing.
 fn plain_size(load: &Load, compression: CompressionEffect) -> Option<String> {
-    (compression.saved_bytes > 0).then(|| size(load.used_bytes.saturating_add(compression.saved_bytes)))
+    (compression.saved_bytes > 0)
+        .then(|| size(load.used_bytes.saturating_add(compression.saved_bytes)))
 }
 
 /// Whether the next node may stop; `None` for a single server.
@@ -69,14 +76,21 @@ pub(crate) fn rollout(overview: &Overview) -> Option<String> {
 
 /// A line for each node that waits for something. Those that are down have a line of their own.
 pub(crate) fn waits(overview: &Overview) -> impl Iterator<Item = String> {
-    let waiting =
-        overview.nodes.iter().filter(|node| !node.waits_for.is_empty() && node.down_since_ms.is_none());
+    let waiting = overview
+        .nodes
+        .iter()
+        .filter(|node| !node.waits_for.is_empty() && node.down_since_ms.is_none());
     waiting.map(|node| format!("{} waits for {}", node.name, node.waits_for))
 }
 
 /// The result of a check, with the next step.
 pub(crate) fn finding(check: &Check) -> String {
-    let Check { subject, finding, next_step, .. } = check;
+    let Check {
+        subject,
+        finding,
+        next_step,
+        ..
+    } = check;
     if next_step.is_empty() {
         format!("{subject}: {finding}")
     } else {
@@ -91,19 +105,34 @@ pub(crate) fn migrations(overview: &Overview) -> Vec<String> {
         *pairs.entry((run.owner, run.target)).or_insert(0) +=
             u64::from(run.end.saturating_sub(run.start)) + 1;
     }
-    let route = |owner, target| format!("from {} to {}", name_of(overview, owner), name_of(overview, target));
-    let slots = pairs
-        .into_iter()
-        .map(|((owner, target), slots)| format!("{} {}", counted(slots, "slot"), route(owner, target)));
-    let databases = overview.databases.iter().filter(|database| database.target.is_some());
-    let databases = databases
-        .map(|database| format!("database {} {}", database.db, route(database.owner, database.target)));
+    let route = |owner, target| {
+        format!(
+            "from {} to {}",
+            name_of(overview, owner),
+            name_of(overview, target)
+        )
+    };
+    let slots = pairs.into_iter().map(|((owner, target), slots)| {
+        format!("{} {}", counted(slots, "slot"), route(owner, target))
+    });
+    let databases = overview
+        .databases
+        .iter()
+        .filter(|database| database.target.is_some());
+    let databases = databases.map(|database| {
+        format!(
+            "database {} {}",
+            database.db,
+            route(database.owner, database.target)
+        )
+    });
     slots.chain(databases).collect()
 }
 
 /// The name of the node at a position of [`Overview::nodes`].
 pub(crate) fn name_of(overview: &Overview, node: Option<usize>) -> &str {
-    node.and_then(|node| overview.nodes.get(node)).map_or("no owner", |node| &node.name)
+    node.and_then(|node| overview.nodes.get(node))
+        .map_or("no owner", |node| &node.name)
 }
 
 /// The nodes with their state, contents and place.
@@ -111,10 +140,18 @@ pub(crate) fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
     named_nodes(&overview.nodes)
         .right("memory", measured(memory))
         .right("holds", |node| {
-            node.load.and_then(|load| plain_size(&load, node.compression)).unwrap_or_default()
+            node.load
+                .and_then(|load| plain_size(&load, node.compression))
+                .unwrap_or_default()
         })
         .right("keys", measured(|load| count(load.keys)))
-        .right("slots", |node| if overview.is_cluster { count(node.slots.into()) } else { String::new() })
+        .right("slots", |node| {
+            if overview.is_cluster {
+                count(node.slots.into())
+            } else {
+                String::new()
+            }
+        })
         .left("zone", |node| node.zone.clone())
         .left("version", |node| node.version.clone())
         .left("address", |node| node.address.clone())

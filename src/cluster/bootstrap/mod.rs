@@ -1,46 +1,51 @@
 //! Bootstrap: nodes that know only their seeds create one cluster, and never two.
 //!
-//! A node that sees an existing cluster joins it. Otherwise the lowest id among the visible seeds, the
-//! proposer, asks all nodes for a promise. It creates the cluster when enough of them have promised. A node
-//! promises to one proposer at a time, which may be the node itself. Only these events release the promise:
+//! A node that sees an existing cluster joins it. Otherwise the lowest id among the visible seeds,
+//! the proposer, asks all nodes for a promise. It creates the cluster when enough of them have
+//! promised. A node promises to one proposer at a time, which may be the node itself. Only these
+//! events release the promise:
 //! - The proposer aborts its round, because it sees a lower id or an existing cluster.
-//! - A later process of the proposer with the same data directory reports that no cluster was created.
-//! - The proposer has no data directory, is not visible, and another process has its address. Or that address
-//!   has been no seed's for [`BootstrapConfig::missing_nodes_timeout_ms`]. The proposer's state is lost then,
-//!   but others may know that it created a cluster. So later promises of this node count as not durable.
+//! - A later process of the proposer with the same data directory reports that no cluster was
+//!   created.
+//! - The proposer has no data directory, is not visible, and another process has its address. Or
+//!   that address has been no seed's for [`BootstrapConfig::missing_nodes_timeout_ms`]. The
+//!   proposer's state is lost then, but others may know that it created a cluster. So later
+//!   promises of this node count as not durable.
 //!
 //! These sets of promises suffice if `expected_nodes` are expected:
-//! - Durable promises, for which both nodes have a data directory: from all expected nodes, or from a majority
-//!   of them after the timeout, and from a majority of the seeds. Any two such sets share a node, and that node
-//!   promises once.
-//! - Other promises: only if no node is missing, that is, from all expected nodes and all seeds. A majority is
-//!   not enough. The one node that two majorities share may restart in between, forget its promise, and help to
-//!   create a second cluster.
+//! - Durable promises, for which both nodes have a data directory: from all expected nodes, or from
+//!   a majority of them after the timeout, and from a majority of the seeds. Any two such sets
+//!   share a node, and that node promises once.
+//! - Other promises: only if no node is missing, that is, from all expected nodes and all seeds. A
+//!   majority is not enough. The one node that two majorities share may restart in between, forget
+//!   its promise, and help to create a second cluster.
 //!
 //! Unknown seeds delay or prevent the bootstrap:
-//! - A seed name that has never resolved may stand for nodes that already have a cluster. No cluster is created
-//!   during the timeout, and then the name counts as a missing seed. Nodes with data directories go on if they
-//!   are a majority of all seeds. Others wait until the name resolves or the operator removes it. If no seed
-//!   has ever resolved, no cluster is created.
-//! - A node with `expected_nodes` of 1 does not know whether others exist. If it has seeds or sees peers, it
-//!   listens for [`BootstrapConfig::discovery_ms`] first. Members of the cluster of its previous process try
-//!   its address in that time, and it joins them. Without seeds and peers it creates the cluster at once.
+//! - A seed name that has never resolved may stand for nodes that already have a cluster. No
+//!   cluster is created during the timeout, and then the name counts as a missing seed. Nodes with
+//!   data directories go on if they are a majority of all seeds. Others wait until the name
+//!   resolves or the operator removes it. If no seed has ever resolved, no cluster is created.
+//! - A node with `expected_nodes` of 1 does not know whether others exist. If it has seeds or sees
+//!   peers, it listens for [`BootstrapConfig::discovery_ms`] first. Members of the cluster of its
+//!   previous process try its address in that time, and it joins them. Without seeds and peers it
+//!   creates the cluster at once.
 //!
-//! The chosen voters must then agree on the first slot table, which takes time. If most of them are certainly
-//! lost before that, with their state, the proposer aborts ([`Bootstrap::abort_if_voters_lost`]). From then on
-//! its promises count as not durable.
+//! The chosen voters must then agree on the first slot table, which takes time. If most of them are
+//! certainly lost before that, with their state, the proposer aborts
+//! ([`Bootstrap::abort_if_voters_lost`]). From then on its promises count as not durable.
 //!
 //! Two cases cannot be told from a first start, by any protocol:
 //! - All seeds have lost their state and cannot reach any node that remembers the cluster.
-//! - Most nodes of a cluster without data directories have restarted. A second cluster can then be created
-//!   while one node still remembers the first. That one has no majority and cannot recover.
+//! - Most nodes of a cluster without data directories have restarted. A second cluster can then be
+//!   created while one node still remembers the first. That one has no majority and cannot recover.
 //!
-//! `tests/cluster/model/bootstrap.rs` explores the rules for promises and shows that each is necessary. The
-//! tests of this module simulate the abort with random seeds, where the creation takes time.
+//! `tests/cluster/model/bootstrap.rs` explores the rules for promises and shows that each is
+//! necessary. The tests of this module simulate the abort with random seeds, where the creation
+//! takes time.
 //!
-//! This is a pure state machine: time, visible nodes and messages in, [`BootstrapAction`]s out. Messages may be
-//! lost, repeated, delayed and reordered. It stores at most one promise per visible node, and answers a message
-//! with at most one message to each of them.
+//! This is a pure state machine: time, visible nodes and messages in, [`BootstrapAction`]s out.
+//! Messages may be lost, repeated, delayed and reordered. It stores at most one promise per visible
+//! node, and answers a message with at most one message to each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -53,8 +58,8 @@ use larder_base::limits::{GOSSIP_SEED_PERIOD_MS, PEER_BACKOFF_MS};
 
 /// Time after which a majority goes on without the missing nodes.
 pub const MISSING_NODES_TIMEOUT_MS: u64 = 30_000;
-/// Time for which a node that expects no others listens for them. Each of them tries a seed in the first part,
-/// and again in the second part if the seed was unreachable.
+/// Time for which a node that expects no others listens for them. Each of them tries a seed in the
+/// first part, and again in the second part if the seed was unreachable.
 pub const DISCOVERY_MS: u64 = GOSSIP_SEED_PERIOD_MS + *PEER_BACKOFF_MS.end();
 /// Interval at which unanswered messages are repeated.
 pub const RETRY_MS: u64 = 500;
@@ -67,7 +72,8 @@ pub struct BootstrapConfig {
     pub incarnation: u64,
     /// Address for other nodes.
     pub address: SocketAddr,
-    /// Whether the node has a data directory, so that [`BootstrapAction::Persist`] survives a restart.
+    /// Whether the node has a data directory, so that [`BootstrapAction::Persist`] survives a
+    /// restart.
     pub durable: bool,
     /// Number of nodes that create the cluster (`cluster-bootstrap-expect`); 0 means 1.
     pub expected_nodes: usize,
@@ -96,8 +102,8 @@ pub struct BootstrapView<'a> {
     pub peers: &'a [BootstrapPeer],
     /// Addresses to which the seed names have resolved.
     pub seeds: &'a [SocketAddr],
-    /// Number of seed names that have never resolved. If there are neither names nor addresses, this node is
-    /// the only seed.
+    /// Number of seed names that have never resolved. If there are neither names nor addresses,
+    /// this node is the only seed.
     pub unresolved_names: usize,
 }
 
@@ -140,8 +146,8 @@ pub struct SenderIdentity {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistedState {
     promise: Option<Promise>,
-    /// Whether a promise was ever revoked without the proposer's consent. That proposer may have created a
-    /// cluster.
+    /// Whether a promise was ever revoked without the proposer's consent. That proposer may have
+    /// created a cluster.
     has_revoked_promise: bool,
 }
 
@@ -156,8 +162,8 @@ struct Promise {
 }
 
 impl Promise {
-    /// Whether this process and round of `asker` prove that it will not count an earlier promise. A later
-    /// process knows that only if it has the data directory of the earlier one.
+    /// Whether this process and round of `asker` prove that it will not count an earlier promise. A
+    /// later process knows that only if it has the data directory of the earlier one.
     fn is_released_by(&self, proposer: NodeId, incarnation: u64, round: u64) -> bool {
         let later_process = incarnation > self.incarnation && self.durable;
         let same_process = incarnation == self.incarnation && round >= self.round;
@@ -168,18 +174,23 @@ impl Promise {
 /// Action for the caller, to be executed in the given order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapAction {
-    /// Writes the state to the data directory, if there is one, before any later action. The next process
-    /// starts with it.
+    /// Writes the state to the data directory, if there is one, before any later action. The next
+    /// process starts with it.
     Persist(PersistedState),
     /// Sends a message, which may be lost.
-    Send { to: NodeId, address: SocketAddr, message: BootstrapMessage },
+    Send {
+        to: NodeId,
+        address: SocketAddr,
+        message: BootstrapMessage,
+    },
     /// Creates the cluster. This is the last action, unless the creation is aborted.
     CreateCluster {
         /// 1, 3 or 5 nodes, with this one first.
         voters: Vec<NodeId>,
         /// All nodes that promised, sorted by id.
         members: Vec<NodeId>,
-        /// Whether no node is missing. Then an earlier creation is void if most of its voters are not members.
+        /// Whether no node is missing. Then an earlier creation is void if most of its voters are
+        /// not members.
         all_present: bool,
     },
     /// Joins an existing cluster. This is the last action.
@@ -221,11 +232,14 @@ impl Bootstrap {
         }
     }
 
-    /// Aborts the creation of the cluster if most of its voters are certainly lost with their state: another
-    /// process has the address of each. Returns `None` if the creation can still succeed. Otherwise the caller
-    /// must first discard the Raft state of that creation, then execute the actions and continue with
-    /// [`Self::tick`].
-    pub fn abort_if_voters_lost(&mut self, view: BootstrapView<'_>) -> Option<Vec<BootstrapAction>> {
+    /// Aborts the creation of the cluster if most of its voters are certainly lost with their
+    /// state: another process has the address of each. Returns `None` if the creation can still
+    /// succeed. Otherwise the caller must first discard the Raft state of that creation, then
+    /// execute the actions and continue with [`Self::tick`].
+    pub fn abort_if_voters_lost(
+        &mut self,
+        view: BootstrapView<'_>,
+    ) -> Option<Vec<BootstrapAction>> {
         let is_gone = |&&(id, address): &&(NodeId, SocketAddr)| {
             let is_seen = id == self.config.id || view.peers.iter().any(|peer| peer.id == id);
             !is_seen && view.peers.iter().any(|peer| peer.address == address)
@@ -281,22 +295,40 @@ impl Bootstrap {
         }
         match message {
             BootstrapMessage::RequestPromise { round, durable } => {
-                let SenderIdentity { id, incarnation, address } = from;
-                let request = Promise { proposer: id, incarnation, round, address, durable };
+                let SenderIdentity {
+                    id,
+                    incarnation,
+                    address,
+                } = from;
+                let request = Promise {
+                    proposer: id,
+                    incarnation,
+                    round,
+                    address,
+                    durable,
+                };
                 self.handle_request(now_ms, view, request, &mut out);
             }
-            BootstrapMessage::Promise { incarnation, round, durable } => {
+            BootstrapMessage::Promise {
+                incarnation,
+                round,
+                durable,
+            } => {
                 let current = incarnation == self.config.incarnation && round == self.rounds;
                 match &mut self.promises {
                     Some(promises) if current => {
                         promises.insert(from.id, durable);
                         self.bootstrap_if_ready(now_ms, view, &mut out);
                     }
-                    // The round was aborted. This process does not know the rounds of a later process with the
-                    // same id.
+                    // The round was aborted. This process does not know the rounds of a later
+                    // process with the same id.
                     _ if (incarnation, round) <= (self.config.incarnation, self.rounds) => {
                         let message = BootstrapMessage::Release { incarnation, round };
-                        out.push(BootstrapAction::Send { to: from.id, address: from.address, message });
+                        out.push(BootstrapAction::Send {
+                            to: from.id,
+                            address: from.address,
+                            message,
+                        });
                     }
                     _ => {}
                 }
@@ -320,21 +352,32 @@ impl Bootstrap {
         let seen = |seed: &&SocketAddr| {
             **seed == self.config.address || view.peers.iter().any(|peer| peer.address == **seed)
         };
-        let missing: Vec<String> =
-            seeds.iter().filter(|seed| !seen(seed)).map(|seed| seed.to_string()).collect();
-        let mut text =
-            format!("{} of {} nodes seen", view.peers.len() + 1, self.config.expected_nodes.max(1));
+        let missing: Vec<String> = seeds
+            .iter()
+            .filter(|seed| !seen(seed))
+            .map(|seed| seed.to_string())
+            .collect();
+        let mut text = format!(
+            "{} of {} nodes seen",
+            view.peers.len() + 1,
+            self.config.expected_nodes.max(1)
+        );
         if !missing.is_empty() {
             text.push_str(&format!(", unreachable seeds: {}", missing.join(" ")));
         }
         if view.unresolved_names > 0 {
-            text.push_str(&format!(", unresolved seed names: {}", view.unresolved_names));
+            text.push_str(&format!(
+                ", unresolved seed names: {}",
+                view.unresolved_names
+            ));
             if seeds.is_empty() || !self.is_durable() {
                 text.push_str(" (no cluster is created without them)");
             }
         }
         match (&self.promises, self.persisted.promise) {
-            (Some(promises), _) => text.push_str(&format!(", {} promises received", promises.len() + 1)),
+            (Some(promises), _) => {
+                text.push_str(&format!(", {} promises received", promises.len() + 1))
+            }
             (None, Some(promise)) => {
                 text.push_str(&format!(
                     ", waiting for node {} at {}",
@@ -357,7 +400,8 @@ impl Bootstrap {
     /// Whether this node is a seed and no seed with a lower id is visible.
     fn is_lowest_seed(&self, view: BootstrapView<'_>) -> bool {
         let seeds = self.seeds(view);
-        let lower = |peer: &BootstrapPeer| peer.id < self.config.id && seeds.contains(&peer.address);
+        let lower =
+            |peer: &BootstrapPeer| peer.id < self.config.id && seeds.contains(&peer.address);
         seeds.contains(&self.config.address) && !view.peers.iter().any(lower)
     }
 
@@ -381,26 +425,48 @@ impl Bootstrap {
     /// Starts a round with a promise to itself.
     fn start_round(&mut self, now_ms: u64, out: &mut Vec<BootstrapAction>) {
         self.rounds += 1;
-        let BootstrapConfig { id, incarnation, address, .. } = self.config;
+        let BootstrapConfig {
+            id,
+            incarnation,
+            address,
+            ..
+        } = self.config;
         let durable = self.is_durable();
         self.set_promise(
-            Some(Promise { proposer: id, incarnation, round: self.rounds, address, durable }),
+            Some(Promise {
+                proposer: id,
+                incarnation,
+                round: self.rounds,
+                address,
+                durable,
+            }),
             out,
         );
         self.promises = Some(BTreeMap::new());
         self.retry_at_ms = now_ms;
     }
 
-    /// Ends the round, so that its promises never count, and releases them. A node that this message does not
-    /// reach repeats its promise and is released then.
+    /// Ends the round, so that its promises never count, and releases them. A node that this
+    /// message does not reach repeats its promise and is released then.
     fn abort_round(&mut self, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
         let Some(promises) = self.promises.take() else {
             return;
         };
         self.set_promise(None, out);
-        let message = BootstrapMessage::Release { incarnation: self.config.incarnation, round: self.rounds };
-        for peer in view.peers.iter().filter(|peer| promises.contains_key(&peer.id)) {
-            out.push(BootstrapAction::Send { to: peer.id, address: peer.address, message });
+        let message = BootstrapMessage::Release {
+            incarnation: self.config.incarnation,
+            round: self.rounds,
+        };
+        for peer in view
+            .peers
+            .iter()
+            .filter(|peer| promises.contains_key(&peer.id))
+        {
+            out.push(BootstrapAction::Send {
+                to: peer.id,
+                address: peer.address,
+                message,
+            });
         }
     }
 
@@ -421,7 +487,9 @@ impl Bootstrap {
         let accept = match self.persisted.promise {
             None => true,
             // It is the same round, or a later one after the proposer aborted this one.
-            Some(promise) => promise.is_released_by(request.proposer, request.incarnation, request.round),
+            Some(promise) => {
+                promise.is_released_by(request.proposer, request.incarnation, request.round)
+            }
         };
         if accept {
             self.proposer_seen_ms = now_ms;
@@ -431,14 +499,27 @@ impl Bootstrap {
     }
 
     fn send_promise(&self, promise: Promise, out: &mut Vec<BootstrapAction>) {
-        let Promise { proposer, incarnation, round, address, durable } = promise;
-        let message =
-            BootstrapMessage::Promise { incarnation, round, durable: self.is_promise_durable(durable) };
-        out.push(BootstrapAction::Send { to: proposer, address, message });
+        let Promise {
+            proposer,
+            incarnation,
+            round,
+            address,
+            durable,
+        } = promise;
+        let message = BootstrapMessage::Promise {
+            incarnation,
+            round,
+            durable: self.is_promise_durable(durable),
+        };
+        out.push(BootstrapAction::Send {
+            to: proposer,
+            address,
+            message,
+        });
     }
 
-    /// Revokes the promise to a proposer whose process and state are certainly lost. A proposer with a data
-    /// directory is asked instead, by repeating the promise.
+    /// Revokes the promise to a proposer whose process and state are certainly lost. A proposer
+    /// with a data directory is asked instead, by repeating the promise.
     fn release_if_proposer_lost(
         &mut self,
         now_ms: u64,
@@ -455,7 +536,10 @@ impl Bootstrap {
         } else if view.peers.iter().any(|peer| peer.id == promise.proposer) {
             self.proposer_seen_ms = now_ms;
         } else if !promise.durable {
-            let replaced = view.peers.iter().any(|peer| peer.address == promise.address);
+            let replaced = view
+                .peers
+                .iter()
+                .any(|peer| peer.address == promise.address);
             let unseen_ms = now_ms.saturating_sub(self.proposer_seen_ms);
             let address_dropped = !self.seeds(view).contains(&promise.address)
                 && unseen_ms >= self.config.missing_nodes_timeout_ms;
@@ -466,8 +550,8 @@ impl Bootstrap {
         }
     }
 
-    /// Repeats unanswered messages. A proposer asks the nodes that have not promised. Other nodes repeat their
-    /// promise, to learn whether it still counts.
+    /// Repeats unanswered messages. A proposer asks the nodes that have not promised. Other nodes
+    /// repeat their promise, to learn whether it still counts.
     fn resend(&mut self, now_ms: u64, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
         if now_ms < self.retry_at_ms {
             return;
@@ -475,10 +559,20 @@ impl Bootstrap {
         self.retry_at_ms = now_ms + self.config.retry_ms;
         match (&self.promises, self.persisted.promise) {
             (Some(promises), _) => {
-                let message =
-                    BootstrapMessage::RequestPromise { round: self.rounds, durable: self.is_durable() };
-                for peer in view.peers.iter().filter(|peer| !promises.contains_key(&peer.id)) {
-                    out.push(BootstrapAction::Send { to: peer.id, address: peer.address, message });
+                let message = BootstrapMessage::RequestPromise {
+                    round: self.rounds,
+                    durable: self.is_durable(),
+                };
+                for peer in view
+                    .peers
+                    .iter()
+                    .filter(|peer| !promises.contains_key(&peer.id))
+                {
+                    out.push(BootstrapAction::Send {
+                        to: peer.id,
+                        address: peer.address,
+                        message,
+                    });
                 }
             }
             (None, Some(promise)) => {
@@ -500,7 +594,12 @@ impl Bootstrap {
         }
     }
 
-    fn bootstrap_if_ready(&mut self, now_ms: u64, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
+    fn bootstrap_if_ready(
+        &mut self,
+        now_ms: u64,
+        view: BootstrapView<'_>,
+        out: &mut Vec<BootstrapAction>,
+    ) {
         let Some(promises) = &self.promises else {
             return;
         };
@@ -508,13 +607,16 @@ impl Bootstrap {
             return;
         }
         // Only visible nodes count: a dead process can neither vote nor keep its promise.
-        let mut promised =
-            vec![(self.config.id, self.config.address, self.is_promise_durable(self.config.durable))];
-        promised.extend(
-            view.peers
-                .iter()
-                .filter_map(|peer| promises.get(&peer.id).map(|&durable| (peer.id, peer.address, durable))),
-        );
+        let mut promised = vec![(
+            self.config.id,
+            self.config.address,
+            self.is_promise_durable(self.config.durable),
+        )];
+        promised.extend(view.peers.iter().filter_map(|peer| {
+            promises
+                .get(&peer.id)
+                .map(|&durable| (peer.id, peer.address, durable))
+        }));
         let waited_ms = now_ms.saturating_sub(self.started_ms);
         if waited_ms < self.bootstrap_delay_ms(view) {
             return;
@@ -532,22 +634,30 @@ impl Bootstrap {
             return;
         }
         let all_present = are_all_present(&promised, &seeds, all_seeds, expected_nodes);
-        // This node comes first, because it has the Raft log. Seeds follow, because every other proposer would
-        // need their promise.
+        // This node comes first, because it has the Raft log. Seeds follow, because every other
+        // proposer would need their promise.
         let mut voters = promised.clone();
-        voters.sort_by_key(|&(id, address, _)| (id != self.config.id, !seeds.contains(&address), id));
+        voters
+            .sort_by_key(|&(id, address, _)| (id != self.config.id, !seeds.contains(&address), id));
         voters.truncate(voter_count(promised.len()));
         let mut members: Vec<NodeId> = promised.iter().map(|&(id, ..)| id).collect();
         members.sort_unstable();
         self.done = true;
-        self.chosen_voters = voters.into_iter().map(|(id, address, _)| (id, address)).collect();
+        self.chosen_voters = voters
+            .into_iter()
+            .map(|(id, address, _)| (id, address))
+            .collect();
         let voters = self.chosen_voters.iter().map(|(id, _)| *id).collect();
-        out.push(BootstrapAction::CreateCluster { voters, members, all_present });
+        out.push(BootstrapAction::CreateCluster {
+            voters,
+            members,
+            all_present,
+        });
     }
 }
 
-/// Whether the promises suffice to create a cluster. Each has the node's id and address and whether it is
-/// durable. `seeds` are the resolved ones, and `all_seeds` counts the unresolved names, too.
+/// Whether the promises suffice to create a cluster. Each has the node's id and address and whether
+/// it is durable. `seeds` are the resolved ones, and `all_seeds` counts the unresolved names, too.
 fn may_bootstrap(
     promised: &[(NodeId, SocketAddr, bool)],
     seeds: &BTreeSet<SocketAddr>,
@@ -558,7 +668,11 @@ fn may_bootstrap(
     let durable_promises = promised.iter().filter(|&&(_, _, durable)| durable);
     let durable_seeds = seeds_among(durable_promises.clone(), seeds);
     let majority = |of: usize| of / 2 + 1;
-    let needed = if timed_out { majority(expected_nodes) } else { expected_nodes };
+    let needed = if timed_out {
+        majority(expected_nodes)
+    } else {
+        expected_nodes
+    };
     are_all_present(promised, seeds, all_seeds, expected_nodes)
         || (durable_promises.count() >= needed && durable_seeds >= majority(all_seeds))
 }
@@ -585,12 +699,18 @@ fn seeds_among<'a>(
 /// Existing cluster with the most visible members; ties go to the lowest id.
 pub fn find_cluster(view: BootstrapView<'_>) -> Option<ClusterId> {
     let mut members: BTreeMap<u128, usize> = BTreeMap::new();
-    for cluster in
-        view.peers.iter().filter_map(|peer| peer.cluster).filter(|cluster| cluster.is_bootstrapped())
+    for cluster in view
+        .peers
+        .iter()
+        .filter_map(|peer| peer.cluster)
+        .filter(|cluster| cluster.is_bootstrapped())
     {
         *members.entry(cluster.0).or_default() += 1;
     }
-    members.into_iter().max_by_key(|&(id, count)| (count, std::cmp::Reverse(id))).map(|(id, _)| ClusterId(id))
+    members
+        .into_iter()
+        .max_by_key(|&(id, count)| (count, std::cmp::Reverse(id)))
+        .map(|(id, _)| ClusterId(id))
 }
 
 #[cfg(test)]

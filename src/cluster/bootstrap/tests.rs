@@ -1,9 +1,10 @@
-//! Simulated bootstraps over a network that loses, repeats, delays and reorders messages, with nodes that
-//! restart. After each step, at most one cluster may be known. Once the faults have ended, there must be one. A
-//! failure names the seed that reproduces it.
+//! Simulated bootstraps over a network that loses, repeats, delays and reorders messages, with
+//! nodes that restart. After each step, at most one cluster may be known. Once the faults have
+//! ended, there must be one. A failure names the seed that reproduces it.
 //!
-//! The creation of a cluster takes time. It succeeds when the proposer reaches most of the voters that it
-//! chose. Each of them may be another process by then, and not all of those that agreed know the result.
+//! The creation of a cluster takes time. It succeeds when the proposer reaches most of the voters
+//! that it chose. Each of them may be another process by then, and not all of those that agreed
+//! know the result.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -116,7 +117,11 @@ impl World {
         if !node.durable || node.incarnation == 1 {
             self.ids += 1;
             // Restarted nodes get ids below and above those of the others.
-            let number = if self.ids <= 10 { self.ids } else { 1_000 - self.rng.below(2) * 900 - self.ids };
+            let number = if self.ids <= 10 {
+                self.ids
+            } else {
+                1_000 - self.rng.below(2) * 900 - self.ids
+            };
             node.id = id(number);
             node.persisted = PersistedState::default();
             node.cluster = None;
@@ -146,7 +151,11 @@ impl World {
     }
 
     fn cut(&mut self, sides: &[&[usize]]) {
-        let together = |one, other| sides.iter().any(|side| side.contains(&one) && side.contains(&other));
+        let together = |one, other| {
+            sides
+                .iter()
+                .any(|side| side.contains(&one) && side.contains(&other))
+        };
         for (one, row) in self.linked.iter_mut().enumerate() {
             for (other, linked) in row.iter_mut().enumerate() {
                 *linked = together(one, other);
@@ -170,14 +179,19 @@ impl World {
             address: node.address,
             cluster: node.cluster,
         };
-        (0..self.nodes.len()).filter(seen).map(|other| peer(&self.nodes[other])).collect()
+        (0..self.nodes.len())
+            .filter(seen)
+            .map(|other| peer(&self.nodes[other]))
+            .collect()
     }
 
     /// Seeds that the node has resolved, and the number of unresolved ones.
     fn seeds(&self, place: usize) -> (Vec<SocketAddr>, usize) {
         let is_known = |seed: &usize| self.hidden[place] >> seed & 1 == 0;
-        let known: Vec<SocketAddr> =
-            (0..self.seeds.len()).filter(is_known).map(|seed| self.seeds[seed]).collect();
+        let known: Vec<SocketAddr> = (0..self.seeds.len())
+            .filter(is_known)
+            .map(|seed| self.seeds[seed])
+            .collect();
         let unresolved = self.seeds.len() - known.len();
         (known, unresolved)
     }
@@ -185,7 +199,10 @@ impl World {
     fn describe_progress(&self, place: usize) -> String {
         let peers = self.peers(place);
         let (seeds, unresolved) = self.seeds(place);
-        let process = self.nodes[place].process.as_ref().expect("a running process");
+        let process = self.nodes[place]
+            .process
+            .as_ref()
+            .expect("a running process");
         process.describe_progress(BootstrapView {
             peers: &peers,
             seeds: &seeds,
@@ -199,7 +216,11 @@ impl World {
             match output {
                 BootstrapAction::Persist(state) => node.persisted = state,
                 BootstrapAction::Join { cluster } => node.cluster = Some(cluster),
-                BootstrapAction::CreateCluster { voters, members, all_present: complete } => {
+                BootstrapAction::CreateCluster {
+                    voters,
+                    members,
+                    all_present: complete,
+                } => {
                     assert_eq!(voters[0], node.id);
                     assert_eq!(voters.len(), voter_count(members.len()).min(members.len()));
                     let is_over = |log: &usize| {
@@ -213,10 +234,16 @@ impl World {
                     }
                     node.creation = node.log;
                 }
-                BootstrapAction::Send { address, message, .. } => {
-                    let from =
-                        SenderIdentity { id: node.id, incarnation: node.incarnation, address: node.address };
-                    let Some(to) = self.nodes.iter().position(|node| node.address == address) else {
+                BootstrapAction::Send {
+                    address, message, ..
+                } => {
+                    let from = SenderIdentity {
+                        id: node.id,
+                        incarnation: node.incarnation,
+                        address: node.address,
+                    };
+                    let Some(to) = self.nodes.iter().position(|node| node.address == address)
+                    else {
                         continue;
                     };
                     for _ in 0..1 + u64::from(self.rng.below(20) == 0) {
@@ -231,16 +258,23 @@ impl World {
         }
     }
 
-    /// Completes the creation by the node at `place` if it reaches enough of its voters. Chance decides which
-    /// of them learn the result. If none does, the creation has not happened.
+    /// Completes the creation by the node at `place` if it reaches enough of its voters. Chance
+    /// decides which of them learn the result. If none does, the creation has not happened.
     fn try_commit(&mut self, place: usize) {
-        let Some(own) = self.nodes[place].creation else { return };
+        let Some(own) = self.nodes[place].creation else {
+            return;
+        };
         let reached: Vec<usize> = (0..self.nodes.len())
-            .filter(|&other| self.linked[place][other] && self.linked[other][place] || other == place)
+            .filter(|&other| {
+                self.linked[place][other] && self.linked[other][place] || other == place
+            })
             .filter(|&other| self.nodes[other].process.is_some())
             .collect();
         // A reachable voter of an earlier creation may have a majority of that one behind it.
-        let logs: Vec<usize> = reached.iter().filter_map(|&other| self.nodes[other].log).collect();
+        let logs: Vec<usize> = reached
+            .iter()
+            .filter_map(|&other| self.nodes[other].log)
+            .collect();
         for creation in logs {
             let voters: Vec<usize> = reached
                 .iter()
@@ -253,7 +287,10 @@ impl World {
                     self.nodes[voter].log = Some(creation);
                 }
             }
-            let have = voters.iter().filter(|&&voter| self.nodes[voter].log == Some(creation)).count();
+            let have = voters
+                .iter()
+                .filter(|&&voter| self.nodes[voter].log == Some(creation))
+                .count();
             if 2 * have <= self.creations[creation].0.len() {
                 continue;
             }
@@ -274,13 +311,20 @@ impl World {
     fn continue_creation(&mut self, place: usize) {
         let peers = self.peers(place);
         let (seeds, unresolved) = self.seeds(place);
-        let view = BootstrapView { peers: &peers, seeds: &seeds, unresolved_names: unresolved };
+        let view = BootstrapView {
+            peers: &peers,
+            seeds: &seeds,
+            unresolved_names: unresolved,
+        };
         let node = &mut self.nodes[place];
         if let Some(cluster) = super::find_cluster(view) {
             node.cluster = Some(cluster);
             return;
         }
-        let given_up = node.process.as_mut().and_then(|process| process.abort_if_voters_lost(view));
+        let given_up = node
+            .process
+            .as_mut()
+            .and_then(|process| process.abort_if_voters_lost(view));
         match given_up {
             Some(outputs) => {
                 node.creation = None;
@@ -291,22 +335,33 @@ impl World {
         }
     }
 
-    /// Delivers the messages that have arrived, calls `tick` at random nodes, and checks the invariant.
+    /// Delivers the messages that have arrived, calls `tick` at random nodes, and checks the
+    /// invariant.
     fn step(&mut self) {
         self.now_ms += 10;
         while let Some(entry) = self.wire.first_entry()
             && entry.key().0 <= self.now_ms
         {
             let (from, to, message) = entry.remove();
-            self.with(to, |process, now_ms, view| process.receive(now_ms, view, from, message));
+            self.with(to, |process, now_ms, view| {
+                process.receive(now_ms, view, from, message)
+            });
         }
         for place in 0..self.nodes.len() {
             if self.rng.below(10) == 0 {
                 self.with(place, Bootstrap::tick);
             }
         }
-        let known: Vec<u128> = self.nodes.iter().filter_map(|node| node.cluster.map(|id| id.0)).collect();
-        assert!(known.windows(2).all(|pair| pair[0] == pair[1]), "two clusters: {:?}", self.created);
+        let known: Vec<u128> = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.cluster.map(|id| id.0))
+            .collect();
+        assert!(
+            known.windows(2).all(|pair| pair[0] == pair[1]),
+            "two clusters: {:?}",
+            self.created
+        );
     }
 
     fn with(
@@ -316,9 +371,14 @@ impl World {
     ) {
         let peers = self.peers(place);
         let (seeds, unresolved) = self.seeds(place);
-        let view = BootstrapView { peers: &peers, seeds: &seeds, unresolved_names: unresolved };
+        let view = BootstrapView {
+            peers: &peers,
+            seeds: &seeds,
+            unresolved_names: unresolved,
+        };
         let now_ms = self.now_ms;
-        // A member does not bootstrap, nor does a process that finds its cluster in the data directory.
+        // A member does not bootstrap, nor does a process that finds its cluster in the data
+        // directory.
         let node = &mut self.nodes[place];
         if node.cluster.is_none() && node.creation.is_some() {
             self.continue_creation(place);
@@ -338,7 +398,9 @@ impl World {
     }
 
     fn all_in_one(&self) -> bool {
-        self.nodes.iter().all(|node| node.cluster.is_some() && node.process.is_some())
+        self.nodes
+            .iter()
+            .all(|node| node.cluster.is_some() && node.process.is_some())
     }
 }
 
@@ -351,8 +413,8 @@ fn a_single_node_bootstraps_at_once() {
     assert!(world.all_in_one());
 }
 
-/// The only seed of a cluster restarts without its state. The other members try its address, so it must listen
-/// before it creates a cluster.
+/// The only seed of a cluster restarts without its state. The other members try its address, so it
+/// must listen before it creates a cluster.
 #[test]
 fn a_single_seed_listens_for_a_cluster_before_it_creates_one() {
     let mut world = World::new(&[false; 2], 1, 1);
@@ -360,7 +422,10 @@ fn a_single_seed_listens_for_a_cluster_before_it_creates_one() {
     world.cut(&[&[0], &[1]]);
     world.nodes[1].cluster = Some(ClusterId(77));
     world.run_ms(DISCOVERY_MS - 100);
-    assert!(world.creations.is_empty(), "the other members had no time to contact it");
+    assert!(
+        world.creations.is_empty(),
+        "the other members had no time to contact it"
+    );
     world.heal();
     world.run_ms(500);
     assert_eq!(world.nodes[0].cluster, Some(ClusterId(77)));
@@ -378,7 +443,11 @@ fn no_cluster_is_created_while_no_seed_resolves() {
             world.run_ms(3 * MISSING_NODES_TIMEOUT_MS);
             assert!(world.creations.is_empty());
             let waiting = "unresolved seed names: 2 (no cluster is created without them)";
-            assert!(world.describe_progress(0).ends_with(waiting), "{}", world.describe_progress(0));
+            assert!(
+                world.describe_progress(0).ends_with(waiting),
+                "{}",
+                world.describe_progress(0)
+            );
             world.hidden = vec![0; 2];
             world.run_ms(3_000);
             assert!(world.all_in_one());
@@ -400,7 +469,10 @@ fn a_name_that_never_resolves_counts_as_a_missing_seed() {
     let mut world = World::new(&[true; 2], 1, 1);
     world.hidden = vec![0b10, 0b01];
     world.run_ms(3 * MISSING_NODES_TIMEOUT_MS);
-    assert!(world.creations.is_empty(), "each may see only half of the seeds");
+    assert!(
+        world.creations.is_empty(),
+        "each may see only half of the seeds"
+    );
 }
 
 #[test]
@@ -472,9 +544,12 @@ fn a_durable_promise_survives_until_its_proposer_restarts() {
         let mut world = World::new(&[durable; 3], 3, 9);
         world.stop(2);
         world.run_ms(2_000);
-        assert_eq!(world.nodes[1].persisted.promise.map(|held| held.proposer), Some(id(1)));
-        // Both nodes restart. A durable promise binds the second one until the first reports that it is another
-        // process.
+        assert_eq!(
+            world.nodes[1].persisted.promise.map(|held| held.proposer),
+            Some(id(1))
+        );
+        // Both nodes restart. A durable promise binds the second one until the first reports that
+        // it is another process.
         world.stop(0);
         world.stop(1);
         world.start(1);
@@ -482,7 +557,11 @@ fn a_durable_promise_survives_until_its_proposer_restarts() {
         assert_eq!(held.is_some(), durable);
         world.run_ms(2_000);
         assert_eq!(
-            world.nodes[1].persisted.promise.map(|held| held.proposer == id(1)).unwrap_or(false),
+            world.nodes[1]
+                .persisted
+                .promise
+                .map(|held| held.proposer == id(1))
+                .unwrap_or(false),
             durable
         );
         world.start(0);
@@ -503,7 +582,11 @@ fn the_promise_to_a_moved_proposer_expires() {
     world.start(0);
     world.start(2);
     world.run_ms(MISSING_NODES_TIMEOUT_MS / 2);
-    assert_eq!(world.created.len(), 0, "the proposer may still count its promise");
+    assert_eq!(
+        world.created.len(),
+        0,
+        "the proposer may still count its promise"
+    );
     world.run_ms(MISSING_NODES_TIMEOUT_MS);
     assert!(world.all_in_one());
 }
@@ -521,7 +604,8 @@ fn a_late_node_joins_the_existing_cluster() {
     assert_eq!(world.created.len(), 1);
 }
 
-/// Otherwise the proposer would wait forever for voters that are gone, and all others for the proposer.
+/// Otherwise the proposer would wait forever for voters that are gone, and all others for the
+/// proposer.
 #[test]
 fn a_proposer_aborts_when_its_voters_are_lost() {
     for is_durable in [false, true] {
@@ -535,7 +619,10 @@ fn a_proposer_aborts_when_its_voters_are_lost() {
             world.stop(place);
         }
         world.run_ms(MISSING_NODES_TIMEOUT_MS + 1_000);
-        assert!(world.created.is_empty(), "its voters may be unreachable for a while");
+        assert!(
+            world.created.is_empty(),
+            "its voters may be unreachable for a while"
+        );
         world.start(1);
         world.run_ms(3_000);
         // After one replacement, two voters are left that may agree.
@@ -549,8 +636,8 @@ fn a_proposer_aborts_when_its_voters_are_lost() {
     }
 }
 
-/// Splits the nodes into two sides. Sometimes one side still receives the other's messages, and sometimes one
-/// node belongs to both.
+/// Splits the nodes into two sides. Sometimes one side still receives the other's messages, and
+/// sometimes one node belongs to both.
 fn cut_at_random(world: &mut World, rng: &mut Rng) {
     let count = world.nodes.len();
     let side = rng.below(1 << count);
@@ -565,15 +652,23 @@ fn cut_at_random(world: &mut World, rng: &mut Rng) {
     }
 }
 
-/// Runs loss, repetition, delay, partitions, restarts and unresolved names, and then a time without faults.
+/// Runs loss, repetition, delay, partitions, restarts and unresolved names, and then a time without
+/// faults.
 fn random_faults(seed: u64) {
     let mut rng = Rng::seeded(seed);
     let count = 2 + rng.below(5) as usize;
     let disks = rng.below(3);
-    let durable: Vec<bool> = (0..count).map(|_| disks == 2 || disks == 1 && rng.below(2) == 0).collect();
-    // Either all nodes are expected or all are seeds. Otherwise two sufficient sets need not overlap.
+    let durable: Vec<bool> = (0..count)
+        .map(|_| disks == 2 || disks == 1 && rng.below(2) == 0)
+        .collect();
+    // Either all nodes are expected or all are seeds. Otherwise two sufficient sets need not
+    // overlap.
     let all_expected = rng.below(2) == 0;
-    let expect = if all_expected { count } else { 1 + rng.below(count as u64) as usize };
+    let expect = if all_expected {
+        count
+    } else {
+        1 + rng.below(count as u64) as usize
+    };
     let mut world = World::new(&durable, expect, seed);
     if all_expected {
         world.seeds.truncate(1 + rng.below(count as u64) as usize);
@@ -609,12 +704,20 @@ fn random_faults(seed: u64) {
     world.hidden.fill(0);
     let settle_ms = 2 * world.delay_max_ms + 5_000;
     world.run_ms(settle_ms);
-    assert!(world.all_in_one(), "no cluster was created: {:?}", world.created);
+    assert!(
+        world.all_in_one(),
+        "no cluster was created: {:?}",
+        world.created
+    );
 }
 
 #[test]
 fn random_faults_never_lead_to_two_clusters() {
-    let seeds = if std::env::var_os("LARDER_TEST_FULL").is_some() { 4_000 } else { 1_000 };
+    let seeds = if std::env::var_os("LARDER_TEST_FULL").is_some() {
+        4_000
+    } else {
+        1_000
+    };
     for seed in 0..seeds {
         let outcome = std::panic::catch_unwind(|| random_faults(seed));
         assert!(outcome.is_ok(), "seed {seed}");

@@ -1,6 +1,8 @@
-//! The state of this node's own copy of a slot, as a replica or as the target of a migration. `src/cluster/README.md` has a drawing.
+//! The state of this node's own copy of a slot, as a replica or as the target of a migration.
+//! `src/cluster/README.md` has a drawing.
 //!
-//! The state decides whether the node may take the slot over with its keys. `tests/cluster/model/local_copies.rs` explores it.
+//! The state decides whether the node may take the slot over with its keys.
+//! `tests/cluster/model/local_copies.rs` explores it.
 
 use std::fmt;
 
@@ -34,12 +36,13 @@ impl fmt::Display for LocalCopy {
 /// Something that the replica has seen or done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalEvent {
-    /// A new slot table has the same epoch. It may still give a reason to hand the slot over to this node.
+    /// A new slot table has the same epoch. It may still give a reason to hand the slot over to
+    /// this node.
     SameEpoch {
         is_expected: bool,
     },
-    /// A new table has another epoch. It is *continued* if it begins with the keys of the last one, and names this node as the
-    /// owner or as in sync.
+    /// A new table has another epoch. It is *continued* if it begins with the keys of the last one,
+    /// and names this node as the owner or as in sync.
     NewEpoch {
         is_continued: bool,
         was_owner: bool,
@@ -88,14 +91,19 @@ impl StateMachine for LocalCopy {
     fn next(self, event: LocalEvent) -> Result<Self, ForbiddenTransition<Self>> {
         Ok(match (self, event) {
             (Self::Arriving, LocalEvent::SameEpoch { is_expected: false }) => Self::Complete,
-            // After a hand-over, the keys of the former owner are a complete copy (R16). The new owner continues no partial one.
-            (_, LocalEvent::NewEpoch { is_continued: true, was_owner })
-                if was_owner || self.is_complete() =>
-            {
-                Self::Complete
-            }
+            // After a hand-over, the keys of the former owner are a complete copy (R16). The new
+            // owner continues no partial one.
+            (
+                _,
+                LocalEvent::NewEpoch {
+                    is_continued: true,
+                    was_owner,
+                },
+            ) if was_owner || self.is_complete() => Self::Complete,
             // A copy belongs to one epoch (R5).
-            (_, LocalEvent::NewEpoch { was_owner, .. }) if was_owner || self.is_current() => Self::Outdated,
+            (_, LocalEvent::NewEpoch { was_owner, .. }) if was_owner || self.is_current() => {
+                Self::Outdated
+            }
             (_, LocalEvent::BeginCopy) => Self::Partial,
             // In any other state, a new table has ended the copy since its last record.
             (Self::Partial, LocalEvent::EndCopy) => Self::Complete,
@@ -103,11 +111,16 @@ impl StateMachine for LocalCopy {
             (_, LocalEvent::Adopt { is_complete: false }) => Self::Outdated,
             (Self::Complete, LocalEvent::ExpectHandOver) => Self::Arriving,
             // A copy stays while its node may still become the owner.
-            (Self::Partial | Self::Complete, LocalEvent::Release { is_in_sync: false }) => Self::Outdated,
+            (Self::Partial | Self::Complete, LocalEvent::Release { is_in_sync: false }) => {
+                Self::Outdated
+            }
             (_, LocalEvent::Discard) if self.is_current() => Self::Absent,
             (Self::Outdated, LocalEvent::Purge) => Self::Absent,
             (Self::Partial | Self::Outdated, LocalEvent::TakeOver) => {
-                return Err(ForbiddenTransition { from: self, to: Self::Complete });
+                return Err(ForbiddenTransition {
+                    from: self,
+                    to: Self::Complete,
+                });
             }
             (_, LocalEvent::TakeOver) => Self::Absent,
             (Self::Absent, LocalEvent::GiveBack) => Self::GivenBack,

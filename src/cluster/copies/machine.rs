@@ -4,7 +4,8 @@
 pub trait StateMachine: Copy + Default + Ord {
     type Event: Copy;
 
-    /// The state after an event. Most events concern only some states, and leave the others as they are.
+    /// The state after an event. Most events concern only some states, and leave the others as they
+    /// are.
     ///
     /// # Errors
     /// The node has done what this state does not allow.

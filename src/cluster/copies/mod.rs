@@ -34,14 +34,21 @@ pub struct Effects<State> {
 
 impl<State: StateMachine> Default for CopyStates<State> {
     fn default() -> Self {
-        Self(BTreeMap::from([(State::default(), Box::new(SlotSet::all()))]))
+        Self(BTreeMap::from([(
+            State::default(),
+            Box::new(SlotSet::all()),
+        )]))
     }
 }
 
 impl<State: StateMachine> CopyStates<State> {
     /// The slots in the selected states.
     pub fn slots(&self, is_selected: impl Fn(State) -> bool) -> SlotSet {
-        let mut selected = self.0.iter().filter(|(state, _)| is_selected(**state)).map(|(_, slots)| &**slots);
+        let mut selected = self
+            .0
+            .iter()
+            .filter(|(state, _)| is_selected(**state))
+            .map(|(_, slots)| &**slots);
         let first = selected.next().cloned().unwrap_or_default();
         selected.fold(first, |all, slots| all.union(slots))
     }
@@ -51,7 +58,8 @@ impl<State: StateMachine> CopyStates<State> {
         self.0.keys().any(|state| is_selected(*state))
     }
 
-    /// Applies an event to each slot. `event_of` learns which of the sets of `facts` have the slot, and may leave it out.
+    /// Applies an event to each slot. `event_of` learns which of the sets of `facts` have the slot,
+    /// and may leave it out.
     pub fn apply<const N: usize>(
         &mut self,
         facts: [&SlotSet; N],
@@ -62,12 +70,16 @@ impl<State: StateMachine> CopyStates<State> {
         for (&from, slots) in &mut self.0 {
             for case in 0..1_usize << N {
                 let are_true = std::array::from_fn(|fact| case >> fact & 1 != 0);
-                let Some(event) = event_of(are_true) else { continue };
+                let Some(event) = event_of(are_true) else {
+                    continue;
+                };
                 let next = from.next(event);
                 if next == Ok(from) {
                     continue;
                 }
-                let Some(part) = select(slots, facts, are_true) else { continue };
+                let Some(part) = select(slots, facts, are_true) else {
+                    continue;
+                };
                 let to = next.unwrap_or(from.fallback());
                 effects.forbidden.extend(next.err());
                 if next.is_err() || from.needs_cleanup(event, to) {
@@ -86,16 +98,28 @@ impl<State: StateMachine> CopyStates<State> {
         }
         self.0.retain(|_, slots| !slots.is_empty());
         let slot_count: usize = self.0.values().map(|slots| slots.len()).sum();
-        invariant::check(slot_count == ALL_SLOTS_COUNT, "each slot is in exactly one state");
+        invariant::check(
+            slot_count == ALL_SLOTS_COUNT,
+            "each slot is in exactly one state",
+        );
         effects
     }
 }
 
-/// Those of the slots that are in exactly the sets of `facts` which `are_true` names; `None` if there are none.
-fn select<const N: usize>(slots: &SlotSet, facts: [&SlotSet; N], are_true: [bool; N]) -> Option<SlotSet> {
+/// Those of the slots that are in exactly the sets of `facts` which `are_true` names; `None` if
+/// there are none.
+fn select<const N: usize>(
+    slots: &SlotSet,
+    facts: [&SlotSet; N],
+    are_true: [bool; N],
+) -> Option<SlotSet> {
     let mut part = slots.clone();
     for (fact, is_true) in facts.into_iter().zip(are_true) {
-        part = if is_true { part.intersection(fact) } else { part.without(fact) };
+        part = if is_true {
+            part.intersection(fact)
+        } else {
+            part.without(fact)
+        };
         if part.is_empty() {
             return None;
         }
@@ -105,7 +129,9 @@ fn select<const N: usize>(slots: &SlotSet, facts: [&SlotSet; N], are_true: [bool
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyEvent, CopyState, CopyStates, ForbiddenTransition, LocalCopy, LocalEvent, SlotSet};
+    use super::{
+        CopyEvent, CopyState, CopyStates, ForbiddenTransition, LocalCopy, LocalEvent, SlotSet,
+    };
 
     #[test]
     fn a_partial_copy_is_purged_instead_of_served() {
@@ -123,13 +149,27 @@ mod tests {
         let range = |start, end| SlotSet::from_ranges(&[(start, end)]);
         let mut states = CopyStates::<CopyState>::default();
         let stream = |[is_attached, is_planned]: [bool; 2]| {
-            Some(CopyEvent::Stream { is_attached, is_stalled: false, is_planned })
+            Some(CopyEvent::Stream {
+                is_attached,
+                is_stalled: false,
+                is_planned,
+            })
         };
-        assert_eq!(states.apply([&range(0, 9), &range(5, 20)], stream).forbidden, []);
-        let effects = states.apply([&range(5, 6)], |[is_selected]| is_selected.then_some(CopyEvent::Propose));
+        assert_eq!(
+            states
+                .apply([&range(0, 9), &range(5, 20)], stream)
+                .forbidden,
+            []
+        );
+        let effects = states.apply([&range(5, 6)], |[is_selected]| {
+            is_selected.then_some(CopyEvent::Propose)
+        });
         assert_eq!(
             effects.forbidden,
-            [ForbiddenTransition { from: CopyState::Counted, to: CopyState::Proposed }]
+            [ForbiddenTransition {
+                from: CopyState::Counted,
+                to: CopyState::Proposed
+            }]
         );
         assert_eq!(effects.cleanup, range(5, 6));
         assert_eq!(states.slots(CopyState::may_be_in_sync), range(5, 6));

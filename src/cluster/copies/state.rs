@@ -1,7 +1,8 @@
-//! The state of one replica's copy of one slot, as its primary knows it. `src/cluster/README.md` has a drawing.
+//! The state of one replica's copy of one slot, as its primary knows it. `src/cluster/README.md`
+//! has a drawing.
 //!
-//! The state decides whether a reply waits for the replica, and so whether an acknowledged write survives a crash.
-//! `tests/cluster/model/copies.rs` explores [`CopyState::next`].
+//! The state decides whether a reply waits for the replica, and so whether an acknowledged write
+//! survives a crash. `tests/cluster/model/copies.rs` explores [`CopyState::next`].
 
 use std::fmt;
 
@@ -21,14 +22,16 @@ pub enum CopyState {
     Ready,
     /// A proposal to add it to the in-sync members has an unknown result.
     Proposed,
-    /// The table lists a copy that this process has not proposed: after a hand-over, or the restart of either node.
+    /// The table lists a copy that this process has not proposed: after a hand-over, or the restart
+    /// of either node.
     Inherited,
     /// The table lists it, and replies wait for it, also if its stream is lost (R6).
     InSync,
-    /// The table lists it, but it gets no changes because of a stop. Replies to writes wait until it has left this state
-    /// and the following ones.
+    /// The table lists it, but it gets no changes because of a stop. Replies to writes wait until
+    /// it has left this state and the following ones.
     Detached,
-    /// Both nodes run again, and the stream has the slot. The copy may have keys that the primary has evicted.
+    /// Both nodes run again, and the stream has the slot. The copy may have keys that the primary
+    /// has evicted.
     Resumed,
     /// A repair removes such differences.
     Comparing,
@@ -73,7 +76,8 @@ pub enum Liveness {
 pub enum CopyEvent {
     /// It is followed by `Member` and `Stream` before any reply depends on it.
     Table(TableFacts),
-    /// The condition of the replica. The stream has an *attached* slot, or continues it after a hand-over.
+    /// The condition of the replica. The stream has an *attached* slot, or continues it after a
+    /// hand-over.
     Member {
         liveness: Liveness,
         is_attached: bool,
@@ -110,7 +114,10 @@ pub enum CopyEvent {
 impl CopyState {
     /// Whether replies wait until the replica has their writes.
     pub fn is_counted(self) -> bool {
-        matches!(self, Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed | Self::InSync)
+        matches!(
+            self,
+            Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed | Self::InSync
+        )
     }
 
     /// Whether it is in sync, and not detached.
@@ -143,22 +150,31 @@ impl CopyState {
         matches!(self, Self::Ready | Self::Proposed)
     }
 
-    /// Whether a first copy may replace its keys. That of an in-sync member must be able to take over.
+    /// Whether a first copy may replace its keys. That of an in-sync member must be able to take
+    /// over.
     pub fn may_be_replaced(self) -> bool {
         !self.may_be_in_sync() && !self.is_detached()
     }
 
     fn after_table(self, table: TableFacts) -> Self {
-        let TableFacts { is_listed, is_same_epoch, is_undecided, is_present } = table;
+        let TableFacts {
+            is_listed,
+            is_same_epoch,
+            is_undecided,
+            is_present,
+        } = table;
         match self {
             // A comparison is void once its member has stopped again.
-            Self::Resumed | Self::Comparing if is_listed && is_same_epoch && !is_present => Self::Detached,
+            Self::Resumed | Self::Comparing if is_listed && is_same_epoch && !is_present => {
+                Self::Detached
+            }
             _ if is_listed && is_same_epoch && self.is_detached() => self,
             _ if is_listed && self.is_counted() => Self::InSync,
             _ if is_listed => Self::Inherited,
             // A copy belongs to one epoch (R5).
             _ if !is_same_epoch || !is_present => Self::Absent,
-            // Any later decision on the slot voids the proposal. Until then it may still add the replica.
+            // Any later decision on the slot voids the proposal. Until then it may still add the
+            // replica.
             Self::Proposed if !is_undecided => Self::Ready,
             Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed => self,
             _ => Self::Absent,
@@ -179,22 +195,34 @@ impl StateMachine for CopyState {
             }
             (_, CopyEvent::Table(table)) => self.after_table(table),
 
-            (Self::Inherited | Self::InSync, CopyEvent::Member { liveness, is_attached, is_taken_over }) => {
+            (
+                Self::Inherited | Self::InSync,
+                CopyEvent::Member {
+                    liveness,
+                    is_attached,
+                    is_taken_over,
+                },
+            ) => {
                 let detaches = match liveness {
                     Liveness::Stopped => true,
                     Liveness::Stopping => !is_attached,
-                    // One of the two nodes has returned. A counted copy without a stream has lost it instead, and may lack writes.
+                    // One of the two nodes has returned. A counted copy without a stream has lost
+                    // it instead, and may lack writes.
                     Liveness::Running => self == Self::Inherited && !is_attached && is_taken_over,
                 };
                 if detaches { Self::Detached } else { self }
             }
 
             (Self::Inherited, CopyEvent::Stream { .. }) => Self::InSync,
-            // A stalled replica will not be proposed, and would only delay the replies. It starts again afterwards, because it may
-            // lack a write that was acknowledged in between.
+            // A stalled replica will not be proposed, and would only delay the replies. It starts
+            // again afterwards, because it may lack a write that was acknowledged in between.
             (
                 Self::Absent | Self::Counted | Self::CatchingUp | Self::Ready,
-                CopyEvent::Stream { is_attached, is_stalled, is_planned },
+                CopyEvent::Stream {
+                    is_attached,
+                    is_stalled,
+                    is_planned,
+                },
             ) if !is_attached || is_stalled || !is_planned => Self::Absent,
             (Self::Absent, CopyEvent::Stream { .. }) => Self::Counted,
             (Self::Counted, CopyEvent::LogsMarked) => Self::CatchingUp,
@@ -221,10 +249,15 @@ impl StateMachine for CopyState {
 
     /// Replies wait until the table has removed the copy, which is then made anew.
     fn fallback(self) -> Self {
-        if self.is_detached() { Self::Missed } else { Self::Proposed }
+        if self.is_detached() {
+            Self::Missed
+        } else {
+            Self::Proposed
+        }
     }
 
-    /// The slot must leave the stream. A copy that was not compared would pass for a complete first copy there.
+    /// The slot must leave the stream. A copy that was not compared would pass for a complete first
+    /// copy there.
     fn needs_cleanup(self, _: CopyEvent, next: Self) -> bool {
         self.is_resumed() && !next.is_resumed() && next != Self::InSync
     }

@@ -1,8 +1,8 @@
-//! The load of a node's databases: the part of its memory that they take, as their owner or replica. The node's weight
-//! is lower by that part, so it gets fewer hash slots.
+//! The load of a node's databases: the part of its memory that they take, as their owner or
+//! replica. The node's weight is lower by that part, so it gets fewer hash slots.
 //!
-//! Each change of a weight moves slots. So the load has coarse steps, rises at once, and falls slowly. It has no
-//! influence on the place of a database, so a change cannot cause the next one.
+//! Each change of a weight moves slots. So the load has coarse steps, rises at once, and falls
+//! slowly. It has no influence on the place of a database, so a change cannot cause the next one.
 
 /// The load counts in eighths of the memory.
 const STEPS: u64 = 8;
@@ -18,14 +18,21 @@ pub struct DatabaseLoad {
 }
 
 impl DatabaseLoad {
-    /// The load that has lowered `weight` to the `listed` one of the slot table, or none. A node that restarts goes on from
-    /// there, because another weight would move slots between nodes that may be full.
+    /// The load that has lowered `weight` to the `listed` one of the slot table, or none. A node
+    /// that restarts goes on from there, because another weight would move slots between nodes that
+    /// may be full.
     pub fn resumed(weight: u64, listed: u64) -> Self {
-        let mut loads = (0..STEPS).map(|steps| Self { steps, lower_since_ms: None });
-        loads.find(|load| load.remaining_weight(weight) == listed).unwrap_or_default()
+        let mut loads = (0..STEPS).map(|steps| Self {
+            steps,
+            lower_since_ms: None,
+        });
+        loads
+            .find(|load| load.remaining_weight(weight) == listed)
+            .unwrap_or_default()
     }
 
-    /// Records the size of the databases, and the memory limit of the node. Without a limit (0) there is no load.
+    /// Records the size of the databases, and the memory limit of the node. Without a limit (0)
+    /// there is no load.
     pub fn update(&mut self, bytes: u64, limit_bytes: u64, now_ms: u64) {
         let Some(half_steps) = bytes.saturating_mul(2 * STEPS).checked_div(limit_bytes) else {
             *self = Self::default();
@@ -58,13 +65,28 @@ mod tests {
             load.remaining_weight(800)
         };
         assert_eq!([weight_after(99, 0), weight_after(200, 0)], [800, 600]);
-        assert_eq!([weight_after(150, 1), weight_after(150, 9)], [600, 600], "near the step");
         assert_eq!(
-            [weight_after(0, 10), weight_after(199, 10), weight_after(0, 11)],
+            [weight_after(150, 1), weight_after(150, 9)],
+            [600, 600],
+            "near the step"
+        );
+        assert_eq!(
+            [
+                weight_after(0, 10),
+                weight_after(199, 10),
+                weight_after(0, 11)
+            ],
             [600; 3],
             "a busy queue"
         );
-        assert_eq!([weight_after(0, 12), weight_after(0, 13), weight_after(0, 14)], [700, 700, 800]);
+        assert_eq!(
+            [
+                weight_after(0, 12),
+                weight_after(0, 13),
+                weight_after(0, 14)
+            ],
+            [700, 700, 800]
+        );
         assert_eq!(weight_after(u64::MAX, 15), 100);
         assert_eq!([0, 1].map(|weight| load.remaining_weight(weight)), [0, 1]);
         load.update(500, 0, 0);

@@ -1,9 +1,12 @@
-//! Placement of the databases 1 to 15. Each is one slot, but it may be as large as thousands of hash slots. So it has no
-//! part in the shares of the nodes, and these rules apply instead:
+//! Placement of the databases 1 to 15. Each is one slot, but it may be as large as thousands of
+//! hash slots. So it has no part in the shares of the nodes, and these rules apply instead:
 //!
-//! - At its first use, a database goes to the member with the fewest databases. So it does when its owner drains.
-//! - It stays there when other nodes join. After a failover it stays with the new owner, and after a restart it returns.
-//! - Its replicas go to other zones, and to the members with the fewest copies of databases. They stay there, too.
+//! - At its first use, a database goes to the member with the fewest databases. So it does when its
+//!   owner drains.
+//! - It stays there when other nodes join. After a failover it stays with the new owner, and after
+//!   a restart it returns.
+//! - Its replicas go to other zones, and to the members with the fewest copies of databases. They
+//!   stay there, too.
 //!
 //! [`load`] lowers the share of hash slots of a node with large databases.
 
@@ -21,11 +24,17 @@ use crate::slot_table::{
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
-/// The owner and the replicas for an unused database. The owner is `wanted`, or else the member with the fewest
-/// databases. `None` if there is no such member that accepts slots.
-pub fn first_placement(table: &SlotTable, slot: Slot, wanted: Option<NodeId>) -> Option<NewDatabase> {
+/// The owner and the replicas for an unused database. The owner is `wanted`, or else the member
+/// with the fewest databases. `None` if there is no such member that accepts slots.
+pub fn first_placement(
+    table: &SlotTable,
+    slot: Slot,
+    wanted: Option<NodeId>,
+) -> Option<NewDatabase> {
     let owner = match wanted {
-        Some(id) => table.index_of(id).filter(|at| table.members[*at].accepts_slots())? as u16,
+        Some(id) => table
+            .index_of(id)
+            .filter(|at| table.members[*at].accepts_slots())? as u16,
         None => with_fewest_databases(table, table.database_ranges(), &NO_REPLICAS)?,
     };
     let mut owners = [NO_OWNER; ALL_SLOTS_COUNT - SLOT_COUNT];
@@ -37,8 +46,19 @@ pub fn first_placement(table: &SlotTable, slot: Slot, wanted: Option<NodeId>) ->
     let at = usize::from(slot.number()).checked_sub(SLOT_COUNT)?;
     owners[at] = owner;
     let candidates = table.candidates(Member::accepts_slots);
-    let replicas = place_replicas(&owners, &candidates, usize::from(table.replicas), &present, &[])[at];
-    let id_of = |index: u16| table.members.get(usize::from(index)).map(|member| member.id);
+    let replicas = place_replicas(
+        &owners,
+        &candidates,
+        usize::from(table.replicas),
+        &present,
+        &[],
+    )[at];
+    let id_of = |index: u16| {
+        table
+            .members
+            .get(usize::from(index))
+            .map(|member| member.id)
+    };
     Some(NewDatabase {
         slot: slot.number(),
         owner: id_of(owner)?,
@@ -51,17 +71,26 @@ pub fn first_placement(table: &SlotTable, slot: Slot, wanted: Option<NodeId>) ->
 pub(super) fn extend_placement(table: &SlotTable, placement: &mut Placement) {
     let mut ranges = table.database_ranges().to_vec();
     for (at, before) in table.database_ranges().iter().enumerate() {
-        let assignment = |member: u16| Assignment { start: before.start, end: before.end, member };
+        let assignment = |member: u16| Assignment {
+            start: before.start,
+            end: before.end,
+            member,
+        };
         if let Some(owner) = next_owner(table, &ranges, before) {
             placement.owners.push(assignment(owner));
             ranges[at].owner = owner;
-            if !table.members.get(usize::from(before.owner)).is_some_and(Member::is_restarting) {
+            if !table
+                .members
+                .get(usize::from(before.owner))
+                .is_some_and(Member::is_restarting)
+            {
                 ranges[at].target = owner;
             }
         }
         let target = next_target(table, &ranges, &ranges[at]);
         ranges[at].target = target;
-        // An operator may move the database before the placement is applied, so an unchanged target is left out.
+        // An operator may move the database before the placement is applied, so an unchanged target
+        // is left out.
         if target != before.target && target != NO_OWNER {
             placement.targets.push(assignment(target));
         }
@@ -97,20 +126,30 @@ fn next_target(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> u16 {
     }
 }
 
-/// The member that accepts slots and is the target of the fewest databases. Ties go to one of the `preferred` members,
-/// then to the one with the fewest replicas of databases, then to the largest.
+/// The member that accepts slots and is the target of the fewest databases. Ties go to one of the
+/// `preferred` members, then to the one with the fewest replicas of databases, then to the largest.
 fn with_fewest_databases(table: &SlotTable, all: &[SlotRange], preferred: &[u16]) -> Option<u16> {
     let rank = |(index, member): &(u16, &Member)| {
         let owned = all.iter().filter(|range| range.target == *index).count();
-        let copied = all.iter().filter(|range| range.in_sync.contains(index)).count();
-        (owned, !preferred.contains(index), copied, Reverse(member.weight))
+        let copied = all
+            .iter()
+            .filter(|range| range.in_sync.contains(index))
+            .count();
+        (
+            owned,
+            !preferred.contains(index),
+            copied,
+            Reverse(member.weight),
+        )
     };
-    let fit = (0..).zip(&table.members).filter(|(_, member)| member.accepts_slots());
+    let fit = (0..)
+        .zip(&table.members)
+        .filter(|(_, member)| member.accepts_slots());
     fit.min_by_key(rank).map(|(index, _)| index)
 }
 
-/// As [`replica_placement::place_replicas`](super::replica_placement::place_replicas), for databases. Candidates that are
-/// `out_of_memory` get new replicas last.
+/// As [`replica_placement::place_replicas`](super::replica_placement::place_replicas), for
+/// databases. Candidates that are `out_of_memory` get new replicas last.
 pub(super) fn place_replicas(
     owners: &[u16],
     candidates: &[Candidate],
@@ -118,7 +157,11 @@ pub(super) fn place_replicas(
     present: &[[u16; REPLICAS_MAX]],
     out_of_memory: &[u16],
 ) -> Vec<[u16; REPLICAS_MAX]> {
-    let zone = |index: u16| candidates.get(usize::from(index)).map(|candidate| candidate.zone);
+    let zone = |index: u16| {
+        candidates
+            .get(usize::from(index))
+            .map(|candidate| candidate.zone)
+    };
     let mut placed = present.to_vec();
     for (at, &owner) in owners.iter().enumerate() {
         placed[at] = NO_REPLICAS;
@@ -130,13 +173,25 @@ pub(super) fn place_replicas(
             let rank = |index: &u16| {
                 let shares_zone = holders.clone().any(|holder| zone(holder) == zone(*index));
                 let is_new = !present[at].contains(index);
-                let copies = owners.iter().chain(placed.iter().flatten()).filter(|other| *other == index);
-                (shares_zone, is_new, is_new && out_of_memory.contains(index), copies.count())
+                let copies = owners
+                    .iter()
+                    .chain(placed.iter().flatten())
+                    .filter(|other| *other == index);
+                (
+                    shares_zone,
+                    is_new,
+                    is_new && out_of_memory.contains(index),
+                    copies.count(),
+                )
             };
-            let is_possible =
-                |index: &u16| candidates[usize::from(*index)].weight > 0 && !placed[at].contains(index);
+            let is_possible = |index: &u16| {
+                candidates[usize::from(*index)].weight > 0 && !placed[at].contains(index)
+            };
             let others = (owner + 1..candidates.len() as u16).chain(0..owner);
-            placed[at][place] = others.filter(is_possible).min_by_key(rank).unwrap_or(NO_OWNER);
+            placed[at][place] = others
+                .filter(is_possible)
+                .min_by_key(rank)
+                .unwrap_or(NO_OWNER);
         }
         placed[at].sort_unstable();
     }

@@ -8,8 +8,8 @@ use crate::health::{HealthStatus, Observations, assess};
 use crate::id::NodeId;
 use crate::rebalance;
 use crate::slot_table::examples::{
-    absent, commit, emptied_since, end_of_wait, fail, member, new_cluster, new_state, range, replicated,
-    resumed, run_primaries, settle,
+    absent, commit, emptied_since, end_of_wait, fail, member, new_cluster, new_state, range,
+    replicated, resumed, run_primaries, settle,
 };
 use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
 use larder_base::slot::{SLOT_COUNT, Slot};
@@ -37,23 +37,45 @@ fn owner(table: &SlotTable, database: usize) -> u8 {
 }
 
 fn replicas(table: &SlotTable, database: usize) -> Vec<u8> {
-    table.in_sync(slot(database).number()).map(|replica| replica.id.0[0]).collect()
+    table
+        .in_sync(slot(database).number())
+        .map(|replica| replica.id.0[0])
+        .collect()
 }
 
 fn move_to(database: usize, number: u8) -> TableChange {
-    TableChange::MoveDatabase { slot: slot(database).number(), to: member(number).id }
+    TableChange::MoveDatabase {
+        slot: slot(database).number(),
+        to: member(number).id,
+    }
 }
 
 #[test]
 fn databases_are_placed_apart_with_replicas_in_sync_and_change_no_hash_slot() {
     let before = replicated(3, 1);
     let mut table = with_databases(before.clone(), &[15, 1, 2]);
-    assert_eq!([15, 1, 2].map(|database| owner(&table, database)), [0, 2, 1]);
-    assert_eq!([15, 1, 2].map(|database| replicas(&table, database).len()), [1; 3]);
+    assert_eq!(
+        [15, 1, 2].map(|database| owner(&table, database)),
+        [0, 2, 1]
+    );
+    assert_eq!(
+        [15, 1, 2].map(|database| replicas(&table, database).len()),
+        [1; 3]
+    );
     assert!(table.range_containing(slot(3).number()).is_none());
-    assert_eq!(table.used_databases().iter().map(Slot::database).collect::<Vec<_>>(), [1, 2, 15]);
+    assert_eq!(
+        table
+            .used_databases()
+            .iter()
+            .map(Slot::database)
+            .collect::<Vec<_>>(),
+        [1, 2, 15]
+    );
     assert_eq!(settle(&mut table), [0; 3]);
-    assert_eq!((table.hash_ranges(), table.slot_counts()), (&before.ranges[..], before.slot_counts()));
+    assert_eq!(
+        (table.hash_ranges(), table.slot_counts()),
+        (&before.ranges[..], before.slot_counts())
+    );
 }
 
 #[test]
@@ -82,7 +104,13 @@ fn replicas_of_databases_are_in_other_zones() {
 fn joins_and_weights_move_no_database_and_no_replica() {
     let mut table = with_databases(replicated(2, 1), &[1, 2, 3, 4]);
     let before = table.database_ranges().to_vec();
-    for joining in [member(2), Member { weight: 50, ..member(3) }] {
+    for joining in [
+        member(2),
+        Member {
+            weight: 50,
+            ..member(3)
+        },
+    ] {
         commit(&mut table, &TableChange::Join(joining));
         settle(&mut table);
     }
@@ -96,9 +124,19 @@ fn a_drain_moves_a_database_to_the_node_with_the_fewest() {
         let mut table = with_databases(replicated(3, count), &[1, 2]);
         let before = table.clone();
         let leaving = owner(&table, 2);
-        commit(&mut table, &new_state(&before, leaving, MembershipState::Draining));
+        commit(
+            &mut table,
+            &new_state(&before, leaving, MembershipState::Draining),
+        );
         settle(&mut table);
-        commit(&mut table, &TableChange::Leave { id: member(leaving).id, incarnation: 1, may_return: false });
+        commit(
+            &mut table,
+            &TableChange::Leave {
+                id: member(leaving).id,
+                incarnation: 1,
+                may_return: false,
+            },
+        );
         assert_eq!(owner(&table, 1), owner(&before, 1));
         assert_ne!(owner(&table, 2), owner(&table, 1));
         assert!(emptied_since(&table, before.version).is_empty());
@@ -114,7 +152,13 @@ fn a_database_stays_with_its_replica_after_a_failover() {
         if is_noticed {
             fail(&mut table, &[0]);
         }
-        commit(&mut table, &TableChange::Join(Member { incarnation: 2, ..member(0) }));
+        commit(
+            &mut table,
+            &TableChange::Join(Member {
+                incarnation: 2,
+                ..member(0)
+            }),
+        );
         settle(&mut table);
         assert_eq!((owner(&table, 1), replicas(&table, 1).len()), (heir, 1));
         assert!(emptied_since(&table, version).is_empty());
@@ -125,10 +169,16 @@ fn a_database_stays_with_its_replica_after_a_failover() {
 fn a_database_is_handed_over_for_a_restart_and_returns() {
     let mut table = with_databases(replicated(3, 1), &[1]);
     let before = table.clone();
-    commit(&mut table, &new_state(&before, 0, MembershipState::Restarting));
+    commit(
+        &mut table,
+        &new_state(&before, 0, MembershipState::Restarting),
+    );
     run_primaries(&mut table, &BTreeSet::new());
     assert_eq!(owner(&table, 1), replicas(&before, 1)[0]);
-    commit(&mut table, &absent(&before, &[0], MembershipState::Restarting, 60));
+    commit(
+        &mut table,
+        &absent(&before, &[0], MembershipState::Restarting, 60),
+    );
     commit(&mut table, &resumed(&before, 0));
     settle(&mut table);
     assert_eq!(owner(&table, 1), 0);
@@ -139,11 +189,17 @@ fn a_database_is_handed_over_for_a_restart_and_returns() {
 fn a_restart_of_all_nodes_and_a_recovery_keep_the_databases() {
     let before = with_databases(replicated(3, 1), &[1, 2, 3]);
     let mut table = before.clone();
-    commit(&mut table, &absent(&before, &[0, 1, 2], MembershipState::Restarting, 60));
+    commit(
+        &mut table,
+        &absent(&before, &[0, 1, 2], MembershipState::Restarting, 60),
+    );
     for number in [2, 0, 1] {
         commit(&mut table, &resumed(&before, number));
     }
-    let recovery = TableChange::Recover { generation: Generation(1 << 20), table: Box::new(table.clone()) };
+    let recovery = TableChange::Recover {
+        generation: Generation(1 << 20),
+        table: Box::new(table.clone()),
+    };
     commit(&mut table, &recovery);
     settle(&mut table);
     for number in (1..=3).map(|database| slot(database).number()) {
@@ -169,7 +225,13 @@ fn a_database_without_a_copy_waits_for_its_owner_and_then_starts_empty() {
     };
     let health = assess(&seen);
     assert_eq!(health.status, HealthStatus::Down);
-    assert!(health.reason.starts_with("database 1 is not served, because node-3"), "{}", health.reason);
+    assert!(
+        health
+            .reason
+            .starts_with("database 1 is not served, because node-3"),
+        "{}",
+        health.reason
+    );
     let end = end_of_wait(&table, 3);
     commit(&mut table, &end);
     assert!(table.unserved_slots().is_empty() && emptied_since(&table, version).contains(slot(1)));
@@ -180,13 +242,25 @@ fn an_operator_moves_a_database_to_a_node_that_accepts_slots() {
     let mut table = with_databases(replicated(3, 1), &[1]);
     assert_eq!(table.apply(&move_to(1, 0)), Err(ChangeError::NoChange));
     assert_eq!(table.apply(&move_to(1, 9)), Err(ChangeError::NoTarget));
-    assert_eq!(table.apply(&move_to(2, 1)), Err(ChangeError::InvalidPlacement));
-    table.apply(&TableChange::Join(member(3))).expect("a new member");
+    assert_eq!(
+        table.apply(&move_to(2, 1)),
+        Err(ChangeError::InvalidPlacement)
+    );
+    table
+        .apply(&TableChange::Join(member(3)))
+        .expect("a new member");
     let placement = TableChange::Place(rebalance::place(&table));
     table.apply(&move_to(1, 3)).expect("a member");
     commit(&mut table, &placement);
     // A new node gets its first hash slot although it has a database.
     let newcomers: BTreeSet<NodeId> = [member(3).id].into();
     run_primaries(&mut table, &newcomers);
-    assert_eq!((owner(&table, 1), replicas(&table, 1).len(), table.slot_counts()[3]), (3, 1, 1));
+    assert_eq!(
+        (
+            owner(&table, 1),
+            replicas(&table, 1).len(),
+            table.slot_counts()[3]
+        ),
+        (3, 1, 1)
+    );
 }

@@ -7,8 +7,8 @@ use crate::id::NodeId;
 use crate::slot_table::{Member, MembershipState, SlotTable};
 use larder_base::text::human_memory;
 
-/// A shortfall of at most one part in this many of the node's data is not reported. The free space in hash tables and
-/// the memory that a node reserves vary by as much.
+/// A shortfall of at most one part in this many of the node's data is not reported. The free space
+/// in hash tables and the memory that a node reserves vary by as much.
 const TOLERANCE_DIVISOR: u64 = 8;
 /// A node announces its memory or its keys again after a change of more than one part in this many.
 const ANNOUNCED_CHANGE_DIVISOR: u64 = 100;
@@ -27,7 +27,10 @@ impl SlotCounts {
     /// Counts the slots of a member.
     pub fn of(table: &SlotTable, id: NodeId) -> Self {
         let copied = table.in_sync_slots(id).hash_part().len() as u64;
-        let mut counts = Self { copied, ..Self::default() };
+        let mut counts = Self {
+            copied,
+            ..Self::default()
+        };
         for range in table.owned_ranges(id).filter(|range| !range.is_database()) {
             let slots = u64::from(range.end - range.start) + 1;
             counts.owned += slots;
@@ -86,14 +89,25 @@ pub struct NodeSize {
 }
 
 impl Situation<'_> {
-    /// The data that will not fit into the other nodes if a member drains, together with those that drain already.
+    /// The data that will not fit into the other nodes if a member drains, together with those that
+    /// drain already.
     pub fn shortfall(&self, leaving: NodeId) -> Option<Shortfall> {
-        self.table.member(leaving).filter(|member| self.is_up(member))?;
-        let leaves = |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
+        self.table
+            .member(leaving)
+            .filter(|member| self.is_up(member))?;
+        let leaves =
+            |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
         let mut copied = NodeMemory::default();
         let mut keys = 0u64;
-        for member in self.table.members.iter().filter(leaves).filter(|member| self.is_up(member)) {
-            let NodeSize { memory, key_count } = self.sizes.get(&member.id).copied().unwrap_or_default();
+        for member in self
+            .table
+            .members
+            .iter()
+            .filter(leaves)
+            .filter(|member| self.is_up(member))
+        {
+            let NodeSize { memory, key_count } =
+                self.sizes.get(&member.id).copied().unwrap_or_default();
             // Only the slots without a replica are copied.
             let slots = SlotCounts::of(self.table, member.id);
             let part = |whole: u64, of: u64| {
@@ -113,16 +127,25 @@ impl Situation<'_> {
 
     /// Memory of each node that would receive the slots of a member.
     pub(super) fn drain_targets(&self, leaving: NodeId) -> impl Iterator<Item = NodeMemory> {
-        let is_target =
-            move |member: &&Member| member.id != leaving && member.accepts_slots() && self.is_up(member);
+        let is_target = move |member: &&Member| {
+            member.id != leaving && member.accepts_slots() && self.is_up(member)
+        };
         let targets = self.table.members.iter().filter(is_target);
-        targets.map(|member| self.sizes.get(&member.id).map(|size| size.memory).unwrap_or_default())
+        targets.map(|member| {
+            self.sizes
+                .get(&member.id)
+                .map(|size| size.memory)
+                .unwrap_or_default()
+        })
     }
 }
 
 /// Free memory of all these nodes. Without a limit it is `i64::MAX`, which all clients can parse.
 fn free_bytes(nodes: &[NodeMemory]) -> u64 {
-    nodes.iter().fold(0u64, |sum, node| sum.saturating_add(node.free_bytes())).min(i64::MAX as u64)
+    nodes
+        .iter()
+        .fold(0u64, |sum, node| sum.saturating_add(node.free_bytes()))
+        .min(i64::MAX as u64)
 }
 
 /// Data that the other nodes will evict after a drain. The `Display` text is for operators.
@@ -134,15 +157,19 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
-    /// The data of a node with this number of keys that will not fit into `targets`, the nodes that receive its slots.
-    /// `None` if all of it fits, or if there is no target, because the drain fails then.
+    /// The data of a node with this number of keys that will not fit into `targets`, the nodes that
+    /// receive its slots. `None` if all of it fits, or if there is no target, because the drain
+    /// fails then.
     fn forecast(node: NodeMemory, keys: u64, targets: &[NodeMemory]) -> Option<Self> {
         let bytes = node.used_bytes.saturating_sub(free_bytes(targets));
         if targets.is_empty() || bytes <= node.used_bytes / TOLERANCE_DIVISOR {
             return None;
         }
         let keys = u128::from(keys) * u128::from(bytes) / u128::from(node.used_bytes);
-        Some(Self { keys: keys as u64, bytes })
+        Some(Self {
+            keys: keys as u64,
+            bytes,
+        })
     }
 }
 
@@ -164,7 +191,10 @@ mod tests {
     const LIMIT_BYTES: u64 = 32 << 20;
 
     fn of(used_bytes: u64) -> NodeMemory {
-        NodeMemory { used_bytes, limit_bytes: LIMIT_BYTES }
+        NodeMemory {
+            used_bytes,
+            limit_bytes: LIMIT_BYTES,
+        }
     }
 
     #[test]
@@ -177,8 +207,16 @@ mod tests {
         let half = LIMIT_BYTES / 2;
         assert_eq!(missing(half, &[of(half), of(half)]), None);
         assert_eq!(missing(full, &[of(full), of(half)]), Some((500, half)));
-        assert_eq!(missing(full, &[of(2 * full)]), Some((1_000, full)), "a target over its limit");
-        assert_eq!(missing(full, &[of(full), NodeMemory::default()]), None, "a target without a limit");
+        assert_eq!(
+            missing(full, &[of(2 * full)]),
+            Some((1_000, full)),
+            "a target over its limit"
+        );
+        assert_eq!(
+            missing(full, &[of(full), NodeMemory::default()]),
+            None,
+            "a target without a limit"
+        );
         assert_eq!(missing(full, &[]), None);
         // Three full nodes and a spare one together have just enough memory.
         let each = full * 3 / 4;
@@ -190,7 +228,15 @@ mod tests {
         let before = of(LIMIT_BYTES / 2);
         assert!(!of(LIMIT_BYTES / 2 + LIMIT_BYTES / 200).has_changed_since(before));
         assert!(of(LIMIT_BYTES / 2 + LIMIT_BYTES / 50).has_changed_since(before));
-        assert!(NodeMemory { limit_bytes: 0, ..before }.has_changed_since(before));
-        assert!(before.has_changed_since(NodeMemory::default()) && !before.has_changed_since(before));
+        assert!(
+            NodeMemory {
+                limit_bytes: 0,
+                ..before
+            }
+            .has_changed_since(before)
+        );
+        assert!(
+            before.has_changed_since(NodeMemory::default()) && !before.has_changed_since(before)
+        );
     }
 }

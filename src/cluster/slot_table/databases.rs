@@ -1,5 +1,5 @@
-//! Databases in the slot table. Each has a range of its own behind those of the hash slots, from its first use on.
-//! [`databases`](crate::databases) chooses their places.
+//! Databases in the slot table. Each has a range of its own behind those of the hash slots, from
+//! its first use on. [`databases`](crate::databases) chooses their places.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,8 @@ pub struct NewDatabase {
     /// Number of the database's slot.
     pub slot: u16,
     pub owner: NodeId,
-    /// They are in sync from the start, because all copies are empty. So the first write waits for them, too.
+    /// They are in sync from the start, because all copies are empty. So the first write waits for
+    /// them, too.
     pub replicas: Vec<NodeId>,
     /// Version of the table on which it is based.
     pub known: u64,
@@ -34,7 +35,10 @@ impl SlotTable {
 
     /// Slots of the databases that have been used. All other databases are empty.
     pub fn used_databases(&self) -> SlotSet {
-        self.database_ranges().iter().filter_map(|range| Slot::new(range.start)).collect()
+        self.database_ranges()
+            .iter()
+            .filter_map(|range| Slot::new(range.start))
+            .collect()
     }
 
     /// Whether this is the slot of a database that has never been used.
@@ -49,13 +53,26 @@ impl SlotTable {
             return Err(ChangeError::NoChange);
         }
         // Two nodes may have chosen the same owner for different databases.
-        if self.database_ranges().iter().any(|range| range.epoch > new.known) {
+        if self
+            .database_ranges()
+            .iter()
+            .any(|range| range.epoch > new.known)
+        {
             return Err(ChangeError::Outdated);
         }
-        let owner = self.accepting_index(new.owner).ok_or(ChangeError::Outdated)?;
-        let mut entry = SlotEntry { target: owner, ..UNOWNED }.assigned_to(owner, self.version + 1);
+        let owner = self
+            .accepting_index(new.owner)
+            .ok_or(ChangeError::Outdated)?;
+        let mut entry = SlotEntry {
+            target: owner,
+            ..UNOWNED
+        }
+        .assigned_to(owner, self.version + 1);
         for replica in new.replicas.iter().filter(|replica| **replica != new.owner) {
-            entry.add_replica(self.accepting_index(*replica).ok_or(ChangeError::Outdated)?);
+            entry.add_replica(
+                self.accepting_index(*replica)
+                    .ok_or(ChangeError::Outdated)?,
+            );
         }
         let at = self.ranges.partition_point(|range| range.end < new.slot);
         self.ranges.insert(at, entry.to_range(new.slot, new.slot));
@@ -65,7 +82,10 @@ impl SlotTable {
     /// Executes [`MoveDatabase`](super::TableChange::MoveDatabase).
     pub(super) fn move_database(&mut self, slot: u16, to: NodeId) -> Result<(), ChangeError> {
         let target = self.accepting_index(to).ok_or(ChangeError::NoTarget)?;
-        let range = self.ranges.iter_mut().find(|range| range.is_database() && range.start == slot);
+        let range = self
+            .ranges
+            .iter_mut()
+            .find(|range| range.is_database() && range.start == slot);
         let range = range.ok_or(ChangeError::InvalidPlacement)?;
         if range.target == target {
             return Err(ChangeError::NoChange);
@@ -76,6 +96,8 @@ impl SlotTable {
 
     /// Index of a member, if it accepts slots.
     fn accepting_index(&self, id: NodeId) -> Option<u16> {
-        self.index_of(id).filter(|at| self.members[*at].accepts_slots()).map(|at| at as u16)
+        self.index_of(id)
+            .filter(|at| self.members[*at].accepts_slots())
+            .map(|at| at as u16)
     }
 }

@@ -1,4 +1,5 @@
-//! Slots during a change of the table: one entry for each, or only the ranges that the change affects.
+//! Slots during a change of the table: one entry for each, or only the ranges that the change
+//! affects.
 
 use super::in_sync::NO_REPLICAS;
 use super::{SlotRange, SlotTable};
@@ -28,15 +29,35 @@ pub(super) const UNOWNED: SlotEntry = SlotEntry {
 
 impl From<&SlotRange> for SlotEntry {
     fn from(range: &SlotRange) -> Self {
-        let SlotRange { owner, target, epoch, continues, in_sync, decided_at, .. } = *range;
-        Self { owner, target, epoch, continues, in_sync, decided_at }
+        let SlotRange {
+            owner,
+            target,
+            epoch,
+            continues,
+            in_sync,
+            decided_at,
+            ..
+        } = *range;
+        Self {
+            owner,
+            target,
+            epoch,
+            continues,
+            in_sync,
+            decided_at,
+        }
     }
 }
 
 impl SlotEntry {
-    /// Slot after a failover to `owner`. It keeps its keys if that member is in sync, and starts empty otherwise.
+    /// Slot after a failover to `owner`. It keeps its keys if that member is in sync, and starts
+    /// empty otherwise.
     pub(crate) fn assigned_to(self, owner: u16, version: u64) -> Self {
-        let continues = if self.in_sync.contains(&owner) { self.epoch } else { 0 };
+        let continues = if self.in_sync.contains(&owner) {
+            self.epoch
+        } else {
+            0
+        };
         Self {
             owner,
             target: self.target,
@@ -47,13 +68,20 @@ impl SlotEntry {
         }
     }
 
-    /// Slot after a hand-over to an in-sync member. All copies are equal then, so with `keeps_copies` the former owner
-    /// and the other replicas are in sync.
+    /// Slot after a hand-over to an in-sync member. All copies are equal then, so with
+    /// `keeps_copies` the former owner and the other replicas are in sync.
     pub(crate) fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
         let assigned = self.assigned_to(owner, version);
         self.remove_replica(usize::from(owner), version);
         self.add_replica(self.owner);
-        if keeps_copies { Self { in_sync: self.in_sync, ..assigned } } else { assigned }
+        if keeps_copies {
+            Self {
+                in_sync: self.in_sync,
+                ..assigned
+            }
+        } else {
+            assigned
+        }
     }
 
     /// Adds an in-sync member, unless all places are taken.
@@ -66,7 +94,11 @@ impl SlotEntry {
 
     /// Removes the member with this index from the in-sync members.
     pub(crate) fn remove_replica(&mut self, index: usize, version: u64) {
-        if let Some(place) = self.in_sync.iter_mut().find(|known| usize::from(**known) == index) {
+        if let Some(place) = self
+            .in_sync
+            .iter_mut()
+            .find(|known| usize::from(**known) == index)
+        {
             *place = NO_OWNER;
             self.in_sync.sort_unstable();
             self.decided_at = version;
@@ -74,15 +106,35 @@ impl SlotEntry {
     }
 
     pub(crate) fn to_range(self, start: u16, end: u16) -> SlotRange {
-        let Self { owner, target, epoch, continues, in_sync, decided_at } = self;
-        SlotRange { start, end, owner, target, epoch, continues, in_sync, decided_at }
+        let Self {
+            owner,
+            target,
+            epoch,
+            continues,
+            in_sync,
+            decided_at,
+        } = self;
+        SlotRange {
+            start,
+            end,
+            owner,
+            target,
+            epoch,
+            continues,
+            in_sync,
+            decided_at,
+        }
     }
 }
 
 impl SlotTable {
-    /// Length of an array with an element for each hash slot, and for each database up to the last used one.
+    /// Length of an array with an element for each hash slot, and for each database up to the last
+    /// used one.
     pub(crate) fn all_slots_count(&self) -> usize {
-        self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
+        self.ranges
+            .last()
+            .map_or(0, |last| usize::from(last.end) + 1)
+            .max(SLOT_COUNT)
     }
 
     pub(crate) fn slots(&self) -> Vec<SlotEntry> {
@@ -118,10 +170,15 @@ impl SlotTable {
         self.set_ranges(self.ranges.iter().map(edited).collect());
     }
 
-    /// Changes the indices of members after one was inserted or removed. `number` must keep their order.
+    /// Changes the indices of members after one was inserted or removed. `number` must keep their
+    /// order.
     pub(super) fn renumber_members(&mut self, number: impl Fn(u16) -> u16) {
         self.edit_all(|slot| {
-            for index in slot.in_sync.iter_mut().chain([&mut slot.owner, &mut slot.target]) {
+            for index in slot
+                .in_sync
+                .iter_mut()
+                .chain([&mut slot.owner, &mut slot.target])
+            {
                 if *index != NO_OWNER {
                     *index = number(*index);
                 }
@@ -141,9 +198,9 @@ impl SlotTable {
         });
     }
 
-    /// Changes the slots of `parts`, which are ascending, without a look at all others. `change` gets slots
-    /// of a part with the same state, and returns whether it has changed them. The result is
-    /// `None` if it has changed none.
+    /// Changes the slots of `parts`, which are ascending, without a look at all others. `change`
+    /// gets slots of a part with the same state, and returns whether it has changed them. The
+    /// result is `None` if it has changed none.
     pub(super) fn edited_ranges(
         &self,
         parts: &[(u16, u16)],
@@ -157,9 +214,16 @@ impl SlotTable {
             let affected = parts[first..].iter().take_while(|part| part.0 <= range.end);
             for &(start, end) in affected {
                 if rest.start < start {
-                    ranges.push(SlotRange { end: start - 1, ..rest });
+                    ranges.push(SlotRange {
+                        end: start - 1,
+                        ..rest
+                    });
                 }
-                let mut piece = SlotRange { start: start.max(rest.start), end: end.min(range.end), ..rest };
+                let mut piece = SlotRange {
+                    start: start.max(rest.start),
+                    end: end.min(range.end),
+                    ..rest
+                };
                 rest.start = piece.end + 1;
                 is_changed |= change(&mut piece);
                 ranges.push(piece);

@@ -9,9 +9,9 @@ use larder_base::format::FormatLevels;
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
 ///
-/// It follows from the port to which the client connected, not from the client's address, which NAT may have
-/// changed. A client that reaches the external port of one node reaches those of all, if the port mappings are
-/// set up alike.
+/// It follows from the port to which the client connected, not from the client's address, which NAT
+/// may have changed. A client that reaches the external port of one node reaches those of all, if
+/// the port mappings are set up alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientNetwork {
     /// The network of the nodes themselves.
@@ -50,9 +50,14 @@ impl ClientAddress {
         }
     }
 
-    /// The announced host name, or else the host. Sentinel has only one field for both, and TLS needs the name.
+    /// The announced host name, or else the host. Sentinel has only one field for both, and TLS
+    /// needs the name.
     pub fn name_or_host(&self) -> &str {
-        if self.hostname.is_empty() { &self.host } else { &self.hostname }
+        if self.hostname.is_empty() {
+            &self.host
+        } else {
+            &self.hostname
+        }
     }
 
     /// Announced host name, if it is valid on that network and differs from the host.
@@ -70,11 +75,13 @@ pub enum MembershipState {
     Active,
     /// Gives all its slots away, and will leave for good.
     Draining,
-    /// Gives the slots with replicas away, and will return with its snapshot. Its share stays reserved.
+    /// Gives the slots with replicas away, and will return with its snapshot. Its share stays
+    /// reserved.
     Restarting,
 }
 
-/// The time in which a member has no lease and gets none: it has stopped, crashed, or does not answer.
+/// The time in which a member has no lease and gets none: it has stopped, crashed, or does not
+/// answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {
     /// Table version that began it.
@@ -83,9 +90,11 @@ pub struct Absence {
     pub since_ms: u64,
     /// Time for which the slots without another copy wait for the member; 0 after that time (R13).
     pub wait_s: u32,
-    /// The table forgets the member after the wait, because another node or an operator has replaced it.
+    /// The table forgets the member after the wait, because another node or an operator has
+    /// replaced it.
     pub is_replaced: bool,
-    /// The leader has declared the member dead, because its lease had expired. Otherwise it has announced its stop.
+    /// The leader has declared the member dead, because its lease had expired. Otherwise it has
+    /// announced its stop.
     pub has_failed: bool,
 }
 
@@ -139,7 +148,10 @@ impl Member {
 
     /// The process of the node that is the member.
     pub fn process(&self) -> NodeProcess {
-        NodeProcess { id: self.id, incarnation: self.incarnation }
+        NodeProcess {
+            id: self.id,
+            incarnation: self.incarnation,
+        }
     }
 
     /// Duration of its leases, in ns.

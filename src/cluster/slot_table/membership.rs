@@ -1,7 +1,7 @@
 //! Changes of the members: joins, absences and returns. None of them gives a slot a new owner.
 //!
-//! A member that stops or fails stays in the table as an absent one. It keeps its vote, and the slots that no replica
-//! takes over. It is forgotten when a new node or an operator replaces it.
+//! A member that stops or fails stays in the table as an absent one. It keeps its vote, and the
+//! slots that no replica takes over. It is forgotten when a new node or an operator replaces it.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,8 @@ const ABSENT_MAX: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewAbsence {
     pub id: NodeId,
-    /// [`Member::joined_at`], because the member may have returned from an absence or restarted since.
+    /// [`Member::joined_at`], because the member may have returned from an absence or restarted
+    /// since.
     pub joined_at: u64,
     /// Its state from now on.
     pub state: MembershipState,
@@ -32,8 +33,8 @@ pub struct NewAbsence {
     pub has_failed: bool,
 }
 
-/// The number of active members, as of the last placement. A node without `dir` leaves the table when it stops, so the members
-/// alone do not show that one is missing.
+/// The number of active members, as of the last placement. A node without `dir` leaves the table
+/// when it stops, so the members alone do not show that one is missing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSize {
     active: u16,
@@ -56,14 +57,21 @@ impl SlotTable {
     }
 
     fn active_members(&self) -> u16 {
-        self.members.iter().filter(|member| member.is_active()).count() as u16
+        self.members
+            .iter()
+            .filter(|member| member.is_active())
+            .count() as u16
     }
 
     /// Updates the size at a placement.
     pub(super) fn count_members(&mut self, now_ms: u64) {
         let active = self.active_members();
         let size = &mut self.size;
-        size.expected = active.max(if size.awaits_node(now_ms) { size.expected } else { size.active });
+        size.expected = active.max(if size.awaits_node(now_ms) {
+            size.expected
+        } else {
+            size.active
+        });
         if active < size.active {
             size.missing_since_ms = now_ms;
         }
@@ -78,14 +86,21 @@ impl SlotTable {
 
     /// Whether this process was declared dead, and has not returned.
     pub fn lists_as_dead(&self, process: NodeProcess) -> bool {
-        let member = self.member(process.id).filter(|member| member.process() == process);
-        member.and_then(|member| member.absence).is_some_and(|absence| absence.has_failed)
+        let member = self
+            .member(process.id)
+            .filter(|member| member.process() == process);
+        member
+            .and_then(|member| member.absence)
+            .is_some_and(|absence| absence.has_failed)
     }
 
-    /// The processes that were declared dead or replaced since an earlier table, also if they have returned.
+    /// The processes that were declared dead or replaced since an earlier table, also if they have
+    /// returned.
     pub fn deaths_since(&self, earlier: &Self) -> impl Iterator<Item = NodeProcess> {
         let has_died = |known: &&Member| match self.member(known.id) {
-            Some(member) => member.joined_at != known.joined_at || self.lists_as_dead(known.process()),
+            Some(member) => {
+                member.joined_at != known.joined_at || self.lists_as_dead(known.process())
+            }
             // Only a draining member leaves by itself.
             None => known.state != MembershipState::Draining,
         };
@@ -117,25 +132,43 @@ impl SlotTable {
 
     /// A member as the next version lists it after its join or return.
     fn joining(&self, member: &Member) -> Member {
-        Member { joined_at: self.version + 1, absence: None, ..member.clone() }
+        Member {
+            joined_at: self.version + 1,
+            absence: None,
+            ..member.clone()
+        }
     }
 
     /// Executes [`Join`](super::TableChange::Join) and [`Resume`](super::TableChange::Resume).
-    pub(super) fn join(&mut self, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+    pub(super) fn join(
+        &mut self,
+        member: &Member,
+        predecessor: Option<u64>,
+    ) -> Result<(), ChangeError> {
         if !member.levels.contains(self.level) {
             return Err(ChangeError::FormatLevel(self.level));
         }
-        match self.members.binary_search_by_key(&member.id, |member| member.id) {
+        match self
+            .members
+            .binary_search_by_key(&member.id, |member| member.id)
+        {
             Ok(at) => self.rejoin(at, member, predecessor)?,
-            Err(_) if self.members.len() >= CLUSTER_NODES_MAX => return Err(ChangeError::TooManyNodes),
+            Err(_) if self.members.len() >= CLUSTER_NODES_MAX => {
+                return Err(ChangeError::TooManyNodes);
+            }
             Err(at) => {
                 self.renumber_members(|index| index + u16::from(usize::from(index) >= at));
                 self.members.insert(at, self.joining(member));
-                // The new node replaces its own former self if there is one, or else the node that is absent longest.
-                let is_open = |other: &&mut Member| other.absence.is_some_and(|absence| !absence.is_replaced);
+                // The new node replaces its own former self if there is one, or else the node that
+                // is absent longest.
+                let is_open =
+                    |other: &&mut Member| other.absence.is_some_and(|absence| !absence.is_replaced);
                 let absent = self.members.iter_mut().filter(is_open);
                 let rank = |other: &&mut Member| {
-                    (!has_place_of(member, other), other.absence.map(|absence| absence.version))
+                    (
+                        !has_place_of(member, other),
+                        other.absence.map(|absence| absence.version),
+                    )
                 };
                 if let Some(replaced) = absent.min_by_key(rank) {
                     replace(replaced, member);
@@ -146,22 +179,32 @@ impl SlotTable {
         Ok(())
     }
 
-    fn rejoin(&mut self, at: usize, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+    fn rejoin(
+        &mut self,
+        at: usize,
+        member: &Member,
+        predecessor: Option<u64>,
+    ) -> Result<(), ChangeError> {
         let known = &self.members[at];
         if member.incarnation < known.incarnation {
             return Err(ChangeError::Stale);
         }
         if member.incarnation == known.incarnation && known.is_present() {
             // The properties may have been sent before a drain began.
-            let member =
-                Member { state: known.state, joined_at: known.joined_at, absence: None, ..member.clone() };
+            let member = Member {
+                state: known.state,
+                joined_at: known.joined_at,
+                absence: None,
+                ..member.clone()
+            };
             if member == *known {
                 return Err(ChangeError::NoChange);
             }
             self.members[at] = member;
             return Ok(());
         }
-        let has_keys = member.incarnation == known.incarnation || predecessor == Some(known.incarnation);
+        let has_keys =
+            member.incarnation == known.incarnation || predecessor == Some(known.incarnation);
         self.members[at] = self.joining(member);
         if !has_keys {
             self.drop_keys_of(at);
@@ -187,7 +230,11 @@ impl SlotTable {
         Ok(())
     }
 
-    pub(super) fn leave(&mut self, process: NodeProcess, may_return: bool) -> Result<(), ChangeError> {
+    pub(super) fn leave(
+        &mut self,
+        process: NodeProcess,
+        may_return: bool,
+    ) -> Result<(), ChangeError> {
         let at = self.current_index(process)?;
         // It has a lease, so no other member may get its slots.
         if self.owned_ranges(process.id).next().is_some() {
@@ -218,17 +265,34 @@ impl SlotTable {
     /// Executes [`SetAbsent`](super::TableChange::SetAbsent).
     pub(super) fn set_absent(&mut self, absences: &[NewAbsence]) -> Result<(), ChangeError> {
         let mut changed = Vec::new();
-        for &NewAbsence { id, joined_at, state, since_ms, wait_s, has_failed } in absences {
-            let is_meant =
-                |at: &usize| self.members[*at].joined_at == joined_at && self.members[*at].is_present();
-            let Some(at) = self.index_of(id).filter(is_meant) else { continue };
+        for &NewAbsence {
+            id,
+            joined_at,
+            state,
+            since_ms,
+            wait_s,
+            has_failed,
+        } in absences
+        {
+            let is_meant = |at: &usize| {
+                self.members[*at].joined_at == joined_at && self.members[*at].is_present()
+            };
+            let Some(at) = self.index_of(id).filter(is_meant) else {
+                continue;
+            };
             let is_replaced = state == MembershipState::Draining;
             self.members[at].state = state;
-            self.members[at].absence =
-                Some(Absence { version: self.version + 1, since_ms, wait_s, is_replaced, has_failed });
+            self.members[at].absence = Some(Absence {
+                version: self.version + 1,
+                since_ms,
+                wait_s,
+                is_replaced,
+                has_failed,
+            });
             // A node without a directory restarts as a new one, which may have joined already.
-            let is_successor =
-                |other: &&Member| other.joined_at > joined_at && has_place_of(other, &self.members[at]);
+            let is_successor = |other: &&Member| {
+                other.joined_at > joined_at && has_place_of(other, &self.members[at])
+            };
             let successor = self.present().find(is_successor).cloned();
             if let Some(successor) = successor {
                 replace(&mut self.members[at], &successor);
@@ -240,16 +304,32 @@ impl SlotTable {
         }
         for at in changed {
             let has_snapshot = self.members[at].is_restarting();
-            self.end_streams_to(at, if has_snapshot { StoppedCopies::Stay } else { StoppedCopies::Leave });
+            self.end_streams_to(
+                at,
+                if has_snapshot {
+                    StoppedCopies::Stay
+                } else {
+                    StoppedCopies::Leave
+                },
+            );
         }
         self.note_changed_members();
         Ok(())
     }
 
     /// Executes [`EndWait`](super::TableChange::EndWait).
-    pub(super) fn end_wait(&mut self, id: NodeId, version: u64, forgets: bool) -> Result<(), ChangeError> {
-        let absence = self.index_of(id).and_then(|at| self.members[at].absence.as_mut());
-        let absence = absence.filter(|absence| absence.version == version).ok_or(ChangeError::Stale)?;
+    pub(super) fn end_wait(
+        &mut self,
+        id: NodeId,
+        version: u64,
+        forgets: bool,
+    ) -> Result<(), ChangeError> {
+        let absence = self
+            .index_of(id)
+            .and_then(|at| self.members[at].absence.as_mut());
+        let absence = absence
+            .filter(|absence| absence.version == version)
+            .ok_or(ChangeError::Stale)?;
         if absence.wait_s == 0 && !forgets {
             return Err(ChangeError::NoChange);
         }
@@ -262,13 +342,16 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Records that a member misses the next writes of the slots that are served. If it stays in sync, this is a decision
-    /// all the same, which voids a hand-over to it. A slot with an absent owner gets no writes, so the copy stays valid.
+    /// Records that a member misses the next writes of the slots that are served. If it stays in
+    /// sync, this is a decision all the same, which voids a hand-over to it. A slot with an absent
+    /// owner gets no writes, so the copy stays valid.
     fn end_streams_to(&mut self, at: usize, copies: StoppedCopies) {
         let version = self.version + 1;
         let is_present: Vec<bool> = self.members.iter().map(Member::is_present).collect();
         self.edit_all(|slot| {
-            if is_present.get(usize::from(slot.owner)) == Some(&true) && slot.in_sync.contains(&(at as u16)) {
+            if is_present.get(usize::from(slot.owner)) == Some(&true)
+                && slot.in_sync.contains(&(at as u16))
+            {
                 match copies {
                     StoppedCopies::Leave => slot.remove_replica(at, version),
                     StoppedCopies::Stay => slot.decided_at = version,
@@ -277,7 +360,8 @@ impl SlotTable {
         });
     }
 
-    /// Records that the keys of a member are gone. Its slots keep their epochs, which their replicas continue.
+    /// Records that the keys of a member are gone. Its slots keep their epochs, which their
+    /// replicas continue.
     fn drop_keys_of(&mut self, at: usize) {
         let version = self.version + 1;
         self.edit_all(|slot| {
@@ -307,8 +391,14 @@ impl SlotTable {
             lost.extend(member.absence.map(|absence| (absence, member.id)));
         }
         lost.sort_by_key(|(absence, _)| (!absence.is_replaced, absence.version));
-        let replaced = lost.iter().filter(|(absence, _)| absence.is_replaced).count();
-        for (_, id) in lost.iter().take(replaced.max(lost.len().saturating_sub(ABSENT_MAX))) {
+        let replaced = lost
+            .iter()
+            .filter(|(absence, _)| absence.is_replaced)
+            .count();
+        for (_, id) in lost
+            .iter()
+            .take(replaced.max(lost.len().saturating_sub(ABSENT_MAX)))
+        {
             if let Some(at) = self.index_of(*id) {
                 self.remove(at);
             }
@@ -324,9 +414,10 @@ fn has_place_of(new: &Member, old: &Member) -> bool {
 
 /// Records that a new node takes the place of an absent one.
 fn replace(absent: &mut Member, new: &Member) {
-    // The old process has closed its port. A node with a directory may still return at another address, unless the
-    // new one has its name, too: then it has lost its directory.
-    let is_gone = new.peer_address == absent.peer_address && (!absent.has_dir || new.name == absent.name);
+    // The old process has closed its port. A node with a directory may still return at another
+    // address, unless the new one has its name, too: then it has lost its directory.
+    let is_gone =
+        new.peer_address == absent.peer_address && (!absent.has_dir || new.name == absent.name);
     if let Some(absence) = &mut absent.absence {
         absence.is_replaced = true;
         if is_gone {
@@ -340,7 +431,8 @@ mod tests {
     use super::{ABSENT_MAX, ChangeError, Member, MembershipState, SlotTable};
     use crate::slot_table::TableChange;
     use crate::slot_table::examples::{
-        absent, commit, emptied_since, end_of_wait, fail, lose, member, new_cluster, replicated, resumed,
+        absent, commit, emptied_since, end_of_wait, fail, lose, member, new_cluster, replicated,
+        resumed,
     };
 
     fn is_listed(table: &SlotTable, number: u8) -> bool {
@@ -356,8 +448,14 @@ mod tests {
             assert!(table.unserved_slots() == before.owned_slots(member(1).id));
             assert!(table.current_member(member(1).id, 1).is_none() && is_listed(&table, 1));
             commit(&mut table, &comes_back);
-            assert!(table.unserved_slots().is_empty() && emptied_since(&table, before.version).is_empty());
-            assert_eq!((table.owners(), table.target_owners()), (before.owners(), before.owners()));
+            assert!(
+                table.unserved_slots().is_empty()
+                    && emptied_since(&table, before.version).is_empty()
+            );
+            assert_eq!(
+                (table.owners(), table.target_owners()),
+                (before.owners(), before.owners())
+            );
         }
     }
 
@@ -368,10 +466,16 @@ mod tests {
         let mut table = before.clone();
         lose(&mut table, 1);
         assert!(table.unserved_slots().is_empty() && emptied_since(&table, before.version) == own);
-        assert_eq!(table.apply(&end_of_wait(&table, 1)), Err(ChangeError::NoChange));
+        assert_eq!(
+            table.apply(&end_of_wait(&table, 1)),
+            Err(ChangeError::NoChange)
+        );
         let change = resumed(&table, 1);
         commit(&mut table, &change);
-        assert!(table.owned_slots(member(1).id).is_empty() && table.in_sync_slots(member(1).id).is_empty());
+        assert!(
+            table.owned_slots(member(1).id).is_empty()
+                && table.in_sync_slots(member(1).id).is_empty()
+        );
     }
 
     /// The process in between may have written (R15).
@@ -382,13 +486,23 @@ mod tests {
         commit(&mut before, &second);
         assert_eq!(before.apply(&second), Err(ChangeError::NoChange));
         fail(&mut before, &[1]);
-        let third = Member { incarnation: 3, ..member(1) };
-        for change in
-            [TableChange::Join(third.clone()), TableChange::Resume { member: third, predecessor: 1 }]
-        {
+        let third = Member {
+            incarnation: 3,
+            ..member(1)
+        };
+        for change in [
+            TableChange::Join(third.clone()),
+            TableChange::Resume {
+                member: third,
+                predecessor: 1,
+            },
+        ] {
             let mut table = before.clone();
             commit(&mut table, &change);
-            assert!(emptied_since(&table, before.version) == before.unserved_slots(), "{change:?}");
+            assert!(
+                emptied_since(&table, before.version) == before.unserved_slots(),
+                "{change:?}"
+            );
             assert_eq!(table.owners(), before.owners());
         }
     }
@@ -403,19 +517,28 @@ mod tests {
         assert_eq!(table.apply(&first_absence), Err(ChangeError::Stale));
         assert_eq!(table.apply(&first_end), Err(ChangeError::Stale));
         fail(&mut table, &[1]);
-        assert_eq!(table.apply(&first_end), Err(ChangeError::Stale), "this is another absence");
+        assert_eq!(
+            table.apply(&first_end),
+            Err(ChangeError::Stale),
+            "this is another absence"
+        );
     }
 
     #[test]
     fn an_absent_replica_stays_in_sync_only_while_its_primary_is_absent() {
         let mut table = replicated(3, 1);
         let [first, second] = [0, 1].map(|number| member(number).id);
-        let shared = table.in_sync_slots(second).intersection(&table.owned_slots(first));
+        let shared = table
+            .in_sync_slots(second)
+            .intersection(&table.owned_slots(first));
         assert!(!shared.is_empty());
         fail(&mut table, &[0, 1]);
         assert!(table.in_sync_slots(second) == shared);
         commit(&mut table, &TableChange::Join(member(0)));
-        assert!(table.in_sync_slots(second).is_empty(), "it misses the next writes");
+        assert!(
+            table.in_sync_slots(second).is_empty(),
+            "it misses the next writes"
+        );
     }
 
     #[test]
@@ -436,21 +559,34 @@ mod tests {
 
     #[test]
     fn a_new_node_at_the_same_address_ends_the_wait_if_the_keys_are_gone() {
-        for (has_dir, name, is_gone) in
-            [(false, "other", true), (true, "node-1", true), (true, "other", false)]
-        {
+        for (has_dir, name, is_gone) in [
+            (false, "other", true),
+            (true, "node-1", true),
+            (true, "other", false),
+        ] {
             // The new node may join before or after the lease of the old one has expired.
             for joins_first in [false, true] {
                 let mut table = new_cluster(3, 0);
                 table.members[1].has_dir = has_dir;
-                let new = Member { peer_address: member(1).peer_address, name: name.to_owned(), ..member(9) };
-                let mut changes = [absent(&table, &[1], MembershipState::Active, 10), TableChange::Join(new)];
+                let new = Member {
+                    peer_address: member(1).peer_address,
+                    name: name.to_owned(),
+                    ..member(9)
+                };
+                let mut changes = [
+                    absent(&table, &[1], MembershipState::Active, 10),
+                    TableChange::Join(new),
+                ];
                 changes.rotate_left(usize::from(joins_first));
                 for change in &changes {
                     commit(&mut table, change);
                 }
                 let found = (!is_listed(&table, 1), table.unserved_slots().is_empty());
-                assert_eq!(found, (is_gone, is_gone), "{has_dir}, {name}, {joins_first}");
+                assert_eq!(
+                    found,
+                    (is_gone, is_gone),
+                    "{has_dir}, {name}, {joins_first}"
+                );
             }
         }
     }
@@ -458,8 +594,17 @@ mod tests {
     #[test]
     fn an_operator_ends_the_wait_and_the_membership() {
         let mut table = new_cluster(3, 0);
-        let absence = table.apply(&absent(&table, &[0], MembershipState::Active, 10)).expect("a member");
-        commit(&mut table, &TableChange::EndWait { id: member(0).id, absence, forgets: true });
+        let absence = table
+            .apply(&absent(&table, &[0], MembershipState::Active, 10))
+            .expect("a member");
+        commit(
+            &mut table,
+            &TableChange::EndWait {
+                id: member(0).id,
+                absence,
+                forgets: true,
+            },
+        );
         assert_eq!(table.slot_counts(), [8192, 8192]);
     }
 
@@ -471,7 +616,11 @@ mod tests {
             lose(&mut table, number);
         }
         assert!(
-            table.members.iter().map(|known| known.id).eq((0..count - 2).map(|number| member(number).id))
+            table
+                .members
+                .iter()
+                .map(|known| known.id)
+                .eq((0..count - 2).map(|number| member(number).id))
         );
         table.validate().expect("a valid table");
     }

@@ -1,16 +1,18 @@
-//! Slot table: the members, and the owner and the replicas of each slot. The voters replicate it by Raft, and every
-//! other node holds a copy of some version.
+//! Slot table: the members, and the owner and the replicas of each slot. The voters replicate it by
+//! Raft, and every other node holds a copy of some version.
 //!
-//! [`SlotTable::apply`] alone changes it. That is a pure function of the table and the change, so every voter
-//! computes the same table. The version counts the changes: two tables of one generation and version are
-//! identical byte for byte. It never chooses an owner: the leader proposes a [`Placement`] after each change of the
-//! members, and the table only checks it. So two releases may place slots differently.
+//! [`SlotTable::apply`] alone changes it. That is a pure function of the table and the change, so
+//! every voter computes the same table. The version counts the changes: two tables of one
+//! generation and version are identical byte for byte. It never chooses an owner: the leader
+//! proposes a [`Placement`] after each change of the members, and the table only checks it. So two
+//! releases may place slots differently.
 //!
-//! A change that does not fit is refused and leaves the table as it was, for example one for a replaced process.
-//! So a change with an unknown result can be proposed again.
+//! A change that does not fit is refused and leaves the table as it was, for example one for a
+//! replaced process. So a change with an unknown result can be proposed again.
 //!
 //! Invariants ([`SlotTable::validate`]):
-//! - Ranges are ascending, disjoint and cover all hash slots. Each database that has been used has a range of its own.
+//! - Ranges are ascending, disjoint and cover all hash slots. Each database that has been used has
+//!   a range of its own.
 //! - Owners and targets are members, and no member is listed twice.
 //! - The in-sync members of a slot are members other than its owner: see [`in_sync`].
 
@@ -57,16 +59,18 @@ pub struct SlotRange {
     pub start: u16,
     /// Last slot, inclusive.
     pub end: u16,
-    /// Index into [`SlotTable::members`]; [`NO_OWNER`] if the slots wait for one. An absent owner does not serve them.
+    /// Index into [`SlotTable::members`]; [`NO_OWNER`] if the slots wait for one. An absent owner
+    /// does not serve them.
     pub owner: u16,
     /// The member that should own the slots. They migrate while it is not the owner.
     pub target: u16,
     /// Table version at which the owner received the slots.
     pub epoch: u64,
-    /// Epoch whose keys the owner took over, in a hand-over or a failover; 0 if the slots started empty.
+    /// Epoch whose keys the owner took over, in a hand-over or a failover; 0 if the slots started
+    /// empty.
     pub continues: u64,
-    /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`]. The owner is
-    /// not among them. Unused places have [`NO_OWNER`].
+    /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`].
+    /// The owner is not among them. Unused places have [`NO_OWNER`].
     #[serde(with = "in_sync::encoding")]
     pub in_sync: [u16; REPLICAS_MAX],
     /// Table version of the last decision on the owner or the in-sync members.
@@ -85,8 +89,9 @@ impl SlotRange {
     }
 }
 
-/// Increase of the version at each recovery. The node that recovers may not know the last changes of the old
-/// generation. Epochs are named after versions, so a smaller step could give two of them the same name.
+/// Increase of the version at each recovery. The node that recovers may not know the last changes
+/// of the old generation. Epochs are named after versions, so a smaller step could give two of them
+/// the same name.
 const VERSIONS_PER_GENERATION: u64 = 1 << 32;
 
 /// Change of the slot table, as an entry of the Raft log.
@@ -99,10 +104,11 @@ pub enum TableChange {
         /// Number of replicas of each slot.
         replicas: u8,
     },
-    /// Adds a member, ends its absence, replaces its process by one without keys, or updates its properties.
+    /// Adds a member, ends its absence, replaces its process by one without keys, or updates its
+    /// properties.
     Join(Member),
-    /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and copies of that
-    /// incarnation (R15). It stays in sync, and so do the replicas of its slots.
+    /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots
+    /// and copies of that incarnation (R15). It stays in sync, and so do the replicas of its slots.
     Resume { member: Member, predecessor: u64 },
     /// Removes a drained member.
     Leave {
@@ -112,9 +118,13 @@ pub enum TableChange {
         may_return: bool,
     },
     /// Announces or cancels a drain or a restart.
-    SetMemberState { id: NodeId, incarnation: u64, state: MembershipState },
-    /// Records that processes serve no more: their leases have expired, or they have stopped for good. Members that
-    /// restart stay in sync (R6).
+    SetMemberState {
+        id: NodeId,
+        incarnation: u64,
+        state: MembershipState,
+    },
+    /// Records that processes serve no more: their leases have expired, or they have stopped for
+    /// good. Members that restart stay in sync (R6).
     SetAbsent(Vec<NewAbsence>),
     /// Ends the wait for an absent member, so that its slots may start empty.
     EndWait {
@@ -130,9 +140,9 @@ pub enum TableChange {
     SetReplicas(u8),
     /// Adds replicas to the in-sync members of a primary's slots, or removes them.
     ///
-    /// Slots of other members are left out, and so are those with a decision after the version `known`. If a
-    /// replica has the proposed state already, this is a new decision all the same. It invalidates earlier
-    /// proposals whose result is unknown.
+    /// Slots of other members are left out, and so are those with a decision after the version
+    /// `known`. If a replica has the proposed state already, this is a new decision all the same.
+    /// It invalidates earlier proposals whose result is unknown.
     SetInSync {
         /// Primary.
         id: NodeId,
@@ -141,8 +151,8 @@ pub enum TableChange {
         /// Version of the table on which the primary based the proposal.
         known: u64,
     },
-    /// Makes an in-sync replica the owner of slots. The primary has paused the slots, and the replicas have all
-    /// writes. Slots are left out as by [`Self::SetInSync`].
+    /// Makes an in-sync replica the owner of slots. The primary has paused the slots, and the
+    /// replicas have all writes. Slots are left out as by [`Self::SetInSync`].
     HandOver {
         /// Primary.
         id: NodeId,
@@ -169,7 +179,8 @@ pub enum TableChange {
     PlaceDatabase(NewDatabase),
     /// Sets the target of a database that has been used, by the number of its slot.
     MoveDatabase { slot: u16, to: NodeId },
-    /// [`Self::SetInSync`] and [`Self::HandOver`] of several primaries, as one version. Those that do not fit are left out.
+    /// [`Self::SetInSync`] and [`Self::HandOver`] of several primaries, as one version. Those that
+    /// do not fit are left out.
     Batch(Batch),
 }
 
@@ -208,7 +219,9 @@ pub enum ChangeError {
 }
 
 /// Version of a slot table across recoveries. Later tables compare greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct TableVersion {
     pub generation: Generation,
     /// Counts the changes. It continues after a recovery.
@@ -237,8 +250,8 @@ pub struct SlotTable {
     pub unplaced_since: Option<u64>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
-    /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the table share the
-    /// kinds that have not changed.
+    /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the
+    /// table share the kinds that have not changed.
     pub settings: BTreeMap<String, Arc<AgreedSettings>>,
 }
 
@@ -249,34 +262,60 @@ impl SlotTable {
     /// Refuses a change that does not fit, and leaves the table as it was.
     pub fn apply(&mut self, change: &TableChange) -> ChangeResult {
         if !self.cluster.is_bootstrapped()
-            && !matches!(change, TableChange::Bootstrap { .. } | TableChange::Recover { .. })
+            && !matches!(
+                change,
+                TableChange::Bootstrap { .. } | TableChange::Recover { .. }
+            )
         {
             return Err(ChangeError::Stale);
         }
-        let process = |id: &NodeId, incarnation: &u64| NodeProcess { id: *id, incarnation: *incarnation };
+        let process = |id: &NodeId, incarnation: &u64| NodeProcess {
+            id: *id,
+            incarnation: *incarnation,
+        };
         match change {
-            TableChange::Bootstrap { cluster, members, replicas } => {
-                self.bootstrap(*cluster, members, *replicas)?
-            }
+            TableChange::Bootstrap {
+                cluster,
+                members,
+                replicas,
+            } => self.bootstrap(*cluster, members, *replicas)?,
             TableChange::Join(member) => self.join(member, None)?,
-            TableChange::Resume { member, predecessor } => self.join(member, Some(*predecessor))?,
-            TableChange::Leave { id, incarnation, may_return } => {
-                self.leave(process(id, incarnation), *may_return)?
-            }
-            TableChange::SetMemberState { id, incarnation, state } => {
-                self.set_member_state(process(id, incarnation), *state)?
-            }
+            TableChange::Resume {
+                member,
+                predecessor,
+            } => self.join(member, Some(*predecessor))?,
+            TableChange::Leave {
+                id,
+                incarnation,
+                may_return,
+            } => self.leave(process(id, incarnation), *may_return)?,
+            TableChange::SetMemberState {
+                id,
+                incarnation,
+                state,
+            } => self.set_member_state(process(id, incarnation), *state)?,
             TableChange::SetAbsent(absences) => self.set_absent(absences)?,
-            TableChange::EndWait { id, absence, forgets } => self.end_wait(*id, *absence, *forgets)?,
+            TableChange::EndWait {
+                id,
+                absence,
+                forgets,
+            } => self.end_wait(*id, *absence, *forgets)?,
             TableChange::Place(placement) => self.place(placement)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,
-            TableChange::SetInSync { id, incarnation, changes, known } => {
-                self.set_in_sync(process(id, incarnation), changes, *known)?
-            }
+            TableChange::SetInSync {
+                id,
+                incarnation,
+                changes,
+                known,
+            } => self.set_in_sync(process(id, incarnation), changes, *known)?,
             TableChange::Batch(batch) => self.apply_batch(batch)?,
-            TableChange::HandOver { id, incarnation, to, slots, known } => {
-                self.hand_over(process(id, incarnation), *to, slots, *known)?
-            }
+            TableChange::HandOver {
+                id,
+                incarnation,
+                to,
+                slots,
+                known,
+            } => self.hand_over(process(id, incarnation), *to, slots, *known)?,
             TableChange::SetSettings(changes) => self.set_settings(changes)?,
             TableChange::RaiseLevel(level) => self.raise_level(*level)?,
             TableChange::PlaceDatabase(new) => self.place_database(new)?,
@@ -284,10 +323,13 @@ impl SlotTable {
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
-        // Not in a release: all voters apply the same change, and would abort together at each start.
+        // Not in a release: all voters apply the same change, and would abort together at each
+        // start.
         debug_assert_eq!(self.validate(), Ok(()));
         debug_assert!(
-            self.ranges.iter().all(|range| range.continues <= range.epoch && range.epoch <= self.version),
+            self.ranges
+                .iter()
+                .all(|range| range.continues <= range.epoch && range.epoch <= self.version),
             "an epoch begins with a version, and continues an earlier one"
         );
         Ok(self.version)
@@ -295,7 +337,10 @@ impl SlotTable {
 
     /// Generation and version. Later tables compare greater.
     pub fn full_version(&self) -> TableVersion {
-        TableVersion { generation: self.generation, version: self.version }
+        TableVersion {
+            generation: self.generation,
+            version: self.version,
+        }
     }
 
     /// Number of recoveries of this cluster.
@@ -303,7 +348,8 @@ impl SlotTable {
         self.generation.recoveries()
     }
 
-    /// Whether a slot with this [epoch](SlotRange::epoch) got its owner before the last `CLUSTER RECOVER`.
+    /// Whether a slot with this [epoch](SlotRange::epoch) got its owner before the last
+    /// `CLUSTER RECOVER`.
     pub fn predates_recovery(&self, epoch: u64) -> bool {
         self.version.saturating_sub(epoch) >= VERSIONS_PER_GENERATION
     }
@@ -315,12 +361,14 @@ impl SlotTable {
 
     /// Whether this process of a node is the member, present or absent.
     pub fn lists(&self, process: NodeProcess) -> bool {
-        self.member(process.id).is_some_and(|member| member.process() == process)
+        self.member(process.id)
+            .is_some_and(|member| member.process() == process)
     }
 
     /// Finds a member, unless it is absent or another process of that node has replaced this one.
     pub fn current_member(&self, id: NodeId, incarnation: u64) -> Option<&Member> {
-        self.member(id).filter(|member| member.incarnation == incarnation && member.is_present())
+        self.member(id)
+            .filter(|member| member.incarnation == incarnation && member.is_present())
     }
 
     /// The members that get leases.
@@ -330,17 +378,22 @@ impl SlotTable {
 
     /// Whether another member than this one accepts slots.
     pub fn has_successor_for(&self, id: NodeId) -> bool {
-        self.members.iter().any(|other| other.id != id && other.accepts_slots())
+        self.members
+            .iter()
+            .any(|other| other.id != id && other.accepts_slots())
     }
 
     /// Index of a member in [`Self::members`].
     pub fn index_of(&self, id: NodeId) -> Option<usize> {
-        self.members.binary_search_by_key(&id, |member| member.id).ok()
+        self.members
+            .binary_search_by_key(&id, |member| member.id)
+            .ok()
     }
 
     /// Finds the owner of a slot; `None` if it waits for one.
     pub fn owner(&self, slot: u16) -> Option<&Member> {
-        self.members.get(self.range_containing(slot)?.owner as usize)
+        self.members
+            .get(self.range_containing(slot)?.owner as usize)
     }
 
     /// Finds the range of a slot in O(log n); `None` for an unused database.
@@ -376,7 +429,9 @@ impl SlotTable {
     /// Ranges of a member, ascending. Adjacent ones differ in epoch or replicas.
     pub fn owned_ranges(&self, id: NodeId) -> impl Iterator<Item = &SlotRange> {
         let index = self.index_of(id);
-        self.ranges.iter().filter(move |range| Some(range.owner as usize) == index)
+        self.ranges
+            .iter()
+            .filter(move |range| Some(range.owner as usize) == index)
     }
 
     /// Hash slots of a member as inclusive ranges, with adjacent ones merged.
@@ -409,7 +464,11 @@ impl SlotTable {
 
     /// The highest format level that all members read, also the absent ones.
     pub fn common_level(&self) -> u16 {
-        self.members.iter().map(|member| member.levels.newest).min().unwrap_or(self.level)
+        self.members
+            .iter()
+            .map(|member| member.levels.newest)
+            .min()
+            .unwrap_or(self.level)
     }
 
     fn raise_level(&mut self, level: u16) -> Result<(), ChangeError> {
@@ -421,17 +480,29 @@ impl SlotTable {
     }
 
     fn recover(&mut self, generation: Generation, table: &SlotTable) -> ChangeResult {
-        if generation <= self.generation || table.cluster != self.cluster && self.cluster.is_bootstrapped() {
+        if generation <= self.generation
+            || table.cluster != self.cluster && self.cluster.is_bootstrapped()
+        {
             return Err(ChangeError::Stale);
         }
-        let version = self.version.max(table.version).saturating_add(VERSIONS_PER_GENERATION);
+        let version = self
+            .version
+            .max(table.version)
+            .saturating_add(VERSIONS_PER_GENERATION);
         *self = table.clone();
         self.generation = generation;
         self.version = version;
-        // The in-sync members stay, so that they take over the slots of the lost nodes. The lost voters may have
-        // removed some of them since, and the operator has accepted to lose such changes.
+        // The in-sync members stay, so that they take over the slots of the lost nodes. The lost
+        // voters may have removed some of them since, and the operator has accepted to lose such
+        // changes.
         self.set_ranges(
-            self.ranges.iter().map(|range| SlotRange { decided_at: version, ..*range }).collect(),
+            self.ranges
+                .iter()
+                .map(|range| SlotRange {
+                    decided_at: version,
+                    ..*range
+                })
+                .collect(),
         );
         Ok(version)
     }
@@ -439,7 +510,9 @@ impl SlotTable {
     fn current_index(&self, process: NodeProcess) -> Result<usize, ChangeError> {
         let is_current =
             |at: &usize| self.members[*at].process() == process && self.members[*at].is_present();
-        self.index_of(process.id).filter(is_current).ok_or(ChangeError::Stale)
+        self.index_of(process.id)
+            .filter(is_current)
+            .ok_or(ChangeError::Stale)
     }
 
     /// Members as input of a placement. Those for which `has_share` is false have no weight.

@@ -1,4 +1,5 @@
-//! The placement in the slot table: the target of each slot, and the check of the leader's new owners.
+//! The placement in the slot table: the target of each slot, and the check of the leader's new
+//! owners.
 
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +65,9 @@ impl SlotTable {
     /// Slots that a member should own, and does not yet.
     pub fn slots_due_to(&self, id: NodeId) -> SlotSet {
         let index = self.index_of(id);
-        self.slots_where(|range| range.owner != range.target && Some(usize::from(range.target)) == index)
+        self.slots_where(|range| {
+            range.owner != range.target && Some(usize::from(range.target)) == index
+        })
     }
 
     /// Slots that no present member owns.
@@ -75,10 +78,22 @@ impl SlotTable {
     /// The misplaced slots that can move now, ascending. Each database is a migration of its own.
     pub fn migrations(&self) -> Vec<SlotMigration> {
         let mut migrations: Vec<SlotMigration> = Vec::new();
-        for range in self.ranges.iter().filter(|range| range.owner != range.target) {
-            let source = self.members.get(usize::from(range.owner)).filter(|owner| owner.is_present());
-            let target = self.members.get(usize::from(range.target)).filter(|target| target.accepts_slots());
-            let (Some(source), Some(target)) = (source, target) else { continue };
+        for range in self
+            .ranges
+            .iter()
+            .filter(|range| range.owner != range.target)
+        {
+            let source = self
+                .members
+                .get(usize::from(range.owner))
+                .filter(|owner| owner.is_present());
+            let target = self
+                .members
+                .get(usize::from(range.target))
+                .filter(|target| target.accepts_slots());
+            let (Some(source), Some(target)) = (source, target) else {
+                continue;
+            };
             match migrations.last_mut() {
                 Some(last)
                     if !range.is_database()
@@ -100,10 +115,13 @@ impl SlotTable {
 
     /// Whether the owner with this index gets leases.
     pub(crate) fn is_served(&self, owner: u16) -> bool {
-        self.members.get(usize::from(owner)).is_some_and(Member::is_present)
+        self.members
+            .get(usize::from(owner))
+            .is_some_and(Member::is_present)
     }
 
-    /// Whether a member with the keys of a slot is present, or may return. The slot must not start empty then (R13).
+    /// Whether a member with the keys of a slot is present, or may return. The slot must not start
+    /// empty then (R13).
     pub(crate) fn has_valid_copy(&self, slot: &SlotEntry) -> bool {
         let holders = slot.in_sync.into_iter().chain([slot.owner]);
         let mut holders = holders.filter_map(|index| self.members.get(usize::from(index)));
@@ -124,7 +142,8 @@ impl SlotTable {
         }
         for assignment in &placement.owners {
             for slot in self.assigned_slots(&mut slots, assignment)? {
-                let loses_keys = !slot.in_sync.contains(&assignment.member) && self.has_valid_copy(slot);
+                let loses_keys =
+                    !slot.in_sync.contains(&assignment.member) && self.has_valid_copy(slot);
                 if self.is_served(slot.owner) || loses_keys {
                     return Err(ChangeError::InvalidPlacement);
                 }
@@ -158,19 +177,34 @@ mod tests {
     use larder_base::slot::SLOT_COUNT;
 
     fn new_owner(table: &SlotTable, slot: u16, member: u16) -> TableChange {
-        let owners = vec![Assignment { start: slot, end: slot, member }];
-        TableChange::Place(Placement { targets: Vec::new(), owners, known: table.version, now_ms: 0 })
+        let owners = vec![Assignment {
+            start: slot,
+            end: slot,
+            member,
+        }];
+        TableChange::Place(Placement {
+            targets: Vec::new(),
+            owners,
+            known: table.version,
+            now_ms: 0,
+        })
     }
 
     #[test]
     fn a_placement_is_for_the_members_that_the_leader_has_seen() {
         let mut table = new_cluster(2, 0);
-        table.apply(&TableChange::Join(member(3))).expect("a new member");
+        table
+            .apply(&TableChange::Join(member(3)))
+            .expect("a new member");
         let early = TableChange::Place(rebalance::place(&table));
-        table.apply(&TableChange::Join(member(2))).expect("a new member");
+        table
+            .apply(&TableChange::Join(member(2)))
+            .expect("a new member");
         assert_eq!(table.apply(&early), Err(ChangeError::Outdated));
         let current = TableChange::Place(rebalance::place(&table));
-        table.apply(&TableChange::SetReplicas(1)).expect("another number");
+        table
+            .apply(&TableChange::SetReplicas(1))
+            .expect("another number");
         table.apply(&current).expect("the same members");
         assert_eq!(table.apply(&current), Err(ChangeError::NoChange));
     }
@@ -181,17 +215,34 @@ mod tests {
         let slot = table.merged_ranges(member(0).id)[0].0;
         let replica = table.range_containing(slot).expect("a range").in_sync[0];
         let other = 3 - replica;
-        table.apply(&TableChange::Join(member(3))).expect("a new member");
-        assert_eq!(table.apply(&new_owner(&table, slot, replica)), Err(ChangeError::InvalidPlacement));
-        table.apply(&absent(&table, &[0], MembershipState::Active, 0)).expect("a member");
+        table
+            .apply(&TableChange::Join(member(3)))
+            .expect("a new member");
+        assert_eq!(
+            table.apply(&new_owner(&table, slot, replica)),
+            Err(ChangeError::InvalidPlacement)
+        );
+        table
+            .apply(&absent(&table, &[0], MembershipState::Active, 0))
+            .expect("a member");
         for (slot, owner) in [(slot, other), (slot, 4), (SLOT_COUNT as u16, replica)] {
-            assert_eq!(table.apply(&new_owner(&table, slot, owner)), Err(ChangeError::InvalidPlacement));
+            assert_eq!(
+                table.apply(&new_owner(&table, slot, owner)),
+                Err(ChangeError::InvalidPlacement)
+            );
         }
-        table.apply(&new_owner(&table, slot, replica)).expect("a replica in sync");
+        table
+            .apply(&new_owner(&table, slot, replica))
+            .expect("a replica in sync");
 
         let mut table = new_cluster(3, 0);
-        table.apply(&absent(&table, &[0], MembershipState::Active, 10)).expect("a member");
-        assert_eq!(table.apply(&new_owner(&table, slot, 1)), Err(ChangeError::InvalidPlacement));
+        table
+            .apply(&absent(&table, &[0], MembershipState::Active, 10))
+            .expect("a member");
+        assert_eq!(
+            table.apply(&new_owner(&table, slot, 1)),
+            Err(ChangeError::InvalidPlacement)
+        );
     }
 
     #[test]
@@ -203,7 +254,12 @@ mod tests {
         let (start, end) = due.to_ranges()[0];
         assert_eq!(
             table.migrations(),
-            [SlotMigration { start, end, source: member(0).id, target: member(1).id }]
+            [SlotMigration {
+                start,
+                end,
+                source: member(0).id,
+                target: member(1).id
+            }]
         );
         for number in [0, 1] {
             let mut table = table.clone();

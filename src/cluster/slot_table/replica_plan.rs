@@ -1,10 +1,12 @@
-//! Replica plan: the replicas that each slot should have, and the steps of each primary towards them.
+//! Replica plan: the replicas that each slot should have, and the steps of each primary towards
+//! them.
 //!
-//! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in
-//! three steps: its target becomes a replica, the primary hands the slot over, and a surplus replica leaves. So the slot
-//! never has too few copies. The plan counts on members that restart, so their copies are not replaced.
-//! It avoids [broken links](super::links).
-//! The copy of a stopped member stands in for no replica. It stays in sync until another member needs its place.
+//! Every node computes the plan from the slot table, and follows it for its own slots. A slot
+//! reaches a new owner in three steps: its target becomes a replica, the primary hands the slot
+//! over, and a surplus replica leaves. So the slot never has too few copies. The plan counts on
+//! members that restart, so their copies are not replaced. It avoids [broken links](super::links).
+//! The copy of a stopped member stands in for no replica. It stays in sync until another member
+//! needs its place.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +32,8 @@ pub struct ReplicaPlan<'a> {
 }
 
 impl SlotTable {
-    /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that are
-    /// `out_of_memory`.
+    /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that
+    /// are `out_of_memory`.
     pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
         let mut present = vec![NO_REPLICAS; self.all_slots_count()];
         for range in &self.ranges {
@@ -39,16 +41,24 @@ impl SlotTable {
         }
         let owners = self.owners();
         let targets = self.target_owners();
-        let misplaced: Vec<usize> =
-            (0..owners.len()).filter(|slot| owners[*slot] != targets[*slot]).collect();
+        let misplaced: Vec<usize> = (0..owners.len())
+            .filter(|slot| owners[*slot] != targets[*slot])
+            .collect();
         for &slot in &misplaced {
             present[slot] = replaced(present[slot], targets[slot], owners[slot]);
         }
-        let out_of_memory: &Vec<u16> =
-            &out_of_memory.iter().filter_map(|id| Some(self.index_of(*id)? as u16)).collect();
-        // Replicas are rebalanced after the owners, because each hand-over changes the replica counts of two nodes.
+        let out_of_memory: &Vec<u16> = &out_of_memory
+            .iter()
+            .filter_map(|id| Some(self.index_of(*id)? as u16))
+            .collect();
+        // Replicas are rebalanced after the owners, because each hand-over changes the replica
+        // counts of two nodes.
         let is_settled = misplaced.first().is_none_or(|slot| *slot >= SLOT_COUNT);
-        let rebalance = if is_settled { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
+        let rebalance = if is_settled {
+            Rebalance::Now { out_of_memory }
+        } else {
+            Rebalance::Later
+        };
         let candidates = self.replica_candidates();
         let count = usize::from(self.replicas);
         let (hash_targets, database_targets) = targets.split_at(SLOT_COUNT);
@@ -75,18 +85,29 @@ impl SlotTable {
                 }
             }
         }
-        ReplicaPlan { table: self, wanted, broken_links }
+        ReplicaPlan {
+            table: self,
+            wanted,
+            broken_links,
+        }
     }
 
-    /// Replaces the replicas that the owner of a range cannot reach by members that it can reach, as far as there are any.
+    /// Replaces the replicas that the owner of a range cannot reach by members that it can reach,
+    /// as far as there are any.
     fn with_reachable_replicas(
         &self,
         links: &[BrokenLink<'_>],
         range: &SlotRange,
         mut replicas: Replicas,
     ) -> Replicas {
-        let Some(owner) = self.members.get(usize::from(range.owner)) else { return replicas };
-        let is_cut = |to: &Member| links.iter().any(|link| link.from.id == owner.id && link.to.id == to.id);
+        let Some(owner) = self.members.get(usize::from(range.owner)) else {
+            return replicas;
+        };
+        let is_cut = |to: &Member| {
+            links
+                .iter()
+                .any(|link| link.from.id == owner.id && link.to.id == to.id)
+        };
         for place in 0..REPLICAS_MAX {
             let planned = replicas[place];
             if !self.members.get(usize::from(planned)).is_some_and(is_cut) {
@@ -99,9 +120,17 @@ impl SlotTable {
                     && member(index).accepts_slots()
                     && !is_cut(member(index))
             };
-            let rank = |index: &u16| (member(index).zone == owner.zone, !range.in_sync.contains(index));
+            let rank = |index: &u16| {
+                (
+                    member(index).zone == owner.zone,
+                    !range.in_sync.contains(index),
+                )
+            };
             let others = (planned + 1..self.members.len() as u16).chain(0..planned);
-            replicas[place] = others.filter(is_possible).min_by_key(rank).unwrap_or(NO_OWNER);
+            replicas[place] = others
+                .filter(is_possible)
+                .min_by_key(rank)
+                .unwrap_or(NO_OWNER);
         }
         replicas.sort_unstable();
         replicas
@@ -110,7 +139,9 @@ impl SlotTable {
     /// A range without its absent in-sync members, if it is served.
     fn without_stopped_copies(&self, range: &SlotRange) -> SlotRange {
         let stays = |index: u16| self.is_served(index) || !self.is_served(range.owner);
-        let mut in_sync = range.in_sync.map(|index| if stays(index) { index } else { NO_OWNER });
+        let mut in_sync = range
+            .in_sync
+            .map(|index| if stays(index) { index } else { NO_OWNER });
         in_sync.sort_unstable();
         SlotRange { in_sync, ..*range }
     }
@@ -121,8 +152,9 @@ impl SlotTable {
 }
 
 impl ReplicaPlan<'_> {
-    /// Gives all hash slots of a primary the same replicas, because some clients keep one list of them for each primary.
-    /// The plan stays as it is while slots have to move, or if a node would be overloaded.
+    /// Gives all hash slots of a primary the same replicas, because some clients keep one list of
+    /// them for each primary. The plan stays as it is while slots have to move, or if a node would
+    /// be overloaded.
     pub fn group_by_primary(&mut self) {
         let owners = &self.table.owners()[..SLOT_COUNT];
         let count = usize::from(self.table.replicas);
@@ -135,13 +167,17 @@ impl ReplicaPlan<'_> {
 
     /// Slots of which a member should be a replica.
     pub fn slots_of(&self, replica: NodeId) -> SlotSet {
-        let Some(index) = self.table.index_of(replica) else { return SlotSet::default() };
-        let wanted = (0..).zip(&self.wanted).filter(|(_, wanted)| wanted.contains(&(index as u16)));
+        let Some(index) = self.table.index_of(replica) else {
+            return SlotSet::default();
+        };
+        let wanted = (0..)
+            .zip(&self.wanted)
+            .filter(|(_, wanted)| wanted.contains(&(index as u16)));
         wanted.filter_map(|(number, _)| Slot::new(number)).collect()
     }
 
-    /// Changes of the in-sync members that a primary should work towards. Surplus replicas leave a slot after all
-    /// wanted ones have joined.
+    /// Changes of the in-sync members that a primary should work towards. Surplus replicas leave a
+    /// slot after all wanted ones have joined.
     pub fn changes(&self, primary: NodeId) -> Vec<ReplicaChange> {
         let mut changes: BTreeMap<(u16, bool), SlotSet> = BTreeMap::new();
         for listed in self.table.owned_ranges(primary) {
@@ -152,9 +188,11 @@ impl ReplicaPlan<'_> {
             for same in self.wanted[range.numbers()].chunk_by(|left, right| left == right) {
                 let end = start + same.len() as u16 - 1;
                 for (index, joins) in next_steps(&range.in_sync, &self.wanted_now(range, same[0])) {
-                    let needs_place = joins && self.table.members[usize::from(index)].accepts_slots();
-                    let step =
-                        displaced.filter(|_| needs_place).map_or((index, joins), |index| (index, false));
+                    let needs_place =
+                        joins && self.table.members[usize::from(index)].accepts_slots();
+                    let step = displaced
+                        .filter(|_| needs_place)
+                        .map_or((index, joins), |index| (index, false));
                     changes.entry(step).or_default().insert_range(start, end);
                 }
                 start = end + 1;
@@ -163,21 +201,27 @@ impl ReplicaPlan<'_> {
         let change = |((index, joins), slots): ((u16, bool), SlotSet)| {
             let member = &self.table.members[usize::from(index)];
             let slots = slots.to_ranges();
-            let change =
-                ReplicaChange { replica: member.id, replica_incarnation: member.incarnation, joins, slots };
+            let change = ReplicaChange {
+                replica: member.id,
+                replica_incarnation: member.incarnation,
+                joins,
+                slots,
+            };
             (!joins || member.accepts_slots()).then_some(change)
         };
         changes.into_iter().filter_map(change).collect()
     }
 
-    /// The replicas that the owner of a range provides. One that is about to stop copies only what it would lose.
+    /// The replicas that the owner of a range provides. One that is about to stop copies only what
+    /// it would lose.
     fn wanted_now(&self, range: &SlotRange, planned: Replicas) -> Replicas {
         let has_successor = || self.table.in_sync(range.start).any(Member::accepts_slots);
         match self.table.members[usize::from(range.owner)].state {
             MembershipState::Active => planned,
             MembershipState::Draining if range.target != range.owner && !has_successor() => {
                 let with_target = replaced(range.in_sync, range.target, range.target);
-                self.table.with_reachable_replicas(&self.broken_links, range, with_target)
+                self.table
+                    .with_reachable_replicas(&self.broken_links, range, with_target)
             }
             MembershipState::Draining | MembershipState::Restarting => range.in_sync,
         }
@@ -199,12 +243,17 @@ fn next_steps(in_sync: &Replicas, wanted: &Replicas) -> impl Iterator<Item = (u1
 
 /// Members that are among `these`, but not among `others`.
 fn difference(these: Replicas, others: Replicas) -> impl Iterator<Item = u16> {
-    these.into_iter().filter(move |index| *index != NO_OWNER && !others.contains(index))
+    these
+        .into_iter()
+        .filter(move |index| *index != NO_OWNER && !others.contains(index))
 }
 
 /// The replicas with `new` in the place of `old`, or else in the last place.
 fn replaced(mut replicas: Replicas, old: u16, new: u16) -> Replicas {
-    replicas[replicas.iter().position(|index| *index == old).unwrap_or(REPLICAS_MAX - 1)] = new;
+    replicas[replicas
+        .iter()
+        .position(|index| *index == old)
+        .unwrap_or(REPLICAS_MAX - 1)] = new;
     replicas.sort_unstable();
     replicas
 }

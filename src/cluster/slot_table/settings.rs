@@ -1,7 +1,8 @@
-//! Settings that all nodes share: values by kind and name, which Raft replicates and stores with the slot table.
+//! Settings that all nodes share: values by kind and name, which Raft replicates and stores with
+//! the slot table.
 //!
-//! A change is a compare-and-set on the version of its kind. The table does not interpret kinds or values, so a new
-//! kind needs no new format.
+//! A change is a compare-and-set on the version of its kind. The table does not interpret kinds or
+//! values, so a new kind needs no new format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, SlotTable};
 
-/// Names and values of all kinds. A new node receives them with its first table, in one message. The
-/// commands divide this room among the kinds.
+/// Names and values of all kinds. A new node receives them with its first table, in one message.
+/// The commands divide this room among the kinds.
 pub const SETTINGS_MAX_BYTES: usize = 640 * 1024;
 
 /// The settings of one kind, such as the ACL users.
@@ -26,7 +27,10 @@ pub struct AgreedSettings {
 impl AgreedSettings {
     /// Size of the names and values.
     pub fn bytes(&self) -> usize {
-        self.entries.iter().map(|(name, value)| name.len() + value.len()).sum()
+        self.entries
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum()
     }
 }
 
@@ -43,7 +47,10 @@ pub struct SettingChanges {
 impl SlotTable {
     /// The settings of a kind; empty and of version 0 if they were never changed.
     pub fn settings_of(&self, kind: &str) -> &AgreedSettings {
-        static NONE: AgreedSettings = AgreedSettings { version: 0, entries: BTreeMap::new() };
+        static NONE: AgreedSettings = AgreedSettings {
+            version: 0,
+            entries: BTreeMap::new(),
+        };
         self.settings.get(kind).map_or(&NONE, Arc::as_ref)
     }
 
@@ -72,12 +79,21 @@ impl SlotTable {
             return Err(ChangeError::NoChange);
         }
         // This comes last, because an outdated change may fit once it is derived again.
-        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind);
-        if changed.bytes() + others.map(|(_, other)| other.bytes()).sum::<usize>() > SETTINGS_MAX_BYTES {
+        let others = self
+            .settings
+            .iter()
+            .filter(|(kind, _)| **kind != changes.kind);
+        if changed.bytes() + others.map(|(_, other)| other.bytes()).sum::<usize>()
+            > SETTINGS_MAX_BYTES
+        {
             return Err(ChangeError::SettingsTooLarge);
         }
-        let changed = AgreedSettings { version: self.version + 1, ..changed };
-        self.settings.insert(changes.kind.clone(), Arc::new(changed));
+        let changed = AgreedSettings {
+            version: self.version + 1,
+            ..changed
+        };
+        self.settings
+            .insert(changes.kind.clone(), Arc::new(changed));
         Ok(())
     }
 }
@@ -90,20 +106,41 @@ mod tests {
 
     fn set(kind: &str, text: Option<&str>, known: u64) -> TableChange {
         let entries = vec![("ann".to_owned(), text.map(|text| text.as_bytes().into()))];
-        TableChange::SetSettings(SettingChanges { kind: kind.to_owned(), entries, known })
+        TableChange::SetSettings(SettingChanges {
+            kind: kind.to_owned(),
+            entries,
+            known,
+        })
     }
 
     #[test]
     fn a_change_needs_the_latest_version_and_room() {
         let mut table = table_of(1);
-        let version = table.apply(&set("users", Some("on"), 0)).expect("the first change");
-        assert_eq!(table.apply(&set("users", Some("on"), 0)), Err(ChangeError::NoChange));
-        assert_eq!(table.apply(&set("users", Some("off"), 0)), Err(ChangeError::Outdated));
+        let version = table
+            .apply(&set("users", Some("on"), 0))
+            .expect("the first change");
+        assert_eq!(
+            table.apply(&set("users", Some("on"), 0)),
+            Err(ChangeError::NoChange)
+        );
+        assert_eq!(
+            table.apply(&set("users", Some("off"), 0)),
+            Err(ChangeError::Outdated)
+        );
         let large = "x".repeat(SETTINGS_MAX_BYTES);
-        assert_eq!(table.apply(&set("users", Some(&large), version)), Err(ChangeError::SettingsTooLarge));
-        assert_eq!(table.apply(&set("users", Some(&large), 0)), Err(ChangeError::Outdated));
+        assert_eq!(
+            table.apply(&set("users", Some(&large), version)),
+            Err(ChangeError::SettingsTooLarge)
+        );
+        assert_eq!(
+            table.apply(&set("users", Some(&large), 0)),
+            Err(ChangeError::Outdated)
+        );
         let users = table.settings_of("users");
-        assert_eq!((users.version, &*users.entries["ann"]), (version, &b"on"[..]));
+        assert_eq!(
+            (users.version, &*users.entries["ann"]),
+            (version, &b"on"[..])
+        );
     }
 
     #[test]
@@ -111,11 +148,23 @@ mod tests {
         let mut table = table_of(1);
         let half = "x".repeat(SETTINGS_MAX_BYTES / 2);
         let users = table.apply(&set("users", Some(&half), 0)).expect("room");
-        assert_eq!(table.apply(&set("later", Some(&half), 0)), Err(ChangeError::SettingsTooLarge));
-        let later = table.apply(&set("later", Some("on"), 0)).expect("a kind that was never changed");
-        table.apply(&set("users", None, users)).expect("no later change of this kind");
+        assert_eq!(
+            table.apply(&set("later", Some(&half), 0)),
+            Err(ChangeError::SettingsTooLarge)
+        );
+        let later = table
+            .apply(&set("later", Some("on"), 0))
+            .expect("a kind that was never changed");
+        table
+            .apply(&set("users", None, users))
+            .expect("no later change of this kind");
         assert!(table.settings_of("users").entries.is_empty());
-        assert_eq!(table.apply(&set("users", Some("on"), 0)), Err(ChangeError::Outdated));
-        table.apply(&set("later", Some(&half), later)).expect("room after the removal");
+        assert_eq!(
+            table.apply(&set("users", Some("on"), 0)),
+            Err(ChangeError::Outdated)
+        );
+        table
+            .apply(&set("later", Some(&half), later))
+            .expect("room after the removal");
     }
 }

@@ -6,12 +6,12 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::proptest as property;
 
 use super::examples::{
-    absent, commit, emptied_since, end_of_wait, fail, lose, member, migrate, new_cluster, new_state, range,
-    replicated, resumed, settle, step, table_of,
+    absent, commit, emptied_since, end_of_wait, fail, lose, member, migrate, new_cluster,
+    new_state, range, replicated, resumed, settle, step, table_of,
 };
 use super::{
-    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, Placement,
-    SlotTable, TableChange, TableVersion, VERSIONS_PER_GENERATION,
+    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState,
+    Placement, SlotTable, TableChange, TableVersion, VERSIONS_PER_GENERATION,
 };
 use crate::generation::Generation;
 use crate::rebalance;
@@ -28,7 +28,10 @@ fn clients_get_addresses_of_their_network() {
         hostname: "one".to_owned(),
         ..ClientAddress::default()
     };
-    assert_eq!(client.endpoint_for(ClientNetwork::Internal), ("10.0.0.1", 6379));
+    assert_eq!(
+        client.endpoint_for(ClientNetwork::Internal),
+        ("10.0.0.1", 6379)
+    );
     assert_eq!(
         client.endpoint_for(ClientNetwork::External),
         ("10.0.0.1", 6379),
@@ -37,8 +40,14 @@ fn clients_get_addresses_of_their_network() {
     assert_eq!(client.hostname_for(ClientNetwork::External), Some("one"));
     client.external_host = "203.0.113.5".to_owned();
     client.external_port = 7001;
-    assert_eq!(client.endpoint_for(ClientNetwork::Internal), ("10.0.0.1", 6379));
-    assert_eq!(client.endpoint_for(ClientNetwork::External), ("203.0.113.5", 7001));
+    assert_eq!(
+        client.endpoint_for(ClientNetwork::Internal),
+        ("10.0.0.1", 6379)
+    );
+    assert_eq!(
+        client.endpoint_for(ClientNetwork::External),
+        ("203.0.113.5", 7001)
+    );
     assert_eq!(client.hostname_for(ClientNetwork::Internal), Some("one"));
     assert_eq!(
         client.hostname_for(ClientNetwork::External),
@@ -53,7 +62,10 @@ fn slots_are_shared_equally() {
     table.validate().expect("a valid table");
     let counts = table.slot_counts();
     assert_eq!(counts.iter().sum::<u32>() as usize, SLOT_COUNT);
-    assert!(counts.iter().all(|count| (5461..=5462).contains(count)), "{counts:?}");
+    assert!(
+        counts.iter().all(|count| (5461..=5462).contains(count)),
+        "{counts:?}"
+    );
     assert_eq!(table.target_owners(), table.owners());
 }
 
@@ -61,12 +73,28 @@ fn slots_are_shared_equally() {
 fn the_first_members_share_the_slots_without_migrations() {
     let mut table = SlotTable::default();
     let members = vec![member(2), member(0), member(1)];
-    commit(&mut table, &TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 });
+    commit(
+        &mut table,
+        &TableChange::Bootstrap {
+            cluster: ClusterId(1),
+            members,
+            replicas: 0,
+        },
+    );
     table.validate().expect("a valid table");
-    assert!(table.slot_counts().iter().all(|count| (5461..=5462).contains(count)));
+    assert!(
+        table
+            .slot_counts()
+            .iter()
+            .all(|count| (5461..=5462).contains(count))
+    );
     assert_eq!(table.ranges.len(), 3, "one range per member");
     assert_eq!(
-        table.apply(&TableChange::Bootstrap { cluster: ClusterId(2), members: vec![], replicas: 0 }),
+        table.apply(&TableChange::Bootstrap {
+            cluster: ClusterId(2),
+            members: vec![],
+            replicas: 0
+        }),
         Err(ChangeError::AlreadyBootstrapped)
     );
 }
@@ -93,14 +121,27 @@ fn the_slots_of_a_lost_member_go_to_the_others() {
 fn a_restarted_member_owns_its_slots_empty() {
     let mut table = table_of(2);
     let slot = table.merged_ranges(member(1).id)[0].0;
-    assert_ne!(table.range_containing(slot).expect("a range").continues, 0, "a migration brought it");
+    assert_ne!(
+        table.range_containing(slot).expect("a range").continues,
+        0,
+        "a migration brought it"
+    );
     let mut restarted = member(1);
     restarted.incarnation = 2;
     commit(&mut table, &TableChange::Join(restarted.clone()));
     let range = range(&table, slot);
-    assert_eq!((range.owner, range.epoch, range.continues), (1, table.version, 0));
-    assert_eq!(table.apply(&TableChange::Join(restarted)), Err(ChangeError::NoChange));
-    assert_eq!(table.apply(&TableChange::Join(member(1))), Err(ChangeError::Stale));
+    assert_eq!(
+        (range.owner, range.epoch, range.continues),
+        (1, table.version, 0)
+    );
+    assert_eq!(
+        table.apply(&TableChange::Join(restarted)),
+        Err(ChangeError::NoChange)
+    );
+    assert_eq!(
+        table.apply(&TableChange::Join(member(1))),
+        Err(ChangeError::Stale)
+    );
 }
 
 /// Metadata that was sent before a drain may arrive after it. It must not cancel the drain.
@@ -109,15 +150,37 @@ fn late_metadata_does_not_cancel_a_drain() {
     let mut table = table_of(2);
     let id = member(1).id;
     let drains = MembershipState::Draining;
-    table.apply(&TableChange::SetMemberState { id, incarnation: 1, state: drains }).expect("a member");
-    assert_eq!(table.apply(&TableChange::Join(member(1))), Err(ChangeError::NoChange));
-    let moved = Member { zone: "b".to_owned(), ..member(1) };
-    table.apply(&TableChange::Join(moved)).expect("another zone");
+    table
+        .apply(&TableChange::SetMemberState {
+            id,
+            incarnation: 1,
+            state: drains,
+        })
+        .expect("a member");
+    assert_eq!(
+        table.apply(&TableChange::Join(member(1))),
+        Err(ChangeError::NoChange)
+    );
+    let moved = Member {
+        zone: "b".to_owned(),
+        ..member(1)
+    };
+    table
+        .apply(&TableChange::Join(moved))
+        .expect("another zone");
     let known = table.member(id).expect("a member");
     assert_eq!((known.zone.as_str(), known.state), ("b", drains));
-    let restarted = Member { incarnation: 2, ..member(1) };
-    table.apply(&TableChange::Join(restarted)).expect("a newer process");
-    assert_eq!(table.member(id).expect("a member").state, MembershipState::Active);
+    let restarted = Member {
+        incarnation: 2,
+        ..member(1)
+    };
+    table
+        .apply(&TableChange::Join(restarted))
+        .expect("a newer process");
+    assert_eq!(
+        table.member(id).expect("a member").state,
+        MembershipState::Active
+    );
 }
 
 #[test]
@@ -126,28 +189,71 @@ fn a_hand_over_is_committed_once_and_only_between_live_processes() {
     let id = member(0).id;
     let to = member(1).id;
     let (start, _) = table.merged_ranges(id)[0];
-    let hand_over =
-        |slot| TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known: u64::MAX };
-    assert_eq!(table.apply(&hand_over(start)), Err(ChangeError::NoChange), "the target is not in sync");
+    let hand_over = |slot| TableChange::HandOver {
+        id,
+        incarnation: 1,
+        to,
+        slots: vec![(slot, slot)],
+        known: u64::MAX,
+    };
+    assert_eq!(
+        table.apply(&hand_over(start)),
+        Err(ChangeError::NoChange),
+        "the target is not in sync"
+    );
     let before = range(&table, start);
     migrate(&mut table, start, to);
     assert_eq!(table.apply(&hand_over(start)), Err(ChangeError::NoChange));
     let after = range(&table, start);
-    assert_eq!((after.owner, after.epoch, after.continues), (1, table.version, before.epoch));
-    assert_eq!(table.in_sync(start).count(), 0, "the cluster has no replicas");
+    assert_eq!(
+        (after.owner, after.epoch, after.continues),
+        (1, table.version, before.epoch)
+    );
+    assert_eq!(
+        table.in_sync(start).count(),
+        0,
+        "the cluster has no replicas"
+    );
 
     let slots = vec![(start + 1, start + 1)];
-    let changes = vec![ReplicaChange { replica: to, replica_incarnation: 1, joins: true, slots }];
-    commit(&mut table, &TableChange::SetInSync { id, incarnation: 1, changes, known: u64::MAX });
-    let restarted = TableChange::Join(Member { incarnation: 2, ..member(1) });
+    let changes = vec![ReplicaChange {
+        replica: to,
+        replica_incarnation: 1,
+        joins: true,
+        slots,
+    }];
+    commit(
+        &mut table,
+        &TableChange::SetInSync {
+            id,
+            incarnation: 1,
+            changes,
+            known: u64::MAX,
+        },
+    );
+    let restarted = TableChange::Join(Member {
+        incarnation: 2,
+        ..member(1)
+    });
     for end in [restarted, absent(&table, &[1], MembershipState::Active, 10)] {
         let mut table = table.clone();
         commit(&mut table, &end);
-        assert_eq!(table.apply(&hand_over(start + 1)), Err(ChangeError::NoChange), "{end:?}");
+        assert_eq!(
+            table.apply(&hand_over(start + 1)),
+            Err(ChangeError::NoChange),
+            "{end:?}"
+        );
     }
-    // A target that returns with its snapshot stays in sync, but its return voids an earlier proposal.
+    // A target that returns with its snapshot stays in sync, but its return voids an earlier
+    // proposal.
     let slots = vec![(start + 1, start + 1)];
-    let earlier = TableChange::HandOver { id, incarnation: 1, to, slots, known: table.version };
+    let earlier = TableChange::HandOver {
+        id,
+        incarnation: 1,
+        to,
+        slots,
+        known: table.version,
+    };
     let comes_back = resumed(&table, 1);
     commit(&mut table, &comes_back);
     assert_eq!(table.apply(&earlier), Err(ChangeError::NoChange));
@@ -160,7 +266,11 @@ fn a_draining_member_loses_all_slots_before_it_leaves() {
         let version = table.version;
         let drain = new_state(&table, 1, MembershipState::Draining);
         commit(&mut table, &drain);
-        let leave = TableChange::Leave { id: member(1).id, incarnation: 1, may_return: false };
+        let leave = TableChange::Leave {
+            id: member(1).id,
+            incarnation: 1,
+            may_return: false,
+        };
         assert_eq!(table.apply(&leave), Err(ChangeError::OwnsSlots));
         settle(&mut table);
         assert_eq!(table.slot_counts(), [8192, 0, 8192]);
@@ -184,31 +294,55 @@ fn the_format_level_rises_when_all_members_read_it() {
     let mut table = new_cluster(2, 0);
     let first = table.level;
     let raise = TableChange::RaiseLevel(first + 1);
-    assert_eq!(table.apply(&of_release(0, first + 2)), Err(ChangeError::FormatLevel(first)));
+    assert_eq!(
+        table.apply(&of_release(0, first + 2)),
+        Err(ChangeError::FormatLevel(first))
+    );
     commit(&mut table, &of_release(0, first + 1));
     fail(&mut table, &[1]);
-    assert_eq!(table.apply(&raise), Err(ChangeError::Outdated), "the absent member may return as it was");
+    assert_eq!(
+        table.apply(&raise),
+        Err(ChangeError::Outdated),
+        "the absent member may return as it was"
+    );
     commit(&mut table, &of_release(1, first + 1));
     commit(&mut table, &raise);
     assert_eq!(table.level, first + 1);
-    assert_eq!(table.apply(&TableChange::RaiseLevel(first)), Err(ChangeError::Outdated));
-    assert_eq!(table.apply(&of_release(2, first)), Err(ChangeError::FormatLevel(first + 1)));
+    assert_eq!(
+        table.apply(&TableChange::RaiseLevel(first)),
+        Err(ChangeError::Outdated)
+    );
+    assert_eq!(
+        table.apply(&of_release(2, first)),
+        Err(ChangeError::FormatLevel(first + 1))
+    );
 }
 
 #[test]
 fn the_replicas_of_the_survivor_take_over_after_a_recovery() {
     let before = replicated(3, 1);
     let mut table = SlotTable::default();
-    commit(&mut table, &TableChange::Recover { generation: Generation(1), table: Box::new(before.clone()) });
+    commit(
+        &mut table,
+        &TableChange::Recover {
+            generation: Generation(1),
+            table: Box::new(before.clone()),
+        },
+    );
     let survivor = member(0).id;
     assert!(table.in_sync_slots(survivor) == before.in_sync_slots(survivor));
     assert!(
-        table.ranges.iter().all(|range| range.decided_at == table.version),
+        table
+            .ranges
+            .iter()
+            .all(|range| range.decided_at == table.version),
         "earlier proposals are stale"
     );
     let lost = absent(&table, &[1, 2], MembershipState::Active, 0);
     commit(&mut table, &lost);
-    let kept = before.owned_slots(survivor).union(&before.in_sync_slots(survivor));
+    let kept = before
+        .owned_slots(survivor)
+        .union(&before.in_sync_slots(survivor));
     assert_eq!(table.owned_slots(survivor).len(), SLOT_COUNT);
     assert!(emptied_since(&table, before.version) == SlotSet::hash_slots().without(&kept));
 }
@@ -218,9 +352,15 @@ fn a_recovery_outranks_every_version() {
     let mut table = table_of(2);
     let survivors = table_of(1);
     let version = table.version + VERSIONS_PER_GENERATION;
-    let recovery = TableChange::Recover { generation: Generation(1), table: Box::new(survivors) };
+    let recovery = TableChange::Recover {
+        generation: Generation(1),
+        table: Box::new(survivors),
+    };
     assert_eq!(table.apply(&recovery), Ok(version));
-    let recovered = TableVersion { generation: Generation(1), version };
+    let recovered = TableVersion {
+        generation: Generation(1),
+        version,
+    };
     assert_eq!((table.full_version(), table.members.len()), (recovered, 1));
     assert_eq!(table.apply(&recovery), Err(ChangeError::Stale));
 }
@@ -278,13 +418,21 @@ fn any_event() -> impl Strategy<Value = Event> {
 fn any_change() -> impl Strategy<Value = TableChange> {
     let ids = (0..6u8, 0..6u8);
     let known = 0..200u64;
-    let slots = (0..SLOT_COUNT as u16, 0..64u16).prop_map(|(start, length)| (start, start + length));
-    let assignments =
-        (slots.clone(), 0..7u16).prop_map(|((start, end), member)| Assignment { start, end, member });
+    let slots =
+        (0..SLOT_COUNT as u16, 0..64u16).prop_map(|(start, length)| (start, start + length));
+    let assignments = (slots.clone(), 0..7u16).prop_map(|((start, end), member)| Assignment {
+        start,
+        end,
+        member,
+    });
     let assignments = proptest::collection::vec(assignments, 0..2);
     prop_oneof![
         (0..6u8, 1..4u64, 0..4u64).prop_map(|(number, incarnation, weight)| {
-            TableChange::Join(Member { incarnation, weight, ..member(number) })
+            TableChange::Join(Member {
+                incarnation,
+                weight,
+                ..member(number)
+            })
         }),
         (0..6u8, 1..4u64).prop_map(|(number, incarnation)| TableChange::Leave {
             id: member(number).id,
@@ -292,13 +440,30 @@ fn any_change() -> impl Strategy<Value = TableChange> {
             may_return: false
         }),
         (assignments.clone(), assignments, known.clone()).prop_map(|(targets, owners, known)| {
-            TableChange::Place(Placement { targets, owners, known, now_ms: 0 })
+            TableChange::Place(Placement {
+                targets,
+                owners,
+                known,
+                now_ms: 0,
+            })
         }),
-        (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(|(slots, ids, known, joins)| {
-            let replica = member(ids.1).id;
-            let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins, slots: vec![slots] }];
-            TableChange::SetInSync { id: member(ids.0).id, incarnation: 1, changes, known }
-        }),
+        (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(
+            |(slots, ids, known, joins)| {
+                let replica = member(ids.1).id;
+                let changes = vec![ReplicaChange {
+                    replica,
+                    replica_incarnation: 1,
+                    joins,
+                    slots: vec![slots],
+                }];
+                TableChange::SetInSync {
+                    id: member(ids.0).id,
+                    incarnation: 1,
+                    changes,
+                    known,
+                }
+            }
+        ),
         (slots, ids, known.clone()).prop_map(|(slots, ids, known)| TableChange::HandOver {
             id: member(ids.0).id,
             incarnation: 1,
@@ -308,7 +473,11 @@ fn any_change() -> impl Strategy<Value = TableChange> {
         }),
         (0..5u8).prop_map(TableChange::SetReplicas),
         (0..6u8, known).prop_map(|(number, absence)| {
-            TableChange::EndWait { id: member(number).id, absence, forgets: true }
+            TableChange::EndWait {
+                id: member(number).id,
+                absence,
+                forgets: true,
+            }
         }),
         Just(TableChange::Bootstrap {
             cluster: ClusterId(9),
@@ -320,7 +489,11 @@ fn any_change() -> impl Strategy<Value = TableChange> {
 
 /// Checks that a slot only starts empty if no member with its keys is present or awaited (R13).
 fn check_empty_slots(before: &SlotTable, table: &SlotTable) {
-    for range in table.ranges.iter().filter(|range| range.epoch > before.version && range.continues == 0) {
+    for range in table
+        .ranges
+        .iter()
+        .filter(|range| range.epoch > before.version && range.continues == 0)
+    {
         for slot in range.start..=range.end {
             let mut holders = before.owner(slot).into_iter().chain(before.in_sync(slot));
             let holder = holders.find(|holder| holder.is_present() || holder.is_awaited());
@@ -331,7 +504,11 @@ fn check_empty_slots(before: &SlotTable, table: &SlotTable) {
 
 /// Checks that the leader's placement leaves no slot unserved without a reason.
 fn check_unserved_slots(table: &SlotTable) {
-    for range in table.ranges.iter().filter(|range| !table.is_served(range.owner)) {
+    for range in table
+        .ranges
+        .iter()
+        .filter(|range| !table.is_served(range.owner))
+    {
         let waits = table.owner(range.start).is_some_and(Member::is_awaited);
         assert!(
             waits || !table.members.iter().any(Member::accepts_slots),

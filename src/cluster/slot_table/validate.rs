@@ -15,8 +15,11 @@ impl SlotTable {
     /// # Errors
     /// Describes the first violation.
     pub fn validate(&self) -> Result<(), InvalidTable> {
-        if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX {
-            return Err(InvalidTable("the members are not sorted by id, or there are too many".to_owned()));
+        if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX
+        {
+            return Err(InvalidTable(
+                "the members are not sorted by id, or there are too many".to_owned(),
+            ));
         }
         let mut next = 0usize;
         for range in &self.ranges {
@@ -32,7 +35,8 @@ impl SlotTable {
                     range.start, range.end
                 )));
             }
-            let is_unknown = |index: u16| index != NO_OWNER && usize::from(index) >= self.members.len();
+            let is_unknown =
+                |index: u16| index != NO_OWNER && usize::from(index) >= self.members.len();
             if is_unknown(range.owner) || is_unknown(range.target) {
                 return Err(InvalidTable(format!(
                     "the owner or target of the slot range {}-{} is not a member",
@@ -42,7 +46,9 @@ impl SlotTable {
             next = end + 1;
         }
         if next < SLOT_COUNT && !self.ranges.is_empty() {
-            return Err(InvalidTable(format!("the slots from {next} on are missing")));
+            return Err(InvalidTable(format!(
+                "the slots from {next} on are missing"
+            )));
         }
         self.validate_in_sync()
     }

@@ -32,7 +32,10 @@ pub(crate) struct Denied {
 }
 
 impl Denied {
-    const COMMAND: Self = Self { reason: DenialReason::Command, at: 0 };
+    const COMMAND: Self = Self {
+        reason: DenialReason::Command,
+        at: 0,
+    };
 }
 
 /// Where a request comes from, for ACL LOG.
@@ -55,7 +58,14 @@ pub struct AclRequest<'a> {
 impl<'a> AclRequest<'a> {
     /// A request outside transactions and scripts.
     pub fn top_level(command: &'a Command, args: Args<'a>) -> Self {
-        Self { command, args, context: DenialContext { name: "toplevel", command } }
+        Self {
+            command,
+            args,
+            context: DenialContext {
+                name: "toplevel",
+                command,
+            },
+        }
     }
 }
 
@@ -91,11 +101,18 @@ fn check_restricted(
 ) -> Result<(), Error> {
     let AclRequest { command, args, .. } = request;
     // A command that waits for its own change of agreed settings was checked before that change.
-    let has_proposed = session.login.proposal.as_ref().is_some_and(|proposal| proposal.command == command.id);
+    let has_proposed = session
+        .login
+        .proposal
+        .as_ref()
+        .is_some_and(|proposal| proposal.command == command.id);
     if command.spec.has(NO_AUTH) || has_proposed {
         return Ok(());
     }
-    let sentinel_rule = session.client.has(flag::SENTINEL_PORT).then_some(command.spec.sentinel);
+    let sentinel_rule = session
+        .client
+        .has(flag::SENTINEL_PORT)
+        .then_some(command.spec.sentinel);
     let is_discovery = sentinel_rule == Some(SentinelRule::Discovery);
     if is_discovery && (session.authenticated || hub.allows_anonymous_discovery(&session.client)) {
         return Ok(());
@@ -111,38 +128,59 @@ fn check_restricted(
     }
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
-    if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
+    if let Some(user) = login
+        .user
+        .as_mut()
+        .filter(|_| login.version != worker.users_version)
+    {
         // The change may have deleted the user, or refuted the login.
-        let Some(current) = hub.security.users.get(&user.name).filter(|_| !session.client.is_killed()) else {
+        let Some(current) = hub
+            .security
+            .users
+            .get(&user.name)
+            .filter(|_| !session.client.is_killed())
+        else {
             session.closing = Some(Closing::AfterReply);
             return Err(Error::NoAuth);
         };
-        session.client.set(flag::READS_SOME_KEYS, !current.reads_all_keys());
+        session
+            .client
+            .set(flag::READS_SOME_KEYS, !current.reads_all_keys());
         *user = current;
         login.version = worker.users_version;
     }
     let Some(user) = login.user.as_deref().filter(|user| !user.is_unrestricted()) else {
-        // A client of the Sentinel port never counts as unrestricted, so its rules cost other clients nothing.
+        // A client of the Sentinel port never counts as unrestricted, so its rules cost other
+        // clients nothing.
         if sentinel_rule.is_none() {
             login.unrestricted_version = worker.users_version;
         }
         return Ok(());
     };
-    let is_denied = |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
+    let is_denied =
+        |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
     // Another node may run the transaction, and would not check it again.
     if is_gateway
         && command.spec.multi == MultiRule::Exec
-        && session.transaction.iter().flat_map(|multi| &multi.queue).any(is_denied)
+        && session
+            .transaction
+            .iter()
+            .flat_map(|multi| &multi.queue)
+            .any(is_denied)
     {
-        return Err(Error::Fixed("NOPERM ACL rules have changed since the commands were queued"));
+        return Err(Error::Fixed(
+            "NOPERM ACL rules have changed since the commands were queued",
+        ));
     }
-    let Some(denied) = denial(user, command, args) else { return Ok(()) };
+    let Some(denied) = denial(user, command, args) else {
+        return Ok(());
+    };
     let name = user.name.clone();
     Err(deny(hub, worker, session, request, &name, denied))
 }
 
-/// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user that this node
-/// lacks may do nothing.
+/// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user
+/// that this node lacks may do nothing.
 ///
 /// # Errors
 /// NOPERM.
@@ -153,7 +191,9 @@ pub(crate) fn check_script_user(
     session: &Session,
     request: AclRequest<'_>,
 ) -> Result<(), Error> {
-    let Some(name) = script_user(session) else { return Ok(()) };
+    let Some(name) = script_user(session) else {
+        return Ok(());
+    };
     let user = hub.security.users.get(name).unwrap_or_default();
     let Some(denied) = denial(&user, request.command, request.args) else {
         return Ok(());
@@ -176,10 +216,16 @@ fn deny(
     name: &str,
     denied: Denied,
 ) -> Error {
-    let AclRequest { command, args, context } = request;
+    let AclRequest {
+        command,
+        args,
+        context,
+    } = request;
     let Denied { reason, at } = denied;
     let (object, error) = match reason {
-        DenialReason::Key if command.spec.hidden_keys.is_some() && pattern_option(args) == Some(at) => {
+        DenialReason::Key
+            if command.spec.hidden_keys.is_some() && pattern_option(args) == Some(at) =>
+        {
             let option = args[at].to_ascii_uppercase().escape_ascii().to_string();
             (
                 &args[1],
@@ -188,11 +234,28 @@ fn deny(
                 )),
             )
         }
-        DenialReason::Key => (&args[at], Error::Fixed("NOPERM No permissions to access a key")),
-        DenialReason::Channel => (&args[at], Error::Fixed("NOPERM No permissions to access a channel")),
-        _ => (command.full_name.as_bytes(), Error::no_permission_for_command(name, &command.full_name)),
+        DenialReason::Key => (
+            &args[at],
+            Error::Fixed("NOPERM No permissions to access a key"),
+        ),
+        DenialReason::Channel => (
+            &args[at],
+            Error::Fixed("NOPERM No permissions to access a channel"),
+        ),
+        _ => (
+            command.full_name.as_bytes(),
+            Error::no_permission_for_command(name, &command.full_name),
+        ),
     };
-    record_denial(hub, &session.client, worker.now_ms, context, reason, object, name.as_bytes());
+    record_denial(
+        hub,
+        &session.client,
+        worker.now_ms,
+        context,
+        reason,
+        object,
+        name.as_bytes(),
+    );
     error
 }
 
@@ -206,9 +269,15 @@ pub(super) fn record_denial(
     object: &[u8],
     user: &[u8],
 ) {
-    let text =
-        |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(OBJECT_MAX_BYTES)]).into_owned();
-    let denial = Denial { reason, context: context.name, object: text(object), user: text(user) };
+    let text = |bytes: &[u8]| {
+        String::from_utf8_lossy(&bytes[..bytes.len().min(OBJECT_MAX_BYTES)]).into_owned()
+    };
+    let denial = Denial {
+        reason,
+        context: context.name,
+        object: text(object),
+        user: text(user),
+    };
     let config = hub.config.load();
     let hides = config.hide_user_data_from_log;
     let line = match reason {
@@ -220,17 +289,28 @@ pub(super) fn record_denial(
         DenialReason::Key | DenialReason::Channel if hides => {
             format!("denied the {} {REDACTED}", reason.name())
         }
-        _ => format!("denied the {} {}", reason.name(), denial.object.escape_debug()),
+        _ => format!(
+            "denied the {} {}",
+            reason.name(),
+            denial.object.escape_debug()
+        ),
     };
     hub.audit(client, AuditEvent::Denial, line);
     let client = client_line(client, Some(context.command), now_ms);
-    hub.security.denials.record(denial, client, now_ms, config.acllog_max_len as usize);
+    hub.security
+        .denials
+        .record(denial, client, now_ms, config.acllog_max_len as usize);
 }
 
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.
 pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named = script_user(session).map(|name| hub.security.users.get(name).unwrap_or_default());
-    session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
+    session
+        .login
+        .user
+        .iter()
+        .chain(&named)
+        .all(|user| denial(user, command, args).is_none())
 }
 
 /// The user whose permissions apply to the session's commands; `None` if there is no restriction.
@@ -241,34 +321,52 @@ fn acting_user(hub: &Hub, session: &Session) -> Option<Arc<User>> {
     }
 }
 
-/// Whether the session's client may learn the compressed size of a value. It shows how much that resembles the values of other
-/// keys, so the client must be allowed to read them all.
+/// Whether the session's client may learn the compressed size of a value. It shows how much that
+/// resembles the values of other keys, so the client must be allowed to read them all.
 pub(crate) fn sees_stored_sizes(hub: &Hub, session: &Session) -> bool {
     acting_user(hub, session).is_none_or(|user| user.reads_all_keys())
 }
 
-/// Returns a function that gives a sum of stored sizes as the client may see it. For one that [may not see them](sees_stored_sizes),
-/// that is in whole megabytes, because the exact change would show the size of its last write.
+/// Returns a function that gives a sum of stored sizes as the client may see it. For one that
+/// [may not see them](sees_stored_sizes), that is in whole megabytes, because the exact change
+/// would show the size of its last write.
 pub(crate) fn shown_bytes(hub: &Hub, session: &Session) -> impl Fn(u64) -> u64 + Copy + use<> {
-    let step = if sees_stored_sizes(hub, session) { 1 } else { 1 << 20 };
+    let step = if sees_stored_sizes(hub, session) {
+        1
+    } else {
+        1 << 20
+    };
     move |bytes| bytes.next_multiple_of(step)
 }
 
-/// Returns a function that tells whether the session's client may read a key, and so may learn its name.
+/// Returns a function that tells whether the session's client may read a key, and so may learn its
+/// name.
 pub(crate) fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
     let user = acting_user(hub, session);
     move |key| user.as_ref().is_none_or(|user| user.reads_key(key))
 }
 
-/// Disconnects monitors and replicas whose user may no longer run the command that has started their feed.
+/// Disconnects monitors and replicas whose user may no longer run the command that has started
+/// their feed.
 pub(super) fn end_denied_feeds(hub: &Hub) {
     let may_run = |client: &Client, name: &str| {
-        let user = hub.security.users.get(&client.user_name()).unwrap_or_default();
+        let user = hub
+            .security
+            .users
+            .get(&client.user_name())
+            .unwrap_or_default();
         let is_allowed =
             |command| denial(&user, command, OwnedArgs::from_slices(&[name]).as_args()).is_none();
-        registry::table().find(name.as_bytes()).is_some_and(is_allowed)
+        registry::table()
+            .find(name.as_bytes())
+            .is_some_and(is_allowed)
     };
-    for monitor in hub.clients.monitors().iter().filter(|monitor| !may_run(monitor, "monitor")) {
+    for monitor in hub
+        .clients
+        .monitors()
+        .iter()
+        .filter(|monitor| !may_run(monitor, "monitor"))
+    {
         monitor.kill();
     }
     let receivers = hub.persistence.status().receivers.clone();
@@ -291,7 +389,10 @@ pub(crate) fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<D
 fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Option<Denied> {
     let spec = command.spec;
     let is_first_arg = |(id, allowed): &(usize, String)| {
-        *id == command.id && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(allowed.as_bytes()))
+        *id == command.id
+            && args
+                .get(1)
+                .is_some_and(|first| first.eq_ignore_ascii_case(allowed.as_bytes()))
     };
     if !(selector.has_command(command.id)
         || spec.has(NO_AUTH)
@@ -303,11 +404,19 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     if !spec.accepts(args.len()) {
         return None;
     }
-    if spec.written_prefix.is_some_and(|prefix_of| !selector.has_prefix(prefix_of(args), permission::WRITE)) {
-        return Some(Denied { reason: DenialReason::Key, at: args.len() - 1 });
+    if spec
+        .written_prefix
+        .is_some_and(|prefix_of| !selector.has_prefix(prefix_of(args), permission::WRITE))
+    {
+        return Some(Denied {
+            reason: DenialReason::Key,
+            at: args.len() - 1,
+        });
     }
     // SORT reads keys that its patterns name.
-    let has_hidden_keys = spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
+    let has_hidden_keys = spec
+        .hidden_keys
+        .is_some_and(|has_hidden_keys| has_hidden_keys(args));
     let is_denied = has_hidden_keys && !selector.has_all_keys(permission::READ);
     let mut denied_key = is_denied.then(|| pattern_option(args).unwrap_or(1));
     // The handler refuses a request whose other keys cannot be found.
@@ -315,30 +424,51 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
         denied_key = denied_key.or_else(|| (!has_key(selector, &args[at], flags)).then_some(at));
     });
     if let Some(at) = denied_key {
-        return Some(Denied { reason: DenialReason::Key, at });
+        return Some(Denied {
+            reason: DenialReason::Key,
+            at,
+        });
     }
     let kind = spec.channels.filter(|_| !selector.has_all_channels())?;
     let has_channel = |name: &[u8]| {
         let mut patterns = selector.channels.iter().map(String::as_bytes);
         patterns.any(|pattern| {
-            if kind == ChannelArgs::Patterns { pattern == name } else { glob::matches(pattern, name, false) }
+            if kind == ChannelArgs::Patterns {
+                pattern == name
+            } else {
+                glob::matches(pattern, name, false)
+            }
         })
     };
-    let end = if kind == ChannelArgs::First { 2 } else { args.len() };
-    (1..end).find(|at| !has_channel(&args[*at])).map(|at| Denied { reason: DenialReason::Channel, at })
+    let end = if kind == ChannelArgs::First {
+        2
+    } else {
+        args.len()
+    };
+    (1..end)
+        .find(|at| !has_channel(&args[*at]))
+        .map(|at| Denied {
+            reason: DenialReason::Channel,
+            at,
+        })
 }
 
 /// The position of the first option of SORT that has a pattern.
 fn pattern_option(args: Args<'_>) -> Option<usize> {
-    (2..args.len())
-        .find(|at| [&b"by"[..], b"get"].iter().any(|option| args[*at].eq_ignore_ascii_case(option)))
+    (2..args.len()).find(|at| {
+        [&b"by"[..], b"get"]
+            .iter()
+            .any(|option| args[*at].eq_ignore_ascii_case(option))
+    })
 }
 
 fn has_key(selector: &Selector, key: &[u8], flags: KeyFlags) -> bool {
     let wanted = |uses: KeyFlags, permission| if flags & uses == 0 { 0 } else { permission };
-    let wanted = wanted(ACCESS, permission::READ) | wanted(INSERT | UPDATE | DELETE, permission::WRITE);
+    let wanted =
+        wanted(ACCESS, permission::READ) | wanted(INSERT | UPDATE | DELETE, permission::WRITE);
     let allows = |(pattern, granted): &(String, u8)| {
-        granted & wanted == wanted && (pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
+        granted & wanted == wanted
+            && (pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
     };
     selector.keys.iter().any(allows)
 }

@@ -39,11 +39,18 @@ pub(super) fn cat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::bad_subcommand("acl", &args[1]));
     }
     let Some(category) = category::by_name(name) else {
-        return Err(Error::err(format_args!("Unknown category '{}'", String::from_utf8_lossy(name))));
+        return Err(Error::err(format_args!(
+            "Unknown category '{}'",
+            String::from_utf8_lossy(name)
+        )));
     };
     let mark = cx.reply.deferred_array();
     let mut count = 0;
-    for entry in registry::table().all().iter().filter(|entry| entry.spec.categories & category != 0) {
+    for entry in registry::table()
+        .all()
+        .iter()
+        .filter(|entry| entry.spec.categories & category != 0)
+    {
         cx.reply.bulk_str(&entry.full_name);
         count += 1;
     }
@@ -102,32 +109,51 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn write_selector(reply: &mut Reply, selector: &Selector) {
-    for (name, rules) in ["commands", "keys", "channels"].into_iter().zip(selector.rules()) {
+    for (name, rules) in ["commands", "keys", "channels"]
+        .into_iter()
+        .zip(selector.rules())
+    {
         reply.bulk_str(name);
         reply.bulk_str(&rules);
     }
 }
 
 pub(super) fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let not_found =
-        |kind: &str, name| Error::err(format_args!("{kind} '{}' not found", String::from_utf8_lossy(name)));
+    let not_found = |kind: &str, name| {
+        Error::err(format_args!(
+            "{kind} '{}' not found",
+            String::from_utf8_lossy(name)
+        ))
+    };
     let user = find_user(cx, &args[2]).ok_or_else(|| not_found("User", &args[2]))?;
     let request = args.from_index(3);
-    registry::table().resolve_name(request).map_err(|_| not_found("Command", &args[3]))?;
+    registry::table()
+        .resolve_name(request)
+        .map_err(|_| not_found("Command", &args[3]))?;
     let command = registry::table().resolve(request)?;
     let action = match denial(&user, command, request) {
         None => {
             cx.reply.ok();
             return Ok(());
         }
-        Some(Denied { reason: DenialReason::Command, .. }) => {
+        Some(Denied {
+            reason: DenialReason::Command,
+            ..
+        }) => {
             format!("run the '{}' command", command.full_name)
         }
         Some(Denied { reason, at }) => {
-            format!("access the '{}' {}", String::from_utf8_lossy(&request[at]), reason.name())
+            format!(
+                "access the '{}' {}",
+                String::from_utf8_lossy(&request[at]),
+                reason.name()
+            )
         }
     };
-    cx.reply.bulk_str(&format!("User {} has no permissions to {action}", user.name));
+    cx.reply.bulk_str(&format!(
+        "User {} has no permissions to {action}",
+        user.name
+    ));
     Ok(())
 }
 
@@ -135,7 +161,10 @@ pub(super) fn genpass(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 3 {
         return Err(Error::bad_subcommand("acl", &args[1]));
     }
-    let bits = args.get(2).map_or(Some(GENPASS_DEFAULT_BITS), parse_i64).ok_or(Error::NotAnInteger)?;
+    let bits = args
+        .get(2)
+        .map_or(Some(GENPASS_DEFAULT_BITS), parse_i64)
+        .ok_or(Error::NotAnInteger)?;
     if !(1..=GENPASS_MAX_BITS).contains(&bits) {
         return Err(Error::err(format_args!(
             "ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
@@ -157,12 +186,18 @@ pub(super) fn log(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::bad_subcommand("acl", &args[1]));
     }
     let mut log = cx.hub.security.denials.lock();
-    if args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) {
+    if args
+        .get(2)
+        .is_some_and(|word| word.eq_ignore_ascii_case(b"reset"))
+    {
         log.entries.clear();
         cx.reply.ok();
         return Ok(());
     }
-    let count = args.get(2).map_or(Some(LOG_DEFAULT_COUNT), parse_i64).ok_or(Error::NotAnInteger)?;
+    let count = args
+        .get(2)
+        .map_or(Some(LOG_DEFAULT_COUNT), parse_i64)
+        .ok_or(Error::NotAnInteger)?;
     let entries = log.entries.iter().take(count.max(0) as usize);
     cx.reply.array(entries.len());
     for entry in entries {
@@ -176,8 +211,16 @@ fn write_entry(reply: &mut Reply, entry: &DenialEntry, now_ms: u64) {
     reply.map(10);
     reply.bulk_str("count");
     reply.integer(entry.count as i64);
-    let texts = [denial.reason.name(), denial.context, &denial.object, &denial.user];
-    for (name, text) in ["reason", "context", "object", "username"].into_iter().zip(texts) {
+    let texts = [
+        denial.reason.name(),
+        denial.context,
+        &denial.object,
+        &denial.user,
+    ];
+    for (name, text) in ["reason", "context", "object", "username"]
+        .into_iter()
+        .zip(texts)
+    {
         reply.bulk_str(name);
         reply.bulk_str(text);
     }
@@ -186,7 +229,9 @@ fn write_entry(reply: &mut Reply, entry: &DenialEntry, now_ms: u64) {
     reply.bulk_str("client-info");
     reply.bulk_str(entry.client.trim_end());
     let numbers = [entry.id, entry.created_ms, entry.updated_ms];
-    for (name, number) in ["entry-id", "timestamp-created", "timestamp-last-updated"].into_iter().zip(numbers)
+    for (name, number) in ["entry-id", "timestamp-created", "timestamp-last-updated"]
+        .into_iter()
+        .zip(numbers)
     {
         reply.bulk_str(name);
         reply.integer(number as i64);

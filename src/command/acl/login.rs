@@ -18,10 +18,13 @@ pub const FREE_ATTEMPTS: u8 = 10;
 /// Time between later attempts. It slows a connection down from a million guesses a second to ten.
 pub const ATTEMPT_DELAY_MS: u64 = 100;
 
-/// Makes the session that of the default user, as after a connect. It has authenticated if that needs no password.
+/// Makes the session that of the default user, as after a connect. It has authenticated if that
+/// needs no password.
 pub fn reset(hub: &Hub, session: &mut Session) {
     if !log_in(hub, session, DEFAULT_USER, Credential::None) {
-        session.client.update_labels(|labels| DEFAULT_USER.clone_into(&mut labels.user));
+        session
+            .client
+            .update_labels(|labels| DEFAULT_USER.clone_into(&mut labels.user));
         set_user(session, hub.security.users.default_user(), false);
     }
 }
@@ -29,25 +32,42 @@ pub fn reset(hub: &Hub, session: &mut Session) {
 /// Prepares the session of a new connection. `auth-timeout` applies to it if it needs a password.
 pub fn connect(hub: &Hub, session: &mut Session) {
     reset(hub, session);
-    session.client.set(flag::AWAITS_AUTH, !session.authenticated);
+    session
+        .client
+        .set(flag::AWAITS_AUTH, !session.authenticated);
     hub.audit(&session.client, AuditEvent::Connection, "connected");
 }
 
-/// Authenticates the session as the user that its verified certificate names. Without such an enabled user, the
-/// session stays as it is.
+/// Authenticates the session as the user that its verified certificate names. Without such an
+/// enabled user, the session stays as it is.
 pub fn authenticate_certificate(hub: &Hub, session: &mut Session, name: &str) {
     if !log_in(hub, session, name, Credential::Certificate) {
-        let line = format_args!("the certificate of {} names no enabled user", name.escape_debug());
+        let line = format_args!(
+            "the certificate of {} names no enabled user",
+            name.escape_debug()
+        );
         return hub.audit(&session.client, AuditEvent::Denial, line);
     }
-    hub.audit(&session.client, AuditEvent::Authentication, "authenticated by certificate");
+    hub.audit(
+        &session.client,
+        AuditEvent::Authentication,
+        "authenticated by certificate",
+    );
 }
 
 /// Authenticates the session as a user, if that accepts the credential. Returns whether it does.
 fn log_in(hub: &Hub, session: &mut Session, name: &str, credential: Credential) -> bool {
-    let is_unconfirmed = hub.cluster.is_enabled() && !hub.cluster.router.is_leased(hub.clock.boot_ns());
-    let attempt = LoginAttempt { client: &session.client, name, credential, is_unconfirmed };
-    let Some(user) = hub.security.users.log_in(&hub.clients, attempt) else { return false };
+    let is_unconfirmed =
+        hub.cluster.is_enabled() && !hub.cluster.router.is_leased(hub.clock.boot_ns());
+    let attempt = LoginAttempt {
+        client: &session.client,
+        name,
+        credential,
+        is_unconfirmed,
+    };
+    let Some(user) = hub.security.users.log_in(&hub.clients, attempt) else {
+        return false;
+    };
     set_user(session, user, true);
     session.client.set(flag::AWAITS_AUTH, false);
     true
@@ -56,7 +76,9 @@ fn log_in(hub: &Hub, session: &mut Session, name: &str, credential: Credential) 
 fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
     // A new connection gets the flag with its first command, before it can track keys.
     if session.client.has(flag::TRACKING) {
-        session.client.set(flag::READS_SOME_KEYS, !user.reads_all_keys());
+        session
+            .client
+            .set(flag::READS_SOME_KEYS, !user.reads_all_keys());
     }
     session.authenticated = is_authenticated;
     session.login.user = Some(user);
@@ -74,14 +96,33 @@ pub(crate) fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Res
         cx.must_retry = !cx.data.keeps_locks;
         return Err(Error::WrongPass);
     }
-    let context =
-        DenialContext { name: if cx.data.keeps_locks { "multi" } else { "toplevel" }, command: cx.command };
-    if check_password(cx.hub, cx.session, PasswordAttempt { name, password, context, is_repeated: false }) {
+    let context = DenialContext {
+        name: if cx.data.keeps_locks {
+            "multi"
+        } else {
+            "toplevel"
+        },
+        command: cx.command,
+    };
+    if check_password(
+        cx.hub,
+        cx.session,
+        PasswordAttempt {
+            name,
+            password,
+            context,
+            is_repeated: false,
+        },
+    ) {
         return Ok(());
     }
     let login = &mut cx.session.login;
     login.failures = login.failures.saturating_add(1);
-    login.next_attempt_ms = if login.failures > FREE_ATTEMPTS { cx.now_ms + ATTEMPT_DELAY_MS } else { 0 };
+    login.next_attempt_ms = if login.failures > FREE_ATTEMPTS {
+        cx.now_ms + ATTEMPT_DELAY_MS
+    } else {
+        0
+    };
     Err(Error::WrongPass)
 }
 
@@ -94,13 +135,27 @@ pub struct PasswordAttempt<'a> {
     pub is_repeated: bool,
 }
 
-/// Authenticates the session if the password is right, and returns whether it is. The outcome goes to the audit log, and
-/// a failure also to ACL LOG. Every password that arrives at any port is checked here.
+/// Authenticates the session if the password is right, and returns whether it is. The outcome goes
+/// to the audit log, and a failure also to ACL LOG. Every password that arrives at any port is
+/// checked here.
 pub fn check_password(hub: &Hub, session: &mut Session, attempt: PasswordAttempt<'_>) -> bool {
-    let PasswordAttempt { name, password, context, is_repeated } = attempt;
+    let PasswordAttempt {
+        name,
+        password,
+        context,
+        is_repeated,
+    } = attempt;
     let credential = Credential::password(password);
     if !std::str::from_utf8(name).is_ok_and(|name| log_in(hub, session, name, credential)) {
-        record_denial(hub, &session.client, hub.clock.wall_ms(), context, DenialReason::Auth, b"AUTH", name);
+        record_denial(
+            hub,
+            &session.client,
+            hub.clock.wall_ms(),
+            context,
+            DenialReason::Auth,
+            b"AUTH",
+            name,
+        );
         return false;
     }
     if !is_repeated {

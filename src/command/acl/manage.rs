@@ -1,4 +1,5 @@
-//! The subcommands of ACL that change users. A cluster node proposes the change, and replies when it has it.
+//! The subcommands of ACL that change users. A cluster node proposes the change, and replies when
+//! it has it.
 
 use std::sync::Arc;
 
@@ -21,8 +22,13 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let initial = cx.worker.config().acl_pubsub_default;
     let has_password = !cx.hub.config.load().requirepass.expose().is_empty();
     let plan = |users: &UserSources| {
-        let user = rules::apply(name, users.get(name).as_deref(), args.from_index(3).iter(), initial)
-            .map_err(Error::err)?;
+        let user = rules::apply(
+            name,
+            users.get(name).as_deref(),
+            args.from_index(3).iter(),
+            initial,
+        )
+        .map_err(Error::err)?;
         if name == DEFAULT_USER && user.is_open() && has_password {
             return Err(Error::Fixed(
                 "ERR The 'default' user needs a password while requirepass is set; clear that with CONFIG SET first",
@@ -31,15 +37,22 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Ok(vec![(name.to_owned(), Some(user))])
     };
     if change(cx, plan)?.is_some() {
-        cx.hub.record_action(&cx.session.client, Action::new(Cause::AclSetUser, 1), || [name]);
+        cx.hub.record_action(
+            &cx.session.client,
+            Action::new(Cause::AclSetUser, 1),
+            || [name],
+        );
         cx.reply.ok();
     }
     Ok(())
 }
 
 pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let mut names: Vec<&str> =
-        args.from_index(2).iter().filter_map(|name| std::str::from_utf8(name).ok()).collect();
+    let mut names: Vec<&str> = args
+        .from_index(2)
+        .iter()
+        .filter_map(|name| std::str::from_utf8(name).ok())
+        .collect();
     if names.contains(&DEFAULT_USER) {
         return Err(Error::Fixed("ERR The 'default' user cannot be removed"));
     }
@@ -52,16 +65,23 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    let Some(count) = change(cx, plan)? else { return Ok(()) };
+    let Some(count) = change(cx, plan)? else {
+        return Ok(());
+    };
     if count > 0 {
-        cx.hub.record_action(&cx.session.client, Action::new(Cause::AclDelUser, count), || names);
+        cx.hub.record_action(
+            &cx.session.client,
+            Action::new(Cause::AclDelUser, count),
+            || names,
+        );
     }
     cx.reply.integer(count as i64);
     Ok(())
 }
 
-/// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if the command must
-/// retry. A revocation fits also if the users of a cluster have filled their budget.
+/// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if
+/// the command must retry. A revocation fits also if the users of a cluster have filled their
+/// budget.
 fn change(
     cx: &mut Cx<'_>,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
@@ -89,8 +109,14 @@ fn change(
 /// Applies the new users to the rest of this batch, and to the connection that has changed them.
 fn notice_change(cx: &mut Cx<'_>) {
     cx.worker.users_version = cx.hub.security.users.version();
-    let Some(earlier) = &cx.session.login.user else { return };
-    if must_disconnect(&cx.session.client, earlier, cx.hub.security.users.get(&earlier.name).as_deref()) {
+    let Some(earlier) = &cx.session.login.user else {
+        return;
+    };
+    if must_disconnect(
+        &cx.session.client,
+        earlier,
+        cx.hub.security.users.get(&earlier.name).as_deref(),
+    ) {
         cx.session.closing = Some(Closing::AfterReply);
     }
 }
@@ -104,10 +130,15 @@ fn propose(
         let mut entries = Entries::new();
         let mut urgency = Urgency::LockOut;
         for (name, user) in plan(&users)? {
-            urgency = urgency.min(revocation::urgency(users.get(&name).as_deref(), user.as_ref()));
+            urgency = urgency.min(revocation::urgency(
+                users.get(&name).as_deref(),
+                user.as_ref(),
+            ));
             // After ACL SAVE, the next start would find the user in the file.
             let is_local = users.local.contains_key(&name) || users.configured.contains_key(&name);
-            let text = user.map(|user| user.to_string()).or(is_local.then(String::new));
+            let text = user
+                .map(|user| user.to_string())
+                .or(is_local.then(String::new));
             entries.push((name, text.map(|text| text.into_bytes().into())));
         }
         Ok(Plan { entries, urgency })
@@ -129,7 +160,10 @@ pub(super) fn load(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         .record(Reloaded::Users, loaded)
         .map_err(|why| Error::err(format_args!("{why}. The users are unchanged")))?;
     notice_change(cx);
-    cx.hub.record_action(&cx.session.client, Action::new(Cause::AclLoad, 1), || [path]);
+    cx.hub
+        .record_action(&cx.session.client, Action::new(Cause::AclLoad, 1), || {
+            [path]
+        });
     cx.reply.ok();
     Ok(())
 }

@@ -7,7 +7,8 @@ use larder_config::choices::InitialChannels;
 use larder_config::secret::HIDDEN;
 use larder_hub::security::user::{Selector, User, password_hash, permission};
 
-/// Words of one command, and of the text form of a user. It also bounds each list of a user while rules are applied.
+/// Words of one command, and of the text form of a user. It also bounds each list of a user while
+/// rules are applied.
 const RULES_MAX: usize = 4096;
 /// Longest user name.
 const NAME_MAX_BYTES: usize = 256;
@@ -17,10 +18,10 @@ const UNKNOWN: &str = "Unknown command or category name in ACL";
 const BY_DATABASE: &str = "Larder has no rules for databases; limit the user by key patterns, or to database 0 by \
     -select -copy -move -swapdb -flushall -@admin";
 const TOO_MANY: &str = "The user has too many rules";
-const INVALID_HASH: &str =
-    "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
+const INVALID_HASH: &str = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
 
-/// An invalid user or rule, or an unusable file of users. The text is for the client or the operator.
+/// An invalid user or rule, or an unusable file of users. The text is for the client or the
+/// operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AclError(pub String);
@@ -39,7 +40,8 @@ fn is_word(text: &str) -> bool {
     !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-/// Applies rules to a copy of a user, or to a new user. New and reset users and new selectors begin with `initial`.
+/// Applies rules to a copy of a user, or to a new user. New and reset users and new selectors begin
+/// with `initial`.
 ///
 /// # Errors
 /// The first invalid rule with the reason, or the user would have too many rules.
@@ -49,8 +51,16 @@ pub fn apply<'a>(
     words: impl Iterator<Item = &'a [u8]>,
     initial: InitialChannels,
 ) -> Result<User, AclError> {
-    let user = before.cloned().unwrap_or_else(|| new_user(name.to_owned(), initial));
-    apply_all(user, words, initial, |rule| if matches!(rule, [b'>' | b'<', ..]) { &rule[..1] } else { rule })
+    let user = before
+        .cloned()
+        .unwrap_or_else(|| new_user(name.to_owned(), initial));
+    apply_all(user, words, initial, |rule| {
+        if matches!(rule, [b'>' | b'<', ..]) {
+            &rule[..1]
+        } else {
+            rule
+        }
+    })
 }
 
 /// `visible` gives the part of an invalid rule that the error may show.
@@ -62,8 +72,12 @@ fn apply_all<'a>(
 ) -> Result<User, AclError> {
     for rule in join_selectors(words)? {
         let shown = || String::from_utf8_lossy(visible(&rule)).into_owned();
-        apply_to_user(&mut user, &rule, initial)
-            .map_err(|why| AclError(format!("Error in ACL SETUSER modifier '{}': {why}", shown())))?;
+        apply_to_user(&mut user, &rule, initial).map_err(|why| {
+            AclError(format!(
+                "Error in ACL SETUSER modifier '{}': {why}",
+                shown()
+            ))
+        })?;
     }
     // Files and the slot table keep the text form, which must be valid when it is read again.
     if user.to_string().split_whitespace().count() > RULES_MAX {
@@ -79,19 +93,31 @@ fn apply_all<'a>(
 pub fn parse(name: &str, rules: &str, initial: InitialChannels) -> Result<User, AclError> {
     // The error goes to the log, and a word that is no rule is often a password without its `>`.
     let words = rules.split_whitespace().map(str::as_bytes);
-    apply_all(new_user(name.to_owned(), initial), words, initial, |rule| match rule {
-        [b'+' | b'-' | b'~' | b'%' | b'&', ..] => rule,
-        _ => HIDDEN.as_bytes(),
-    })
+    apply_all(
+        new_user(name.to_owned(), initial),
+        words,
+        initial,
+        |rule| match rule {
+            [b'+' | b'-' | b'~' | b'%' | b'&', ..] => rule,
+            _ => HIDDEN.as_bytes(),
+        },
+    )
 }
 
 fn new_user(name: String, initial: InitialChannels) -> User {
-    User { name, root: new_selector(initial), ..User::default() }
+    User {
+        name,
+        root: new_selector(initial),
+        ..User::default()
+    }
 }
 
 fn new_selector(initial: InitialChannels) -> Selector {
     let channels = Vec::from_iter((initial == InitialChannels::All).then(|| "*".to_owned()));
-    Selector { channels, ..Selector::default() }
+    Selector {
+        channels,
+        ..Selector::default()
+    }
 }
 
 /// Joins the words of each selector to one rule.
@@ -108,7 +134,11 @@ fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u
         }
         is_open = (is_open || word.starts_with(b"(")) && !word.ends_with(b")");
     }
-    match rules.last().filter(|_| is_open).and_then(|selector| selector.split(|byte| *byte == b' ').next()) {
+    match rules
+        .last()
+        .filter(|_| is_open)
+        .and_then(|selector| selector.split(|byte| *byte == b' ').next())
+    {
         Some(start) => Err(AclError(format!(
             "Unmatched parenthesis in acl selector starting at '{}'.",
             String::from_utf8_lossy(start)
@@ -117,7 +147,11 @@ fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u
     }
 }
 
-fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Result<(), &'static str> {
+fn apply_to_user(
+    user: &mut User,
+    rule: &[u8],
+    initial: InitialChannels,
+) -> Result<(), &'static str> {
     if let [kind @ (b'>' | b'<' | b'#' | b'!'), password @ ..] = rule {
         return apply_password(user, *kind, password);
     }
@@ -137,9 +171,14 @@ fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Resu
         "skip-sanitize-payload" => user.skips_sanitizing = true,
         "clearselectors" => user.selectors.clear(),
         "reset" => *user = new_user(std::mem::take(&mut user.name), initial),
-        _ => match rule.strip_prefix('(').and_then(|rule| rule.strip_suffix(')')) {
+        _ => match rule
+            .strip_prefix('(')
+            .and_then(|rule| rule.strip_suffix(')'))
+        {
             // The text form could not show where this selector ends.
-            Some(rules) if rules.split_whitespace().any(|rule| rule.ends_with(')')) => return Err(SYNTAX),
+            Some(rules) if rules.split_whitespace().any(|rule| rule.ends_with(')')) => {
+                return Err(SYNTAX);
+            }
             Some(rules) => {
                 let mut selector = new_selector(initial);
                 for rule in rules.split_whitespace() {
@@ -162,7 +201,10 @@ fn push<T>(list: &mut Vec<T>, item: T) -> Result<(), &'static str> {
 }
 
 fn apply_password(user: &mut User, kind: u8, text: &[u8]) -> Result<(), &'static str> {
-    let is_hash = text.len() == 64 && text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_hash = text.len() == 64
+        && text
+            .iter()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let hash = match kind {
         b'>' | b'<' => password_hash(text),
         _ if is_hash => String::from_utf8_lossy(text).into_owned(),
@@ -246,7 +288,11 @@ fn add_channels(selector: &mut Selector, pattern: &str) -> Result<(), &'static s
         );
     }
     let is_known = selector.channels.iter().any(|known| known == pattern);
-    if is_known { Ok(()) } else { push(&mut selector.channels, pattern.to_owned()) }
+    if is_known {
+        Ok(())
+    } else {
+        push(&mut selector.channels, pattern.to_owned())
+    }
 }
 
 /// Applies a rule in lower case, such as `+get`, `-config|set`, `+@read` or `+select|0`.
@@ -259,9 +305,16 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
         Vec::new()
     } else if let Some(category) = name.strip_prefix('@') {
         let category = category::by_name(category.as_bytes()).ok_or(UNKNOWN)?;
-        table.all().iter().filter(|command| command.spec.categories & category != 0).collect()
+        table
+            .all()
+            .iter()
+            .filter(|command| command.spec.categories & category != 0)
+            .collect()
     } else if let Some(command) = table.find_full(name.as_bytes()) {
-        [command].into_iter().chain(table.subcommands(command)).collect()
+        [command]
+            .into_iter()
+            .chain(table.subcommands(command))
+            .collect()
     } else {
         let (command, argument) = name.rsplit_once('|').filter(|_| allows).ok_or(UNKNOWN)?;
         // Redis's DEBUG has more subcommands, and its rules may name any.
@@ -270,7 +323,9 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
         match (argument, command.parent, command.spec.subcommands) {
             (_, Some(_), _) => return Err("Allowing first-arg of a subcommand is not supported"),
             ("", ..) => return Err(SYNTAX),
-            (_, _, []) => selector.first_args.insert((command.id, argument.to_owned())),
+            (_, _, []) => selector
+                .first_args
+                .insert((command.id, argument.to_owned())),
             _ if is_debug => false,
             _ => return Err(UNKNOWN),
         };
@@ -285,8 +340,12 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
         }
     }
     let is_replaced = |earlier: &str| {
-        earlier.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        earlier
+            .strip_prefix(name)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
     };
-    selector.command_rules.retain(|earlier| !is_replaced(&earlier[1..]));
+    selector
+        .command_rules
+        .retain(|earlier| !is_replaced(&earlier[1..]));
     push(&mut selector.command_rules, rule)
 }

@@ -32,17 +32,26 @@ pub struct AgreedUsers {
 impl AgreedUsers {
     pub fn of(table: &SlotTable) -> Self {
         let entries = table.settings_of(USERS).entries.iter();
-        let rules = entries.map(|(name, text)| (name.clone(), String::from_utf8_lossy(text).into_owned()));
-        Self { version: Self::version_in(table), rules: rules.collect() }
+        let rules =
+            entries.map(|(name, text)| (name.clone(), String::from_utf8_lossy(text).into_owned()));
+        Self {
+            version: Self::version_in(table),
+            rules: rules.collect(),
+        }
     }
 
-    /// The version of a table's users. It has the generation, because a recovery may use a version again.
+    /// The version of a table's users. It has the generation, because a recovery may use a version
+    /// again.
     pub fn version_in(table: &SlotTable) -> TableVersion {
-        TableVersion { generation: table.generation, version: table.settings_of(USERS).version }
+        TableVersion {
+            generation: table.generation,
+            version: table.settings_of(USERS).version,
+        }
     }
 }
 
-/// Changes the users, and disconnects the clients that have lost their grounds, except for the one with the ID `caller`.
+/// Changes the users, and disconnects the clients that have lost their grounds, except for the one
+/// with the ID `caller`.
 pub(super) fn change<T>(hub: &Hub, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
     let mut has_protected = false;
     let result = hub.security.users.change(&hub.clients, caller, |users| {
@@ -88,19 +97,30 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
             [] => continue,
             [first, ..] if first.starts_with('#') => continue,
             ["user", name, ref words @ ..] => (name, words),
-            _ => return Err((number, "the line should start with 'user' and a name".to_owned())),
+            _ => {
+                return Err((
+                    number,
+                    "the line should start with 'user' and a name".to_owned(),
+                ));
+            }
         };
-        let user =
-            rules::user_name(name.as_bytes()).and_then(|name| rules::parse(name, &words.join(" "), initial));
-        if users.insert(name.to_owned(), Arc::new(user.map_err(|AclError(why)| (number, why))?)).is_some() {
+        let user = rules::user_name(name.as_bytes())
+            .and_then(|name| rules::parse(name, &words.join(" "), initial));
+        if users
+            .insert(
+                name.to_owned(),
+                Arc::new(user.map_err(|AclError(why)| (number, why))?),
+            )
+            .is_some()
+        {
             return Err((number, format!("Duplicate user '{name}' found")));
         }
     }
     Ok(users)
 }
 
-/// Parses rules that another node has written. A later release may know more commands, and the user must not get
-/// more permissions than intended. So invalid rules give a disabled user.
+/// Parses rules that another node has written. A later release may know more commands, and the user
+/// must not get more permissions than intended. So invalid rules give a disabled user.
 fn parse_user(name: &str, text: &str) -> Arc<User> {
     let user = match rules::parse(name, text, InitialChannels::None) {
         Ok(user) => user,
@@ -109,26 +129,44 @@ fn parse_user(name: &str, text: &str) -> Arc<User> {
             User::default()
         }
     };
-    Arc::new(User { name: name.to_owned(), ..user })
+    Arc::new(User {
+        name: name.to_owned(),
+        ..user
+    })
 }
 
 fn rules_of(users: &UserMap) -> UserRules {
-    users.iter().map(|(name, user)| (name.clone(), user.to_string())).collect()
+    users
+        .iter()
+        .map(|(name, user)| (name.clone(), user.to_string()))
+        .collect()
 }
 
 /// Reads the users of `aclfile`, or else those of the parameter `user`.
 pub(super) fn read_configured(config: &Config) -> Result<UserMap, AclError> {
     let path = &config.aclfile;
     let (text, place) = if path.is_empty() {
-        (config.user.0.iter().map(|line| format!("user {line}\n")).collect(), "user: line ".to_owned())
+        (
+            config
+                .user
+                .0
+                .iter()
+                .map(|line| format!("user {line}\n"))
+                .collect(),
+            "user: line ".to_owned(),
+        )
     } else {
-        (file::contents(Path::new(path)).map_err(|error| AclError(error.0))?, format!("{path}:"))
+        (
+            file::contents(Path::new(path)).map_err(|error| AclError(error.0))?,
+            format!("{path}:"),
+        )
     };
     parse_file(&text, config.acl_pubsub_default)
         .map_err(|(line, why)| AclError(format!("{place}{line}: {why}")))
 }
 
-/// Replaces the local users by the configured ones. The default user follows `requirepass` unless it is among them.
+/// Replaces the local users by the configured ones. The default user follows `requirepass` unless
+/// it is among them.
 ///
 /// # Errors
 /// One line with the place of the mistake. The users are unchanged.
@@ -151,7 +189,9 @@ pub fn load(hub: &Hub, caller: u64) -> Result<(), AclError> {
 pub fn load_changes(hub: &Hub) -> Result<(), AclError> {
     let config = hub.config.load();
     let loaded = read_configured(&config)?;
-    change(hub, NO_CALLER, |users| merge(users, &loaded, config.requirepass.expose()));
+    change(hub, NO_CALLER, |users| {
+        merge(users, &loaded, config.requirepass.expose())
+    });
     warn_if_requirepass_is_overridden(hub);
     Ok(())
 }
@@ -166,7 +206,8 @@ fn merge(users: &mut UserSources, loaded: &UserMap, requirepass: &str) {
         if earlier == new {
             continue;
         }
-        // The file may be only half written, and the default user without a definition may need no password.
+        // The file may be only half written, and the default user without a definition may need no
+        // password.
         if name == DEFAULT_USER && new.is_none() {
             warn!(
                 "the configuration no longer defines the user default, which stays as it is until ACL LOAD"
@@ -178,7 +219,9 @@ fn merge(users: &mut UserSources, loaded: &UserMap, requirepass: &str) {
             None => users.local.remove(name),
         };
         let unchanged = match earlier {
-            None if name == DEFAULT_USER => Some(User::with_all_permissions(requirepass).to_string()),
+            None if name == DEFAULT_USER => {
+                Some(User::with_all_permissions(requirepass).to_string())
+            }
             _ => earlier.cloned(),
         };
         let replaced = replaced.map(|user| user.to_string());
@@ -194,24 +237,31 @@ fn merge(users: &mut UserSources, loaded: &UserMap, requirepass: &str) {
 
 fn add_default_user(users: &mut UserSources, requirepass: &str) {
     let default = || Arc::new(User::with_all_permissions(requirepass));
-    users.local.entry(DEFAULT_USER.to_owned()).or_insert_with(default);
+    users
+        .local
+        .entry(DEFAULT_USER.to_owned())
+        .or_insert_with(default);
 }
 
-/// Replaces a file by the users in effect. Other users of the machine lose their access, because it has hashes.
+/// Replaces a file by the users in effect. Other users of the machine lose their access, because it
+/// has hashes.
 ///
 /// # Errors
 /// One line with the reason. The file is unchanged.
 pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), AclError> {
     let saved = rules_of(&hub.security.users.read(UserSources::all));
-    let text: String = saved.iter().map(|(name, rules)| format!("user {name} {rules}\n")).collect();
+    let text: String = saved
+        .iter()
+        .map(|(name, rules)| format!("user {name} {rules}\n"))
+        .collect();
     file::replace(Path::new(path), &text, true)
         .map_err(|error| AclError(format!("cannot write {path}: {error}")))?;
     mark_saved(hub, saved);
     Ok(())
 }
 
-/// The users for the parameter `user`, if commands have changed them. `None` with an `aclfile` and in a cluster, which
-/// keep their users in other places.
+/// The users for the parameter `user`, if commands have changed them. `None` with an `aclfile` and
+/// in a cluster, which keep their users in other places.
 pub(crate) fn unsaved(hub: &Hub) -> Option<UserRules> {
     let config = hub.config.load();
     if !config.aclfile.is_empty() || hub.cluster.is_enabled() {
@@ -219,9 +269,11 @@ pub(crate) fn unsaved(hub: &Hub) -> Option<UserRules> {
     }
     hub.security.users.read(|users| {
         let mut rules = rules_of(&users.all());
-        // A definition of the default user would override later changes of `requirepass` in the file.
+        // A definition of the default user would override later changes of `requirepass` in the
+        // file.
         let implied = User::with_all_permissions(config.requirepass.expose()).to_string();
-        if !users.configured.contains_key(DEFAULT_USER) && rules.get(DEFAULT_USER) == Some(&implied) {
+        if !users.configured.contains_key(DEFAULT_USER) && rules.get(DEFAULT_USER) == Some(&implied)
+        {
             rules.remove(DEFAULT_USER);
         }
         (rules != users.configured).then_some(rules)
@@ -256,7 +308,9 @@ fn warn_if_old_password_remains(hub: &Hub) {
         }
         return;
     }
-    let saved = read_configured(&config).ok().filter(|_| !config.aclfile.is_empty());
+    let saved = read_configured(&config)
+        .ok()
+        .filter(|_| !config.aclfile.is_empty());
     let saved = saved.and_then(|mut users| users.remove(DEFAULT_USER));
     if saved.is_some_and(|saved| saved.passwords != user.passwords) {
         warn!(
@@ -267,12 +321,18 @@ fn warn_if_old_password_remains(hub: &Hub) {
 
 /// Whether the cluster's user `default` would reject this value of `requirepass`.
 pub(crate) fn cluster_rejects(hub: &Hub, password: &[u8]) -> bool {
-    let agreed = hub.security.users.read(|users| users.agreed.get(DEFAULT_USER).cloned().flatten());
-    !password.is_empty() && agreed.is_some_and(|user| !user.accepts(&Credential::password(password)))
+    let agreed = hub
+        .security
+        .users
+        .read(|users| users.agreed.get(DEFAULT_USER).cloned().flatten());
+    !password.is_empty()
+        && agreed.is_some_and(|user| !user.accepts(&Credential::password(password)))
 }
 
 fn cluster_defines_default_user(hub: &Hub) -> bool {
-    hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER))
+    hub.security
+        .users
+        .read(|users| users.agreed.contains_key(DEFAULT_USER))
 }
 
 /// Warns if the user `default` rejects `requirepass`.
@@ -280,22 +340,35 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     let config = hub.config.load();
     let user = hub.security.users.default_user();
     let password = config.requirepass.expose();
-    if password.is_empty() || !user.is_enabled || user.accepts(&Credential::password(password.as_bytes())) {
+    if password.is_empty()
+        || !user.is_enabled
+        || user.accepts(&Credential::password(password.as_bytes()))
+    {
         return;
     }
-    let source =
-        if cluster_defines_default_user(hub) { "the cluster" } else { "aclfile or the parameter user" };
+    let source = if cluster_defines_default_user(hub) {
+        "the cluster"
+    } else {
+        "aclfile or the parameter user"
+    };
     warn!(
         "requirepass has no effect, because {source} defines the user default; set the password with ACL SETUSER default"
     );
 }
 
-/// Replaces the users of the cluster. It parses only those that have changed, because it runs on the control thread.
+/// Replaces the users of the cluster. It parses only those that have changed, because it runs on
+/// the control thread.
 pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
     let mut before = hub.security.users.read(|sources| sources.agreed.clone());
     let user = |(name, text): (&String, &String)| {
-        let unchanged = before.remove(name).flatten().filter(|user| user.to_string() == *text);
-        (name.clone(), unchanged.or_else(|| (!text.is_empty()).then(|| parse_user(name, text))))
+        let unchanged = before
+            .remove(name)
+            .flatten()
+            .filter(|user| user.to_string() == *text);
+        (
+            name.clone(),
+            unchanged.or_else(|| (!text.is_empty()).then(|| parse_user(name, text))),
+        )
     };
     let users = agreed.rules.iter().map(user).collect();
     change(hub, NO_CALLER, |sources| {

@@ -72,24 +72,38 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns the ACL rules of a user.")
         .history(&[
             ("6.2.0", "Added channels."),
-            ("7.0.0", "Added selectors; key and channel patterns have the form of rules."),
+            (
+                "7.0.0",
+                "Added selectors; key and channel patterns have the form of rules.",
+            ),
         ])
         .args(&[Arg::string("username")])
-        .reply(Schema::OneOf(&[Schema::Map(&Schema::Bulk, &Schema::Any), Schema::Null]))
+        .reply(Schema::OneOf(&[
+            Schema::Map(&Schema::Bulk, &Schema::Any),
+            Schema::Null,
+        ]))
         .finish(),
     admin_row("setuser", setuser, -3, "6.0.0")
         .audit(AuditRule::Settings)
         .complexity("O(N) where N is the number of rules.")
         .summary("Creates a user or changes its rules. In a cluster, all nodes get the change.")
-        .history(&[("6.2.0", "Added channel patterns."), ("7.0.0", "Added selectors and key permissions.")])
-        .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()])
+        .history(&[
+            ("6.2.0", "Added channel patterns."),
+            ("7.0.0", "Added selectors and key permissions."),
+        ])
+        .args(&[
+            Arg::string("username"),
+            Arg::string("rule").optional().multiple(),
+        ])
         .secret_args(redact::acl_rules)
         .reply(Schema::Ok)
         .finish(),
     admin_row("deluser", deluser, -3, "6.0.0")
         .audit(AuditRule::Settings)
         .complexity("O(N) where N is the number of users and clients.")
-        .summary("Deletes users and closes their connections. In a cluster, all nodes get the change.")
+        .summary(
+            "Deletes users and closes their connections. In a cluster, all nodes get the change.",
+        )
         .args(&[Arg::string("username").multiple()])
         .reply(Schema::Integer)
         .finish(),
@@ -97,7 +111,11 @@ const SUBCOMMANDS: &[Spec] = &[
         .sentinel(SentinelRule::ByPermission)
         .complexity("O(1).")
         .summary("Says whether a user may run a command, without running it.")
-        .args(&[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()])
+        .args(&[
+            Arg::string("username"),
+            Arg::string("command"),
+            Arg::string("arg").optional().multiple(),
+        ])
         .reply(Schema::OneOf(&[Schema::Ok, Schema::Bulk]))
         .finish(),
     admin_row("log", log, -2, "6.0.0")
@@ -105,8 +123,15 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of entries.")
         .summary("Lists or clears the latest wrong passwords and denied commands.")
         .history(&[("7.2.0", "Added the ID and the timestamps of an entry.")])
-        .args(&[Arg::one_of("operation", &[Arg::integer("count"), Arg::flag("reset", "RESET")]).optional()])
-        .reply(Schema::OneOf(&[Schema::Ok, Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any))]))
+        .args(&[Arg::one_of(
+            "operation",
+            &[Arg::integer("count"), Arg::flag("reset", "RESET")],
+        )
+        .optional()])
+        .reply(Schema::OneOf(&[
+            Schema::Ok,
+            Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)),
+        ]))
         .finish(),
     admin_row("load", load, 2, "6.0.0")
         .complexity("O(N) where N is the number of users.")
@@ -129,9 +154,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::integer("bits").optional()])
         .reply(Schema::Bulk)
         .finish(),
-    Spec { sentinel: SentinelRule::ByPermission, ..help_row("6.0.0", CommandGroup::Server, 0) },
+    Spec {
+        sentinel: SentinelRule::ByPermission,
+        ..help_row("6.0.0", CommandGroup::Server, 0)
+    },
 ];
 
-const fn admin_row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {
-    Spec::new(name, handler).arity(arity).flags(FLAGS).group(CommandGroup::Server).since(since)
+const fn admin_row(
+    name: &'static str,
+    handler: Handler,
+    arity: i32,
+    since: &'static str,
+) -> SpecBuilder {
+    Spec::new(name, handler)
+        .arity(arity)
+        .flags(FLAGS)
+        .group(CommandGroup::Server)
+        .since(since)
 }

@@ -1,7 +1,7 @@
 //! The CLIENT family: lists, describes and controls client connections.
 //!
-//! A command never closes another connection itself. It marks and wakes the connection ([`larder_hub::clients`]),
-//! whose own task closes it.
+//! A command never closes another connection itself. It marks and wakes the connection
+//! ([`larder_hub::clients`]), whose own task closes it.
 
 use crate::admin::connection::{is_label, set_name};
 use crate::admin::introspect::help_row;
@@ -58,7 +58,10 @@ const KILL_FILTERS: &[Arg] = &[
     CLIENT_TYPES,
     Arg::string("username").token("USER"),
     Arg::string("addr").token("ADDR").display("ip:port"),
-    Arg::string("laddr").token("LADDR").display("ip:port").since("6.2.0"),
+    Arg::string("laddr")
+        .token("LADDR")
+        .display("ip:port")
+        .since("6.2.0"),
     Arg::one_of("skipme", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")]).token("SKIPME"),
     Arg::integer("maxage").token("MAXAGE").since("7.4.0"),
 ];
@@ -269,25 +272,31 @@ fn info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether the session's commands may concern another client. A command for a Sentinel is not meant for the clients of
-/// the other ports.
+/// Whether the session's commands may concern another client. A command for a Sentinel is not meant
+/// for the clients of the other ports.
 fn is_in_view(cx: &Cx<'_>, client: &Client) -> bool {
     !cx.session.client.has(flag::SENTINEL_PORT) || client.has(flag::SENTINEL_PORT)
 }
 
 fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let is =
-        |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    let is = |at: usize, word: &str| {
+        args.get(at)
+            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    };
     let clients = if args.len() == 4 && is(2, "type") {
         let class = ClientType::parse(&args[3])?;
         let mut clients = cx.hub.clients.list();
         clients.retain(|client| ClientType::of(client) == class);
         clients
     } else if args.len() > 3 && is(2, "id") {
-        let ids =
-            args.from_index(3).iter().map(|id| parse_i64(id).ok_or(Error::Fixed("ERR Invalid client ID")));
+        let ids = args
+            .from_index(3)
+            .iter()
+            .map(|id| parse_i64(id).ok_or(Error::Fixed("ERR Invalid client ID")));
         let ids: Vec<i64> = ids.collect::<Result<_, _>>()?;
-        ids.into_iter().filter_map(|id| cx.hub.clients.get(u64::try_from(id).ok()?)).collect()
+        ids.into_iter()
+            .filter_map(|id| cx.hub.clients.get(u64::try_from(id).ok()?))
+            .collect()
     } else if args.len() == 2 {
         cx.hub.clients.list()
     } else {
@@ -301,8 +310,8 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Client types of CLIENT LIST and CLIENT KILL. Replication does not use client connections, so none is a
-/// `Master` or `Replica`.
+/// Client types of CLIENT LIST and CLIENT KILL. Replication does not use client connections, so
+/// none is a `Master` or `Replica`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientType {
     Normal,
@@ -318,13 +327,20 @@ impl ClientType {
             b"master" | b"primary" => Ok(Self::Master),
             b"replica" | b"slave" => Ok(Self::Replica),
             b"pubsub" => Ok(Self::PubSub),
-            _ => Err(Error::err(format_args!("Unknown client type '{}'", String::from_utf8_lossy(name)))),
+            _ => Err(Error::err(format_args!(
+                "Unknown client type '{}'",
+                String::from_utf8_lossy(name)
+            ))),
         }
     }
 
     /// As in Redis, a monitor counts as a normal client.
     fn of(client: &Client) -> Self {
-        if client.has(flag::PUBSUB) { Self::PubSub } else { Self::Normal }
+        if client.has(flag::PUBSUB) {
+            Self::PubSub
+        } else {
+            Self::Normal
+        }
     }
 }
 
@@ -347,20 +363,29 @@ struct KillFilter {
 
 impl KillFilter {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let mut filter = Self { skip_me: true, ..Self::default() };
+        let mut filter = Self {
+            skip_me: true,
+            ..Self::default()
+        };
         let mut at = 2;
         while at < args.len() {
-            let Some(value) = args.get(at + 1) else { return Err(Error::Syntax) };
+            let Some(value) = args.get(at + 1) else {
+                return Err(Error::Syntax);
+            };
             match args[at].to_ascii_lowercase().as_slice() {
                 b"id" => {
-                    let id = parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
-                    filter.id = Some(id.ok_or(Error::Fixed("ERR client-id should be greater than 0"))?);
+                    let id = parse_i64(value)
+                        .and_then(|id| u64::try_from(id).ok())
+                        .filter(|&id| id > 0);
+                    filter.id =
+                        Some(id.ok_or(Error::Fixed("ERR client-id should be greater than 0"))?);
                 }
                 b"maxage" => {
                     let age = parse_i64(value)
                         .ok_or(Error::Fixed("ERR maxage is not an integer or out of range"))?;
                     let age = u64::try_from(age).ok().filter(|&age| age > 0);
-                    filter.min_age_s = Some(age.ok_or(Error::Fixed("ERR maxage should be greater than 0"))?);
+                    filter.min_age_s =
+                        Some(age.ok_or(Error::Fixed("ERR maxage should be greater than 0"))?);
                 }
                 b"type" => filter.client_type = Some(ClientType::parse(value)?),
                 b"addr" => filter.peer = Some(value.to_vec()),
@@ -378,10 +403,21 @@ impl KillFilter {
     fn matches(&self, client: &Client, now_ms: u64) -> bool {
         let age_s = now_ms.saturating_sub(client.connected_ms) / 1000;
         self.id.is_none_or(|id| client.id == id)
-            && self.client_type.is_none_or(|class| ClientType::of(client) == class)
-            && self.user.as_ref().is_none_or(|user| client.labels().user == *user)
-            && self.peer.as_ref().is_none_or(|peer| client.peer.as_bytes() == peer)
-            && self.local.as_ref().is_none_or(|local| client.local.as_bytes() == local)
+            && self
+                .client_type
+                .is_none_or(|class| ClientType::of(client) == class)
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| client.labels().user == *user)
+            && self
+                .peer
+                .as_ref()
+                .is_none_or(|peer| client.peer.as_bytes() == peer)
+            && self
+                .local
+                .as_ref()
+                .is_none_or(|local| client.local.as_bytes() == local)
             && self.min_age_s.is_none_or(|min_age_s| age_s >= min_age_s)
     }
 }
@@ -389,11 +425,18 @@ impl KillFilter {
 fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let old_form = args.len() == 3;
     let filter = if old_form {
-        KillFilter { peer: Some(args[2].to_vec()), ..KillFilter::default() }
+        KillFilter {
+            peer: Some(args[2].to_vec()),
+            ..KillFilter::default()
+        }
     } else {
         KillFilter::parse(args)?
     };
-    if let Some(user) = filter.user.as_ref().filter(|user| cx.hub.security.users.get(user).is_none()) {
+    if let Some(user) = filter
+        .user
+        .as_ref()
+        .filter(|user| cx.hub.security.users.get(user).is_none())
+    {
         return Err(Error::err(format_args!("No such user '{user}'")));
     }
     let own_id = cx.session.client.id;
@@ -410,7 +453,11 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     if !killed.is_empty() {
         let addresses = || killed.iter().map(|client| &client.peer);
-        cx.hub.record_action(&cx.session.client, Action::new(Cause::ClientKill, killed.len()), addresses);
+        cx.hub.record_action(
+            &cx.session.client,
+            Action::new(Cause::ClientKill, killed.len()),
+            addresses,
+        );
     }
     if !old_form {
         cx.reply.integer(killed.len() as i64);
@@ -464,7 +511,11 @@ fn set_info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let value = String::from_utf8_lossy(value).into_owned();
     cx.session.client.update_labels(|labels| {
-        let label = if is_name { &mut labels.library } else { &mut labels.library_version };
+        let label = if is_name {
+            &mut labels.library
+        } else {
+            &mut labels.library_version
+        };
         *label = value;
     });
     cx.reply.ok();
@@ -481,7 +532,9 @@ pub(crate) fn parse_on_off(arg: &[u8]) -> Result<bool, Error> {
 }
 
 fn no_evict(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    cx.session.client.set(flag::NO_EVICT, parse_on_off(&args[2])?);
+    cx.session
+        .client
+        .set(flag::NO_EVICT, parse_on_off(&args[2])?);
     cx.reply.ok();
     Ok(())
 }
@@ -495,9 +548,12 @@ fn no_touch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn import_source(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.session.via_gateway() {
-        return Err(Error::err("the gateway cannot keep expired keys: use the client port of each node"));
+        return Err(Error::err(
+            "the gateway cannot keep expired keys: use the client port of each node",
+        ));
     }
-    cx.hub.set_import_source(&cx.session.client, parse_on_off(&args[2])?);
+    cx.hub
+        .set_import_source(&cx.session.client, parse_on_off(&args[2])?);
     // The next commands of this batch must see it, too.
     cx.worker.is_restricted = true;
     cx.reply.ok();
@@ -515,8 +571,13 @@ fn pause(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let timeout_ms = parse_i64(&args[2]).ok_or(Error::TimeoutNotAnInteger)?;
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| Error::TimeoutNegative)?;
-    let until_ms = cx.now_ms.checked_add(timeout_ms).filter(|&until_ms| until_ms <= i64::MAX as u64);
-    cx.hub.clients.pause(kind, until_ms.ok_or(Error::TimeoutNotAnInteger)?, cx.now_ms);
+    let until_ms = cx
+        .now_ms
+        .checked_add(timeout_ms)
+        .filter(|&until_ms| until_ms <= i64::MAX as u64);
+    cx.hub
+        .clients
+        .pause(kind, until_ms.ok_or(Error::TimeoutNotAnInteger)?, cx.now_ms);
     cx.reply.ok();
     Ok(())
 }
@@ -545,7 +606,11 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let why = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"timeout") => UnblockReason::Timeout,
         Some(b"error") => UnblockReason::Error,
-        Some(_) => return Err(Error::Fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        Some(_) => {
+            return Err(Error::Fixed(
+                "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",
+            ));
+        }
     };
     let id = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let client = u64::try_from(id).ok().and_then(|id| cx.hub.clients.get(id));
@@ -553,14 +618,25 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let waiter = client
         .filter(|client| is_in_view(cx, client))
         .and_then(|client| cx.hub.clients.blocked.waiter_of(client.id));
-    // A transaction holds shard locks, and a waiter's lock comes before these in the lock order: only try it.
-    let release = if cx.data.keeps_locks { Waiter::try_unblock } else { Waiter::unblock };
-    cx.reply.integer(i64::from(waiter.is_some_and(|waiter| release(&waiter, why))));
+    // A transaction holds shard locks, and a waiter's lock comes before these in the lock order:
+    // only try it.
+    let release = if cx.data.keeps_locks {
+        Waiter::try_unblock
+    } else {
+        Waiter::unblock
+    };
+    cx.reply.integer(i64::from(
+        waiter.is_some_and(|waiter| release(&waiter, why)),
+    ));
     Ok(())
 }
 
 fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if args.from_index(2).iter().any(|capability| capability.eq_ignore_ascii_case(b"databases")) {
+    if args
+        .from_index(2)
+        .iter()
+        .any(|capability| capability.eq_ignore_ascii_case(b"databases"))
+    {
         cx.session.client.set(flag::KNOWS_DATABASES, true);
     }
     cx.reply.ok();

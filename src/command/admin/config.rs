@@ -24,8 +24,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 
-/// The parameters that must stay the same for a key whose slot moves, or that place its replicas. In a cluster, CONFIG SET
-/// changes them at all nodes.
+/// The parameters that must stay the same for a key whose slot moves, or that place its replicas.
+/// In a cluster, CONFIG SET changes them at all nodes.
 const AGREED: [&str; 7] = [
     "cluster-announce-replicas",
     "cluster-write-acks",
@@ -96,7 +96,11 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let patterns: Vec<&[u8]> = args.from_index(2).iter().map(checked_pattern).collect::<Result<_, _>>()?;
+    let patterns: Vec<&[u8]> = args
+        .from_index(2)
+        .iter()
+        .map(checked_pattern)
+        .collect::<Result<_, _>>()?;
     let found = cx.hub.config.get(&patterns);
     cx.reply.map(found.len());
     for (name, mut value) in found {
@@ -107,13 +111,14 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             value = path.display().to_string();
         }
         cx.reply.bulk_str(&name);
-        cx.reply.bulk_str(if name.eq_ignore_ascii_case("maxmemory-policy") {
-            rule_effects::shown_policy(cx.hub, cx.session).name()
-        } else if name.eq_ignore_ascii_case("databases") && cx.is_cluster_client() {
-            "1"
-        } else {
-            &value
-        });
+        cx.reply
+            .bulk_str(if name.eq_ignore_ascii_case("maxmemory-policy") {
+                rule_effects::shown_policy(cx.hub, cx.session).name()
+            } else if name.eq_ignore_ascii_case("databases") && cx.is_cluster_client() {
+                "1"
+            } else {
+                &value
+            });
     }
     Ok(())
 }
@@ -123,13 +128,23 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::wrong_arity("config|set"));
     }
     let words: Vec<&[u8]> = args.from_index(2).iter().collect();
-    let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let mut pairs: Vec<(&[u8], &[u8])> = words
+        .chunks_exact(2)
+        .map(|pair| (pair[0], pair[1]))
+        .collect();
     if pairs.iter().any(|(name, value)| {
         name.eq_ignore_ascii_case(b"requirepass") && users::cluster_rejects(cx.hub, value)
     }) {
-        let why = "the cluster defines the user default; add the password with ACL SETUSER default first"
-            .to_owned();
-        return Err(Error::Custom(ConfigError::Refused { name: "requirepass".to_owned(), why }.to_string()));
+        let why =
+            "the cluster defines the user default; add the password with ACL SETUSER default first"
+                .to_owned();
+        return Err(Error::Custom(
+            ConfigError::Refused {
+                name: "requirepass".to_owned(),
+                why,
+            }
+            .to_string(),
+        ));
     }
     if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
         if agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?.is_none() {
@@ -144,9 +159,18 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.worker.config.refresh();
     cx.worker.is_restricted |= cx.worker.config().required_replicas() > 0;
     cx.data.event_classes = hub.keyspace_events.enabled_classes();
-    let settings =
-        || words.iter().step_by(2).filter_map(|name| find(name)).map(|param| shown_setting(hub, param));
-    hub.record_action(&cx.session.client, Action::new(Cause::ConfigSet, words.len() / 2), settings);
+    let settings = || {
+        words
+            .iter()
+            .step_by(2)
+            .filter_map(|name| find(name))
+            .map(|param| shown_setting(hub, param))
+    };
+    hub.record_action(
+        &cx.session.client,
+        Action::new(Cause::ConfigSet, words.len() / 2),
+        settings,
+    );
     cx.reply.ok();
     Ok(())
 }
@@ -169,31 +193,49 @@ fn is_agreed(name: &[u8]) -> bool {
 
 /// Checks all pairs of a CONFIG SET, and returns the new values of the agreed parameters.
 fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, Error> {
-    let new = hub.config.preview(pairs).map_err(|error| Error::Custom(error.to_string()))?;
+    let new = hub
+        .config
+        .preview(pairs)
+        .map_err(|error| Error::Custom(error.to_string()))?;
     let mut entries = Vec::new();
     for param in pairs.iter().filter_map(|(name, _)| find(name)) {
         if AGREED.contains(&param.name) {
-            entries.push((param.name.to_owned(), Some(param.print(&new).into_bytes().into())));
+            entries.push((
+                param.name.to_owned(),
+                Some(param.print(&new).into_bytes().into()),
+            ));
         } else if param.name == "maxclients" || param.name.starts_with("tls-") {
-            // A valid value of these can still fail, and the other nodes would have their part by then.
+            // A valid value of these can still fail, and the other nodes would have their part by
+            // then.
             let why = format!("in a cluster, set it separately from {}", AGREED.join(", "));
-            return Err(Error::Custom(ConfigError::Refused { name: param.name.to_owned(), why }.to_string()));
+            return Err(Error::Custom(
+                ConfigError::Refused {
+                    name: param.name.to_owned(),
+                    why,
+                }
+                .to_string(),
+            ));
         }
     }
     Ok(entries)
 }
 
-/// Takes over the parameters of a new slot table. A value that this release does not know costs only itself.
+/// Takes over the parameters of a new slot table. A value that this release does not know costs
+/// only itself.
 pub(crate) fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     for (name, value) in &agreed.entries {
         let text = String::from_utf8_lossy(value);
-        let own = param::find(name).map(|param| param.print(&hub.config.load())).unwrap_or_default();
+        let own = param::find(name)
+            .map(|param| param.print(&hub.config.load()))
+            .unwrap_or_default();
         if own == text {
             continue;
         }
         match hub.config.set(&[(name.as_bytes(), value)]) {
             Ok(()) => {
-                info!("a CONFIG SET in the cluster overrides {name} of this node: {text} instead of {own}")
+                info!(
+                    "a CONFIG SET in the cluster overrides {name} of this node: {text} instead of {own}"
+                )
             }
             Err(why) => error!("this node ignores the cluster's value of {name}: {why}"),
         }
@@ -216,10 +258,22 @@ fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     // A concurrent CONFIG SET locks shards while it holds the lock that this call needs.
     let hub = cx.hub;
     let unsaved = users::unsaved(hub);
-    let lines = |users: &UserRules| users.iter().map(|(name, rules)| format!("{name} {rules}")).collect();
-    let primary =
-        hub.persistence.status().primary.as_ref().map(|link| format!("{} {}", link.host, link.port));
-    let commands = CommandSettings { users: unsaved.as_ref().map(lines), primary };
+    let lines = |users: &UserRules| {
+        users
+            .iter()
+            .map(|(name, rules)| format!("{name} {rules}"))
+            .collect()
+    };
+    let primary = hub
+        .persistence
+        .status()
+        .primary
+        .as_ref()
+        .map(|link| format!("{} {}", link.host, link.port));
+    let commands = CommandSettings {
+        users: unsaved.as_ref().map(lines),
+        primary,
+    };
     let outcome = locks::with_reservation(cx, || hub.config.rewrite(&commands));
     let has_written_users = outcome.map_err(|error| Error::Custom(error.to_string()))?;
     if let Some(saved) = unsaved.filter(|_| has_written_users) {

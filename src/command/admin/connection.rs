@@ -1,7 +1,8 @@
-//! Connection commands: AUTH, HELLO, PING, ECHO, QUIT, RESET, SELECT, READONLY, READWRITE and ASKING.
+//! Connection commands: AUTH, HELLO, PING, ECHO, QUIT, RESET, SELECT, READONLY, READWRITE and
+//! ASKING.
 //!
-//! READONLY, READWRITE and ASKING fail outside a cluster. ASKING has no effect, as there are no `-ASK`
-//! redirections.
+//! READONLY, READWRITE and ASKING fail outside a cluster. ASKING has no effect, as there are no
+//! `-ASK` redirections.
 //!
 //! `command::acl` checks the passwords.
 
@@ -166,7 +167,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 fn auth(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match args.len() {
-        2 if cx.hub.security.users.default_user().has_no_password => return Err(Error::AuthNotConfigured),
+        2 if cx.hub.security.users.default_user().has_no_password => {
+            return Err(Error::AuthNotConfigured);
+        }
         2 => authenticate(cx, b"default", &args[1])?,
         3 => authenticate(cx, &args[1], &args[2])?,
         _ => return Err(Error::Syntax),
@@ -176,7 +179,10 @@ fn auth(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let protocol = match args.get(1).map(|version| parse_i64(version).ok_or(Error::ProtoNotAnInteger)) {
+    let protocol = match args
+        .get(1)
+        .map(|version| parse_i64(version).ok_or(Error::ProtoNotAnInteger))
+    {
         None => None,
         Some(version) => match version? {
             2 => Some(Proto::Resp2),
@@ -200,7 +206,9 @@ fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             at += 2;
         } else {
             let option = String::from_utf8_lossy(option);
-            return Err(Error::err(format_args!("Syntax error in HELLO option '{option}'")));
+            return Err(Error::err(format_args!(
+                "Syntax error in HELLO option '{option}'"
+            )));
         }
     }
     if let Some((user, password)) = credentials {
@@ -263,7 +271,8 @@ fn describe_server(cx: &mut Cx<'_>) {
     }
 }
 
-/// Whether CLIENT LIST can show a text that a client has sent: it has no spaces and no unprintable characters.
+/// Whether CLIENT LIST can show a text that a client has sent: it has no spaces and no unprintable
+/// characters.
 pub(crate) fn is_label(text: &[u8]) -> bool {
     text.len() <= LABEL_MAX_BYTES && text.iter().all(u8::is_ascii_graphic)
 }
@@ -278,8 +287,9 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 2 {
         return Err(Error::wrong_arity("ping"));
     }
-    // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a replica with outdated
-    // data in Redis. The client port still answers, because clients of the cluster and liveness probes rely on it.
+    // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a
+    // replica with outdated data in Redis. The client port still answers, because clients of the
+    // cluster and liveness probes rely on it.
     if cx.session.via_gateway() && cx.hub.cluster.is_gateway_cut_off() {
         return Err(Error::ClusterDown);
     }

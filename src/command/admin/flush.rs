@@ -1,7 +1,8 @@
 //! FLUSHDB, FLUSHALL and SWAPDB: commands on whole databases.
 //!
-//! All shards of the databases are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
-//! are released: by the command (SYNC) or by the background thread (ASYNC).
+//! All shards of the databases are locked, and each detaches its part of the database in O(1). The
+//! memory is freed after the locks are released: by the command (SYNC) or by the background thread
+//! (ASYNC).
 
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
@@ -22,10 +23,14 @@ use larder_store::db::Db;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    flusher("flushdb", flushdb, "Removes all keys from the current database.")
-        .gateway(GatewayRule::AllSlots(CoverMerge::Flushed))
-        .whole_database()
-        .finish(),
+    flusher(
+        "flushdb",
+        flushdb,
+        "Removes all keys from the current database.",
+    )
+    .gateway(GatewayRule::AllSlots(CoverMerge::Flushed))
+    .whole_database()
+    .finish(),
     flusher("flushall", flushall, "Removes all keys from all databases.")
         .gateway(GatewayRule::AllDatabases)
         .finish(),
@@ -44,11 +49,16 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 const TIPS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
-const HISTORY: &[(&str, &str)] =
-    &[("4.0.0", "Added the `ASYNC` option."), ("6.2.0", "Added the `SYNC` option.")];
+const HISTORY: &[(&str, &str)] = &[
+    ("4.0.0", "Added the `ASYNC` option."),
+    ("6.2.0", "Added the `SYNC` option."),
+];
 const FLUSH_TYPE: &[Arg] = &[Arg::one_of(
     "flush-type",
-    &[Arg::flag("async", "ASYNC").since("4.0.0"), Arg::flag("sync", "SYNC").since("6.2.0")],
+    &[
+        Arg::flag("async", "ASYNC").since("4.0.0"),
+        Arg::flag("sync", "SYNC").since("6.2.0"),
+    ],
 )
 .optional()];
 
@@ -78,9 +88,14 @@ fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let lazily = is_lazy(cx, args)?;
     let keyspace = &cx.hub.keyspace;
     keyspace.forget_dictionaries();
-    cx.data.for_each_locked(|number, shard| keyspace.update_shard(number, shard));
+    cx.data
+        .for_each_locked(|number, shard| keyspace.update_shard(number, shard));
     // An application that clears its cache must not destroy the queues that it cannot see.
-    let databases = if cx.is_cluster_client() { 1 } else { cx.worker.config().databases as usize };
+    let databases = if cx.is_cluster_client() {
+        1
+    } else {
+        cx.worker.config().databases as usize
+    };
     flush(cx, args, 0..databases, lazily);
     cx.hub.persistence.status().save.is_flushed = true;
     cx.hub.persistence.notify();
@@ -112,7 +127,10 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         write_order::record_purge(cx, number);
         revoke_fill_leases(cx, number);
         cx.hub.keyspace.curve.flush(number);
-        let is_done = number == 0 && cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
+        let is_done = number == 0
+            && cover
+                .as_ref()
+                .is_some_and(|cover| flush_some_slots(cx, cover));
         if !is_done {
             detached.append(&mut flush_all_slots(cx, number, &mut removed_in_place));
         }
@@ -122,7 +140,8 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
     invalidate_client_caches(cx);
     cx.data.dirty += detached.iter().map(|db| db.entries() as u64).sum::<u64>();
     let keys = cx.data.dirty - dirty_before;
-    // Freeing memory takes long, so a transaction leaves it to the background thread while it holds the locks.
+    // Freeing memory takes long, so a transaction leaves it to the background thread while it holds
+    // the locks.
     if !lazily && !cx.data.keeps_locks {
         locks::release(cx, args);
         drop(detached);
@@ -135,13 +154,21 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         // The gateway records one event with the sum of all nodes, and replies OK.
         cx.reply.integer(keys as i64);
     } else {
-        cx.hub
-            .record_removal(&cx.session.client, Removal { request: args, db: cx.session.db, keys, began_ms });
+        cx.hub.record_removal(
+            &cx.session.client,
+            Removal {
+                request: args,
+                db: cx.session.db,
+                keys,
+                began_ms,
+            },
+        );
         cx.reply.ok();
     }
 }
 
-/// Returns whether a flush includes the slot of a database. A copy must stay until its primary is flushed.
+/// Returns whether a flush includes the slot of a database. A copy must stay until its primary is
+/// flushed.
 fn is_flushed_here(cx: &Cx<'_>, cover: Option<&Cover>, slot: Slot) -> bool {
     match cover {
         Some(cover) => cover.slots.contains(slot),
@@ -161,36 +188,51 @@ fn revoke_fill_leases(cx: &mut Cx<'_>, number: usize) {
     }
 }
 
-/// Empties a database. Returns the parts that were detached, whose memory the caller must free, and counts the other
-/// keys in `removed`.
-#[expect(clippy::vec_box, reason = "the shards hold boxes, and a database is not copied")]
+/// Empties a database. Returns the parts that were detached, whose memory the caller must free, and
+/// counts the other keys in `removed`.
+#[expect(
+    clippy::vec_box,
+    reason = "the shards hold boxes, and a database is not copied"
+)]
 fn flush_all_slots(cx: &mut Cx<'_>, number: usize, removed: &mut usize) -> Vec<Box<Db>> {
     let mut detached = Vec::new();
     for shard in cx.hub.keyspace.map_of(number).database_shards() {
-        cx.data.with_shard(shard, |shard| match shard.existing_db_mut(number) {
-            Some(db)
-                if db.observers().has_replica_slots() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX =>
-            {
-                *removed += db.flush_visible_slots();
-            }
-            _ => detached.extend(shard.take_db(number)),
-        });
+        cx.data
+            .with_shard(shard, |shard| match shard.existing_db_mut(number) {
+                Some(db)
+                    if db.observers().has_replica_slots()
+                        && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX =>
+                {
+                    *removed += db.flush_visible_slots();
+                }
+                _ => detached.extend(shard.take_db(number)),
+            });
     }
     detached
 }
 
-/// Empties only the hash slots that a gateway wants, because it may have flushed the others already. Returns false and
-/// changes nothing if it wants all slots of this node, or if the locks would be held for too long. To flush a slot twice
-/// only causes misses.
+/// Empties only the hash slots that a gateway wants, because it may have flushed the others
+/// already. Returns false and changes nothing if it wants all slots of this node, or if the locks
+/// would be held for too long. To flush a slot twice only causes misses.
 fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
-    if !cx.hub.cluster.router.served().without(&cover.slots).iter().any(Slot::is_hash_slot) {
+    if !cx
+        .hub
+        .cluster
+        .router
+        .served()
+        .without(&cover.slots)
+        .iter()
+        .any(Slot::is_hash_slot)
+    {
         return false;
     }
     let hash_slots = || cover.slots.iter().filter(|slot| slot.is_hash_slot());
     let shard_map = cx.hub.keyspace.shard_map();
     let entries_of = |slot: Slot| {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
-            shard.existing_db_mut(0).map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
+            shard
+                .existing_db_mut(0)
+                .map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
         })
     };
     let entries: usize = hash_slots().map(entries_of).sum();
@@ -208,10 +250,11 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
     true
 }
 
-/// Invalidates all client-side caches, because clients know keys by name only, whatever the database.
+/// Invalidates all client-side caches, because clients know keys by name only, whatever the
+/// database.
 ///
-/// The caller must hold a shard's lock, which CLIENT TRACKING needs too. If no client tracks keys now, no client has cached one, and the
-/// table can be cleared.
+/// The caller must hold a shard's lock, which CLIENT TRACKING needs too. If no client tracks keys
+/// now, no client has cached one, and the table can be cleared.
 fn invalidate_client_caches(cx: &mut Cx<'_>) {
     if cx.hub.tracking.any() {
         cx.worker.invalidations.invalidate_all();
@@ -222,7 +265,11 @@ fn invalidate_client_caches(cx: &mut Cx<'_>) {
 
 fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.cluster.is_enabled() {
-        return Err(if cx.shows_cluster() { Error::SwapdbInCluster } else { Error::GatewaySwapdb });
+        return Err(if cx.shows_cluster() {
+            Error::SwapdbInCluster
+        } else {
+            Error::GatewaySwapdb
+        });
     }
     let number = |text: &[u8]| parse_i64(text).and_then(|number| i32::try_from(number).ok());
     let first = number(&args[1]).ok_or(Error::InvalidFirstDb)?;
@@ -233,7 +280,8 @@ fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     if first != second {
         let now_ms = cx.now_ms;
-        cx.data.for_each_shard(|_, shard| shard.swap_dbs(first as usize, second as usize, now_ms));
+        cx.data
+            .for_each_shard(|_, shard| shard.swap_dbs(first as usize, second as usize, now_ms));
         // The simulations learn the keys of both databases again from their reads.
         cx.hub.keyspace.curve.flush(first as usize);
         cx.hub.keyspace.curve.flush(second as usize);

@@ -1,8 +1,8 @@
 //! The COMMAND family, and HELP for every container: the command table in Redis's reply formats.
 //!
-//! Clients find keys with these replies (redis-py, go-redis), and redis-cli checks their types. The formats are
-//! therefore exact: ten elements per command, names and map keys as bulk strings, flags and categories as simple
-//! strings.
+//! Clients find keys with these replies (redis-py, go-redis), and redis-cli checks their types. The
+//! formats are therefore exact: ten elements per command, names and map keys as bulk strings, flags
+//! and categories as simple strings.
 
 use crate::core::context::Cx;
 use crate::core::keys;
@@ -60,7 +60,9 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("2.8.13")
         .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of commands requested.")
-        .summary("Returns information about the given commands, or all. An unknown name gives null.")
+        .summary(
+            "Returns information about the given commands, or all. An unknown name gives null.",
+        )
         .history(&[("7.0.0", "The command names became optional.")])
         .args(&[Arg::string("command-name").optional().multiple()])
         .reply(Schema::Array(&Schema::OneOf(&[DESCRIPTION, Schema::Null])))
@@ -89,7 +91,9 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("7.0.0")
         .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of commands.")
-        .summary("Returns the names of all commands and subcommands, or of those that match a filter.")
+        .summary(
+            "Returns the names of all commands and subcommands, or of those that match a filter.",
+        )
         .args(&[Arg::one_of(
             "filterby",
             &[
@@ -126,7 +130,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of arguments.")
         .summary("Returns the keys in a complete command, with their access flags.")
         .args(&FULL_COMMAND)
-        .reply(Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Set(&Schema::Simple)])))
+        .reply(Schema::Array(&Schema::Tuple(&[
+            Schema::Bulk,
+            Schema::Set(&Schema::Simple),
+        ])))
         .finish(),
     Spec {
         sentinel: SentinelRule::ByPermission,
@@ -134,7 +141,8 @@ const SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// A command in COMMAND: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
+/// A command in COMMAND: name, arity, flags, first key, last key, step, categories, tips, key
+/// specs, subcommands.
 const DESCRIPTION: Schema = Schema::Tuple(&[
     Schema::Bulk,
     Schema::Integer,
@@ -152,10 +160,17 @@ const DESCRIPTION: Schema = Schema::Tuple(&[
 /// A command in COMMAND DOCS, as a map of its documented properties.
 const DOCUMENTATION: Schema = Schema::Map(&Schema::Bulk, &Schema::Any);
 
-const FULL_COMMAND: [Arg; 2] = [Arg::string("command"), Arg::string("arg").optional().multiple()];
+const FULL_COMMAND: [Arg; 2] = [
+    Arg::string("command"),
+    Arg::string("arg").optional().multiple(),
+];
 
 /// Returns the HELP subcommand of a container, with the group and categories of its siblings.
-pub(crate) const fn help_row(since: &'static str, group: CommandGroup, categories: Categories) -> Spec {
+pub(crate) const fn help_row(
+    since: &'static str,
+    group: CommandGroup,
+    categories: Categories,
+) -> Spec {
     Spec::new("help", help)
         .arity(2)
         .flags(LOADING | STALE)
@@ -175,7 +190,9 @@ pub(crate) fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::InvalidCommand);
     };
     let name = entry.full_name.to_ascii_uppercase();
-    let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
+    let mut lines = vec![format!(
+        "{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
+    )];
     for sub in registry::table().subcommands(entry) {
         let syntax = sub.syntax().unwrap_or_default();
         let own = syntax.strip_prefix(&name).unwrap_or(&syntax);
@@ -193,7 +210,9 @@ pub(crate) fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn served<'a>(cx: &Cx<'_>, entries: impl Iterator<Item = &'a Command>) -> Vec<&'a Command> {
     let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
     let is_served = |spec: &Spec| !is_sentinel || spec.sentinel != SentinelRule::Unknown;
-    entries.filter(|entry| is_served(entry.spec) || entry.spec.subcommands.iter().any(is_served)).collect()
+    entries
+        .filter(|entry| is_served(entry.spec) || entry.spec.subcommands.iter().any(is_served))
+        .collect()
 }
 
 fn info_all(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
@@ -230,7 +249,9 @@ fn docs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         served(cx, registry::table().commands())
     } else {
         let names = args.iter().skip(2);
-        names.filter_map(|name| registry::table().find_full(name)).collect()
+        names
+            .filter_map(|name| registry::table().find_full(name))
+            .collect()
     };
     write_docs_map(cx.reply, selected.len(), selected.into_iter());
     Ok(())
@@ -239,8 +260,10 @@ fn docs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let filter = ListFilter::parse(args)?;
     let entries = served(cx, registry::table().all().iter()).into_iter();
-    let names: Vec<&str> =
-        entries.filter(|entry| filter.matches(entry)).map(|entry| entry.full_name.as_str()).collect();
+    let names: Vec<&str> = entries
+        .filter(|entry| filter.matches(entry))
+        .map(|entry| entry.full_name.as_str())
+        .collect();
     cx.reply.array(names.len());
     for name in names {
         cx.reply.bulk_str(name);
@@ -407,13 +430,27 @@ fn write_key_spec(reply: &mut Reply, rule: &KeySpec) {
     reply.bulk_str("find_keys");
     reply.map(2);
     match rule.find_keys {
-        FindKeys::Range { last_key, step, limit } => {
-            write_rule(reply, "range", &[("lastkey", last_key), ("keystep", step), ("limit", limit)])
-        }
-        FindKeys::KeyNum { key_num_index, first_key, step } => write_rule(
+        FindKeys::Range {
+            last_key,
+            step,
+            limit,
+        } => write_rule(
+            reply,
+            "range",
+            &[("lastkey", last_key), ("keystep", step), ("limit", limit)],
+        ),
+        FindKeys::KeyNum {
+            key_num_index,
+            first_key,
+            step,
+        } => write_rule(
             reply,
             "keynum",
-            &[("keynumidx", key_num_index), ("firstkey", first_key), ("keystep", step)],
+            &[
+                ("keynumidx", key_num_index),
+                ("firstkey", first_key),
+                ("keystep", step),
+            ],
         ),
         FindKeys::Unknown => write_rule(reply, "unknown", &[]),
     }
@@ -510,9 +547,16 @@ fn write_args(reply: &mut Reply, args: &[Arg]) {
 }
 
 fn write_arg(reply: &mut Reply, arg: &Arg) {
-    let texts = [("token", arg.token), ("summary", arg.summary), ("since", arg.since)];
-    let marks =
-        [(arg.optional, "optional"), (arg.multiple, "multiple"), (arg.multiple_token, "multiple_token")];
+    let texts = [
+        ("token", arg.token),
+        ("summary", arg.summary),
+        ("since", arg.since),
+    ];
+    let marks = [
+        (arg.optional, "optional"),
+        (arg.multiple, "multiple"),
+        (arg.multiple_token, "multiple_token"),
+    ];
     let marked = marks.iter().any(|(present, _)| *present);
     let texts = texts.iter().filter(|(_, text)| !text.is_empty());
     // Only arguments without parts have a text to display.

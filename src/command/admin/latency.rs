@@ -1,7 +1,7 @@
 //! LATENCY: samples of slow events, and the latency distribution of each command.
 //!
-//! Events are recorded where they are measured: commands here, background work in the worker's maintenance loop,
-//! and eviction in the memory check before a write.
+//! Events are recorded where they are measured: commands here, background work in the worker's
+//! maintenance loop, and eviction in the memory check before a write.
 
 use std::fmt::Write;
 
@@ -26,7 +26,11 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)
     .finish()];
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
-const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
+const TIPS: &[&str] = &[
+    "nondeterministic_output",
+    "request_policy:all_nodes",
+    "response_policy:special",
+];
 /// Height of LATENCY GRAPH.
 const GRAPH_ROWS: u64 = 8;
 /// Maximum number of samples that LATENCY GRAPH shows, one per column. Older ones are omitted.
@@ -40,7 +44,12 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(N) where N is the number of events.",
         "Returns the latest and the longest sample of every event.",
         &[],
-        Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Integer, Schema::Integer, Schema::Integer])),
+        Schema::Array(&Schema::Tuple(&[
+            Schema::Bulk,
+            Schema::Integer,
+            Schema::Integer,
+            Schema::Integer,
+        ])),
     ),
     query_spec(
         "history",
@@ -58,7 +67,9 @@ const SUBCOMMANDS: &[Spec] = &[
         .group(CommandGroup::Server)
         .since("2.8.13")
         .complexity("O(1).")
-        .summary("Removes the samples of the given events, or of all, and returns the number of events.")
+        .summary(
+            "Removes the samples of the given events, or of all, and returns the number of events.",
+        )
         .args(&[Arg::string("event").optional().multiple()])
         .reply(Schema::Integer)
         .finish(),
@@ -89,7 +100,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of commands.")
         .summary("Returns the cumulative latency distribution of the given commands, or of all.")
         .args(&[Arg::string("command").optional().multiple()])
-        .reply(Schema::Map(&Schema::Bulk, &Schema::Map(&Schema::Bulk, &Schema::Any)))
+        .reply(Schema::Map(
+            &Schema::Bulk,
+            &Schema::Map(&Schema::Bulk, &Schema::Any),
+        ))
         .finish(),
     help_row("2.8.13", CommandGroup::Server, 0),
 ];
@@ -121,8 +135,15 @@ const fn query_spec(
 pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
     let threshold_ms = cx.worker.config().latency_monitor_threshold;
     if threshold_ms != 0 {
-        let event = if entry.spec.has(FAST) { "fast-command" } else { "command" };
-        cx.hub.stats.latency.record(event, threshold_ms, took_ns, cx.now_ms);
+        let event = if entry.spec.has(FAST) {
+            "fast-command"
+        } else {
+            "command"
+        };
+        cx.hub
+            .stats
+            .latency
+            .record(event, threshold_ms, took_ns, cx.now_ms);
     }
 }
 
@@ -141,11 +162,20 @@ fn latest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn newest(event: &LatencyEvent) -> LatencySample {
-    event.samples.back().copied().unwrap_or(LatencySample { at_seconds: 0, took_ms: 0 })
+    event.samples.back().copied().unwrap_or(LatencySample {
+        at_seconds: 0,
+        took_ms: 0,
+    })
 }
 
 fn history(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let samples = cx.hub.stats.latency.event(&args[2]).map(|event| event.samples).unwrap_or_default();
+    let samples = cx
+        .hub
+        .stats
+        .latency
+        .event(&args[2])
+        .map(|event| event.samples)
+        .unwrap_or_default();
     cx.reply.array(samples.len());
     for sample in &samples {
         cx.reply.array(2);
@@ -158,7 +188,10 @@ fn history(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn reset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let names = args.from_index(2);
     let forgotten = cx.hub.stats.latency.reset(|event| {
-        args.len() == 2 || names.iter().any(|name| name.eq_ignore_ascii_case(event.as_bytes()))
+        args.len() == 2
+            || names
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(event.as_bytes()))
     });
     cx.reply.integer(forgotten as i64);
     Ok(())
@@ -174,11 +207,19 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
              events of 10 ms and more.\n",
         );
     } else if events.is_empty() {
-        let _ = writeln!(text, "No event took {threshold_ms} ms or more since the last reset.");
+        let _ = writeln!(
+            text,
+            "No event took {threshold_ms} ms or more since the last reset."
+        );
     }
     for event in &events {
         let count = event.samples.len() as u64;
-        let mean_ms = event.samples.iter().map(|sample| sample.took_ms).sum::<u64>() / count.max(1);
+        let mean_ms = event
+            .samples
+            .iter()
+            .map(|sample| sample.took_ms)
+            .sum::<u64>()
+            / count.max(1);
         let ago_s = (cx.now_ms / 1000).saturating_sub(newest(event).at_seconds);
         let _ = writeln!(
             text,
@@ -194,13 +235,17 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn advice(event: &str) -> &'static str {
     match event {
-        "command" => "SLOWLOG GET lists the slow commands. Use SCAN instead of KEYS, and smaller batches.",
+        "command" => {
+            "SLOWLOG GET lists the slow commands. Use SCAN instead of KEYS, and smaller batches."
+        }
         "fast-command" => {
             "These commands do little work. Either the machine lacks CPU time, or a slow command locks their \
              shard: see SLOWLOG GET."
         }
         "expire-cycle" => "Many keys expired at the same time. Spread their expiration times.",
-        "eviction-cycle" => "Memory is full and writes are large. Raise maxmemory or write smaller values.",
+        "eviction-cycle" => {
+            "Memory is full and writes are large. Raise maxmemory or write smaller values."
+        }
         _ => "",
     }
 }
@@ -209,25 +254,44 @@ fn advice(event: &str) -> &'static str {
 fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let Some(event) = cx.hub.stats.latency.event(&args[2]) else {
         let name = String::from_utf8_lossy(&args[2]);
-        return Err(Error::err(format_args!("No samples available for event '{name}'")));
+        return Err(Error::err(format_args!(
+            "No samples available for event '{name}'"
+        )));
     };
     let left_out = event.samples.len().saturating_sub(GRAPH_COLUMNS);
     let shown: Vec<LatencySample> = event.samples.iter().skip(left_out).copied().collect();
-    let highest_ms = shown.iter().map(|sample| sample.took_ms).max().unwrap_or(0).max(1);
+    let highest_ms = shown
+        .iter()
+        .map(|sample| sample.took_ms)
+        .max()
+        .unwrap_or(0)
+        .max(1);
     let lowest_ms = shown.iter().map(|sample| sample.took_ms).min().unwrap_or(0);
-    let mut text = format!("{} - high {highest_ms} ms, low {lowest_ms} ms\n\n", event.name);
+    let mut text = format!(
+        "{} - high {highest_ms} ms, low {lowest_ms} ms\n\n",
+        event.name
+    );
     for row in (1..=GRAPH_ROWS).rev() {
         let height = |sample: &LatencySample| (sample.took_ms * GRAPH_ROWS).div_ceil(highest_ms);
-        let line: String = shown.iter().map(|sample| if height(sample) >= row { '#' } else { ' ' }).collect();
+        let line: String = shown
+            .iter()
+            .map(|sample| if height(sample) >= row { '#' } else { ' ' })
+            .collect();
         text.push_str(line.trim_end());
         text.push('\n');
     }
     let ago_s = |at: Option<&LatencySample>| {
-        at.map_or(0, |sample| (cx.now_ms / 1000).saturating_sub(sample.at_seconds))
+        at.map_or(0, |sample| {
+            (cx.now_ms / 1000).saturating_sub(sample.at_seconds)
+        })
     };
     let first_s = ago_s(shown.first());
     let last_s = ago_s(shown.last());
-    let _ = writeln!(text, "{} samples, from {first_s} s ago to {last_s} s ago", shown.len());
+    let _ = writeln!(
+        text,
+        "{} samples, from {first_s} s ago to {last_s} s ago",
+        shown.len()
+    );
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -240,14 +304,22 @@ fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         selected.extend(registry::table().all());
     }
     for name in args.from_index(2).iter() {
-        let Some(entry) = registry::table().find_full(name) else { continue };
+        let Some(entry) = registry::table().find_full(name) else {
+            continue;
+        };
         selected.push(entry);
         selected.extend(registry::table().subcommands(entry));
     }
     let mark = cx.reply.deferred_array();
     let mut shown = 0;
     for entry in selected {
-        let Some(row) = recent.commands.get(entry.id).filter(|row| !row.latency.is_empty()) else { continue };
+        let Some(row) = recent
+            .commands
+            .get(entry.id)
+            .filter(|row| !row.latency.is_empty())
+        else {
+            continue;
+        };
         cx.reply.bulk_str(&entry.full_name);
         write_distribution(cx, &row.latency);
         shown += 1;

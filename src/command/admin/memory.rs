@@ -1,7 +1,7 @@
 //! MEMORY: memory usage of keys and of the server.
 //!
-//! "Used" memory counts against `maxmemory`: entries and their structures. Buffers, code and the allocator's
-//! overhead belong to the resident size only.
+//! "Used" memory counts against `maxmemory`: entries and their structures. Buffers, code and the
+//! allocator's overhead belong to the resident size only.
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -30,8 +30,11 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)
     .summary("Shows memory usage.")
     .finish()];
 
-const ALL_SHARDS_TIPS: &[&str] =
-    &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
+const ALL_SHARDS_TIPS: &[&str] = &[
+    "nondeterministic_output",
+    "request_policy:all_shards",
+    "response_policy:special",
+];
 
 const SUBCOMMANDS: &[Spec] = &[
     Spec::new("usage", usage)
@@ -41,8 +44,13 @@ const SUBCOMMANDS: &[Spec] = &[
         .group(CommandGroup::Server)
         .since("4.0.0")
         .complexity("O(1).")
-        .summary("Returns the bytes that a key and its value use, with their share of the structures.")
-        .args(&[Arg::key("key", 0), Arg::integer("count").token("SAMPLES").optional()])
+        .summary(
+            "Returns the bytes that a key and its value use, with their share of the structures.",
+        )
+        .args(&[
+            Arg::key("key", 0),
+            Arg::integer("count").token("SAMPLES").optional(),
+        ])
         .reply(Schema::OneOf(&[Schema::Integer, Schema::Null]))
         .finish(),
     row(
@@ -52,7 +60,13 @@ const SUBCOMMANDS: &[Spec] = &[
         "Returns details of the memory usage, in bytes.",
         Schema::Map(&Schema::Bulk, &Schema::Any),
     ),
-    row("doctor", doctor, ALL_SHARDS_TIPS, "Returns a report about memory problems.", Schema::Verbatim),
+    row(
+        "doctor",
+        doctor,
+        ALL_SHARDS_TIPS,
+        "Returns a report about memory problems.",
+        Schema::Verbatim,
+    ),
     row(
         "malloc-stats",
         malloc_stats,
@@ -103,7 +117,9 @@ fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let shows_stored = is_direct && sees_stored_sizes(cx.hub, cx.session);
     match cx.data.find(&key) {
         Some(found) if shows_stored => cx.reply.integer(cx.data.db(&key).entry_bytes(found) as i64),
-        Some(found) => cx.reply.integer(cx.data.db(&key).plain_entry_bytes(found) as i64),
+        Some(found) => cx
+            .reply
+            .integer(cx.data.db(&key).plain_entry_bytes(found) as i64),
         None => cx.reply.null(),
     }
     Ok(())
@@ -124,7 +140,8 @@ struct MemoryTotals {
     backlog: u64,
     keys: u64,
     reusable: u64,
-    /// For each database: its number, the bytes of the index and queues, and the bytes of the expiry index.
+    /// For each database: its number, the bytes of the index and queues, and the bytes of the
+    /// expiry index.
     databases: Vec<(usize, u64, u64)>,
 }
 
@@ -161,7 +178,10 @@ impl MemoryTotals {
     }
 
     fn overhead(&self) -> u64 {
-        self.databases.iter().map(|(_, main, expiry)| main + expiry).sum()
+        self.databases
+            .iter()
+            .map(|(_, main, expiry)| main + expiry)
+            .sum()
     }
 }
 
@@ -174,7 +194,11 @@ enum StatValue {
 
 /// Returns 0 if the divisor is 0.
 fn ratio(above: u64, below: u64) -> StatValue {
-    StatValue::Ratio(if below == 0 { 0.0 } else { above as f64 / below as f64 })
+    StatValue::Ratio(if below == 0 {
+        0.0
+    } else {
+        above as f64 / below as f64
+    })
 }
 
 fn percent(part: u64, whole: u64) -> StatValue {
@@ -208,7 +232,10 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let tail = [
         ("overhead.total", StatValue::Bytes(overhead)),
         ("keys.count", StatValue::Bytes(sums.keys)),
-        ("keys.bytes-per-key", StatValue::Bytes(used.checked_div(sums.keys).unwrap_or(0))),
+        (
+            "keys.bytes-per-key",
+            StatValue::Bytes(used.checked_div(sums.keys).unwrap_or(0)),
+        ),
         ("dataset.bytes", StatValue::Bytes(dataset)),
         ("dataset.percentage", percent(dataset, used)),
         ("peak.percentage", percent(used, sums.peak)),
@@ -216,12 +243,27 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("allocator.allocated", StatValue::Bytes(jemalloc.allocated)),
         ("allocator.active", StatValue::Bytes(jemalloc.active)),
         ("allocator.resident", StatValue::Bytes(jemalloc.resident)),
-        ("allocator-fragmentation.ratio", ratio(jemalloc.active, jemalloc.allocated)),
-        ("allocator-fragmentation.bytes", difference(jemalloc.active, jemalloc.allocated)),
-        ("allocator-rss.ratio", ratio(jemalloc.resident, jemalloc.active)),
-        ("allocator-rss.bytes", difference(jemalloc.resident, jemalloc.active)),
+        (
+            "allocator-fragmentation.ratio",
+            ratio(jemalloc.active, jemalloc.allocated),
+        ),
+        (
+            "allocator-fragmentation.bytes",
+            difference(jemalloc.active, jemalloc.allocated),
+        ),
+        (
+            "allocator-rss.ratio",
+            ratio(jemalloc.resident, jemalloc.active),
+        ),
+        (
+            "allocator-rss.bytes",
+            difference(jemalloc.resident, jemalloc.active),
+        ),
         ("rss-overhead.ratio", ratio(resident, jemalloc.resident)),
-        ("rss-overhead.bytes", difference(resident, jemalloc.resident)),
+        (
+            "rss-overhead.bytes",
+            difference(resident, jemalloc.resident),
+        ),
         ("fragmentation", ratio(resident, accounted)),
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
@@ -232,8 +274,16 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     for (number, main, expiry) in &sums.databases {
         cx.reply.bulk_str(&format!("db.{number}"));
         cx.reply.map(2);
-        write(cx.reply, "overhead.hashtable.main", &StatValue::Bytes(*main));
-        write(cx.reply, "overhead.hashtable.expires", &StatValue::Bytes(*expiry));
+        write(
+            cx.reply,
+            "overhead.hashtable.main",
+            &StatValue::Bytes(*main),
+        );
+        write(
+            cx.reply,
+            "overhead.hashtable.expires",
+            &StatValue::Bytes(*expiry),
+        );
     }
     for (name, value) in &tail {
         write(cx.reply, name, value);
@@ -294,15 +344,20 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn malloc_stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     if !sees_stored_sizes(cx.hub, cx.session) {
-        return Err(Error::Fixed("NOPERM MEMORY MALLOC-STATS needs a user who may read all keys"));
+        return Err(Error::Fixed(
+            "NOPERM MEMORY MALLOC-STATS needs a user who may read all keys",
+        ));
     }
     cx.reply.verbatim("txt", allocator::report().as_bytes());
     Ok(())
 }
 
 fn purge(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    allocator::purge()
-        .map_err(|error| Error::err(format_args!("the allocator cannot return free pages: {error}")))?;
+    allocator::purge().map_err(|error| {
+        Error::err(format_args!(
+            "the allocator cannot return free pages: {error}"
+        ))
+    })?;
     cx.reply.ok();
     Ok(())
 }

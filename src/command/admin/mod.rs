@@ -3,7 +3,8 @@
 //! - [`connection`], [`client`]: authentication, connections and clients
 //! - [`tracking`]: client-side caching
 //! - [`config`]: parameters at run time
-//! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`], [`overview`]: statistics and diagnosis
+//! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`], [`overview`]: statistics and
+//!   diagnosis
 //! - [`introspect`]: COMMAND, and HELP for all containers
 //! - [`server`], [`flush`], [`shutdown`]: the server as a whole
 //! - [`persistence`]: snapshots, and replication with Redis

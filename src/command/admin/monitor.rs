@@ -45,8 +45,17 @@ pub(crate) fn feed(
     now_us: u64,
 ) {
     let client = &session.client;
-    let peer = if session.in_script || client.peer.is_empty() { "lua" } else { client.peer.as_str() };
-    let mut line = format!("+{}.{:06} [{} {peer}]", now_us / 1_000_000, now_us % 1_000_000, session.db);
+    let peer = if session.in_script || client.peer.is_empty() {
+        "lua"
+    } else {
+        client.peer.as_str()
+    };
+    let mut line = format!(
+        "+{}.{:06} [{} {peer}]",
+        now_us / 1_000_000,
+        now_us % 1_000_000,
+        session.db
+    );
     for (at, arg) in args.iter().enumerate() {
         line.push(' ');
         if is_secret(spec, args, at) {
@@ -56,7 +65,8 @@ pub(crate) fn feed(
         }
     }
     line.push_str("\r\n");
-    hub.clients.feed_monitors(&Bytes::from(line), limit, now_us / 1000);
+    hub.clients
+        .feed_monitors(&Bytes::from(line), limit, now_us / 1000);
 }
 
 /// Appends a quoted argument, with unprintable bytes escaped as in redis-cli.

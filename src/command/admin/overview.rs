@@ -1,4 +1,5 @@
-//! OVERVIEW: the state of this server or of its whole cluster, in JSON. It asks through [`larder_hub::overview`].
+//! OVERVIEW: the state of this server or of its whole cluster, in JSON. It asks through
+//! [`larder_hub::overview`].
 
 use crate::acl::check::denial;
 use crate::core::context::Cx;
@@ -29,7 +30,9 @@ pub const COMMANDS: &[Spec] = &[Spec::new(NAME, overview)
 
 /// The command for which a request of the page stands.
 pub fn command() -> &'static Command {
-    registry::table().find(NAME.as_bytes()).expect("the table has the rows of this file")
+    registry::table()
+        .find(NAME.as_bytes())
+        .expect("the table has the rows of this file")
 }
 
 /// Whether a user may see the names of keys, clients and users in the overview.

@@ -1,6 +1,7 @@
 //! Server commands: TIME, WAIT, WAITAOF, MODULE and LOLWUT.
 //!
-//! There is no append-only file, and there are no modules. The replies say so in the format that clients expect.
+//! There is no append-only file, and there are no modules. The replies say so in the format that
+//! clients expect.
 
 use crate::admin::introspect::help_row;
 use crate::cluster::fewest_replicas;
@@ -91,16 +92,22 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 fn time(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     // Time does not advance within a script.
-    let now_us = if cx.session.in_script { cx.now_ms * 1000 } else { cx.worker.clock.wall_us() };
+    let now_us = if cx.session.in_script {
+        cx.now_ms * 1000
+    } else {
+        cx.worker.clock.wall_us()
+    };
     cx.reply.array(2);
     cx.reply.bulk_integer((now_us / 1_000_000) as i64);
     cx.reply.bulk_integer((now_us % 1_000_000) as i64);
     Ok(())
 }
 
-/// Replies at once within a transaction or script, and if neither a node nor a Redis replicates this server.
+/// Replies at once within a transaction or script, and if neither a node nor a Redis replicates
+/// this server.
 ///
-/// Otherwise the connection repeats the command until enough replicas have the writes, or the timeout expires.
+/// Otherwise the connection repeats the command until enough replicas have the writes, or the
+/// timeout expires.
 fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut wanted = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
     let timeout_ms = parse_timeout_ms(&args[2])?;
@@ -112,8 +119,8 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let in_sync = fewest_replicas(&view).len();
     let session = &mut *cx.session;
     let copies = match &mut session.origin {
-        // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
-        // WAIT cannot block a pooled link forever.
+        // A gateway's client may have written over any link. The in-sync count caps the replicas
+        // wanted, so that WAIT cannot block a pooled link forever.
         Origin::Link(link) if !cx.data.keeps_locks => {
             if session.retrying_since_ms == 0 {
                 link.awaited_writes = None;
@@ -121,33 +128,47 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             }
             let writes = link.awaited_writes.get_or_insert_default();
             wanted = wanted.min(in_sync as i64);
-            writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
+            writes
+                .copies(&cx.hub.replication, &session.client)
+                .map(|copies| copies.min(in_sync))
         }
         _ => {
-            // Clients compare the reply with `connected_slaves`. Further copies, as during a migration, count only
-            // if the client wants them and slots should have that many.
+            // Clients compare the reply with `connected_slaves`. Further copies, as during a
+            // migration, count only if the client wants them and slots should have that many.
             let copies_max = in_sync.max(wanted.clamp(0, view.table.replicas.into()) as usize);
             let writes = session.replicated_writes.get_or_insert_default();
-            writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(copies_max))
+            writes
+                .copies(&cx.hub.replication, &session.client)
+                .map(|copies| copies.min(copies_max))
         }
     };
     // A Redis takes over no slots in a failover, so it must not stand in for a node.
-    let copies = copies.map(|copies| copies + redis_copies.filter(|_| copies >= in_sync).unwrap_or(0));
+    let copies =
+        copies.map(|copies| copies + redis_copies.filter(|_| copies >= in_sync).unwrap_or(0));
     reply_or_retry(cx, copies, wanted, timeout_ms)
 }
 
-/// 1 if a Redis that replicates this server has all writes before WAIT, else 0. `None` if the client sees no such replica.
+/// 1 if a Redis that replicates this server has all writes before WAIT, else 0. `None` if the
+/// client sees no such replica.
 fn redis_copies(cx: &mut Cx<'_>) -> Option<usize> {
     let feed = &cx.hub.persistence.replica_feed;
     if !feed.is_open() || cx.session.via_gateway() {
         return None;
     }
     let awaited = &mut cx.session.snapshots.get_or_insert_default().awaited_ticket;
-    Some(feed.is_confirmed(*awaited.get_or_insert_with(|| feed.new_ticket())).into())
+    Some(
+        feed.is_confirmed(*awaited.get_or_insert_with(|| feed.new_ticket()))
+            .into(),
+    )
 }
 
 /// Ends an attempt of WAIT. `copies` is `None` if waiting does not help.
-fn reply_or_retry(cx: &mut Cx<'_>, copies: Option<usize>, wanted: i64, timeout_ms: u64) -> Result<(), Error> {
+fn reply_or_retry(
+    cx: &mut Cx<'_>,
+    copies: Option<usize>,
+    wanted: i64,
+    timeout_ms: u64,
+) -> Result<(), Error> {
     let waited_ms = cx.session.note_retry(cx.worker.mono_ms());
     let has_expired = timeout_ms != 0 && waited_ms >= timeout_ms;
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
@@ -172,9 +193,13 @@ fn parse_timeout_ms(text: &[u8]) -> Result<u64, Error> {
 fn waitaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let local = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
     if !(0..=1).contains(&local) {
-        return Err(Error::Fixed("ERR value is out of range, value must between 0 and 1"));
+        return Err(Error::Fixed(
+            "ERR value is out of range, value must between 0 and 1",
+        ));
     }
-    parse_i64(&args[2]).filter(|&replicas| replicas >= 0).ok_or(Error::MustBePositive)?;
+    parse_i64(&args[2])
+        .filter(|&replicas| replicas >= 0)
+        .ok_or(Error::MustBePositive)?;
     parse_timeout_ms(&args[3])?;
     if local > 0 {
         return Err(Error::Fixed(

@@ -22,7 +22,11 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
     .summary("Shuts the server down after the clients have received their replies, or at once.")
     .history(&[("7.0.0", "Added the `NOW`, `FORCE` and `ABORT` options.")])
     .args(&[
-        Arg::one_of("save-selector", &[Arg::flag("nosave", "NOSAVE"), Arg::flag("save", "SAVE")]).optional(),
+        Arg::one_of(
+            "save-selector",
+            &[Arg::flag("nosave", "NOSAVE"), Arg::flag("save", "SAVE")],
+        )
+        .optional(),
         Arg::flag("now", "NOW").optional().since("7.0.0"),
         Arg::flag("force", "FORCE").optional().since("7.0.0"),
         Arg::flag("abort", "ABORT").optional().since("7.0.0"),
@@ -52,7 +56,13 @@ fn parse(args: Args<'_>) -> Result<ShutdownOptions, Error> {
         };
         *option = true;
     }
-    let ShutdownOptions { no_save, save, now, force, abort } = options;
+    let ShutdownOptions {
+        no_save,
+        save,
+        now,
+        force,
+        abort,
+    } = options;
     if (save && no_save) || (abort && (save || no_save || now || force)) {
         return Err(Error::Syntax);
     }
@@ -77,8 +87,15 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         ShutdownOptions { no_save: true, .. } => Ending::NoSave,
         _ => Ending::Configured,
     };
-    let how = if options.now { ShutdownMode::Immediate } else { ShutdownMode::Graceful };
-    cx.hub.shutdown_signal.request(how, format!("SHUTDOWN from client {}", cx.session.client.peer));
+    let how = if options.now {
+        ShutdownMode::Immediate
+    } else {
+        ShutdownMode::Graceful
+    };
+    cx.hub.shutdown_signal.request(
+        how,
+        format!("SHUTDOWN from client {}", cx.session.client.peer),
+    );
     // As in Redis, a closed connection signals success instead of a reply.
     cx.session.closing = Some(Closing::AfterReply);
     Ok(())
@@ -95,10 +112,17 @@ mod tests {
         let parsed = |words: &[&str]| parse(OwnedArgs::from_slices(words).as_args());
         assert_eq!(
             parsed(&["shutdown", "NoSave", "now"]),
-            Ok(ShutdownOptions { no_save: true, now: true, ..ShutdownOptions::default() })
+            Ok(ShutdownOptions {
+                no_save: true,
+                now: true,
+                ..ShutdownOptions::default()
+            })
         );
-        for wrong in [&["shutdown", "save", "nosave"][..], &["shutdown", "abort", "now"], &["shutdown", "x"]]
-        {
+        for wrong in [
+            &["shutdown", "save", "nosave"][..],
+            &["shutdown", "abort", "now"],
+            &["shutdown", "x"],
+        ] {
             assert_eq!(parsed(wrong), Err(Error::Syntax));
         }
     }

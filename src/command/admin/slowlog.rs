@@ -43,7 +43,11 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("len", len)
         .arity(2)
         .flags(ADMIN | LOADING | STALE)
-        .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
+        .tips(&[
+            "request_policy:all_nodes",
+            "response_policy:agg_sum",
+            "nondeterministic_output",
+        ])
         .group(CommandGroup::Server)
         .since("2.2.12")
         .follows_database()
@@ -80,7 +84,11 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(word) => match parse_i64(word) {
             Some(-1) => usize::MAX,
             Some(count) if count >= 0 => count as usize,
-            _ => return Err(Error::Fixed("ERR count should be greater than or equal to -1")),
+            _ => {
+                return Err(Error::Fixed(
+                    "ERR count should be greater than or equal to -1",
+                ));
+            }
         },
     };
     let entries = cx.hub.stats.slowlog.newest(count);
@@ -115,7 +123,12 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 #[inline]
 pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: u64) {
     // A negative time, which turns the log off, becomes one that no command reaches.
-    let slower_than_ns = cx.worker.config().slowlog_log_slower_than.cast_unsigned().saturating_mul(1000);
+    let slower_than_ns = cx
+        .worker
+        .config()
+        .slowlog_log_slower_than
+        .cast_unsigned()
+        .saturating_mul(1000);
     if took_ns < slower_than_ns || entry.spec.has(SKIP_SLOWLOG) {
         return;
     }
@@ -127,10 +140,17 @@ fn push(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, took_us: u64) {
     let spec = command.spec;
     let shown = args.iter().take(ARGS_MAX).enumerate();
     let mut kept: Vec<Vec<u8>> = shown
-        .map(|(at, arg)| if is_secret(spec, args, at) { REDACTED.into() } else { truncate_arg(arg) })
+        .map(|(at, arg)| {
+            if is_secret(spec, args, at) {
+                REDACTED.into()
+            } else {
+                truncate_arg(arg)
+            }
+        })
         .collect();
     if args.len() > ARGS_MAX {
-        kept[ARGS_MAX - 1] = format!("... ({} more arguments)", args.len() - ARGS_MAX + 1).into_bytes();
+        kept[ARGS_MAX - 1] =
+            format!("... ({} more arguments)", args.len() - ARGS_MAX + 1).into_bytes();
     }
     let client = &cx.session.client;
     let slow = SlowlogEntry {

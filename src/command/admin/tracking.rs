@@ -1,7 +1,7 @@
 //! Client-side caching: CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 //!
-//! `dispatch::invalidation` records the keys that clients read, and sends the invalidation messages. For clients of the
-//! gateway, `gateway::plan::caching` records those on other nodes.
+//! `dispatch::invalidation` records the keys that clients read, and sends the invalidation
+//! messages. For clients of the gateway, `gateway::plan::caching` records those on other nodes.
 
 use crate::admin::client::{SELF_FLAGS, parse_on_off};
 use crate::core::client_line::redirect_of;
@@ -33,7 +33,10 @@ pub(crate) const TRACKING: Spec = Spec::new("tracking", tracking)
     .args(&[
         Arg::one_of("status", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]),
         Arg::integer("client-id").token("REDIRECT").optional(),
-        Arg::string("prefix").token("PREFIX").optional().multiple_token(),
+        Arg::string("prefix")
+            .token("PREFIX")
+            .optional()
+            .multiple_token(),
         Arg::flag("bcast", "BCAST").optional(),
         Arg::flag("optin", "OPTIN").optional(),
         Arg::flag("optout", "OPTOUT").optional(),
@@ -51,7 +54,10 @@ pub(crate) const CACHING: Spec = Spec::new("caching", caching)
     .since("6.0.0")
     .complexity("O(1).")
     .summary("Sets whether the keys of the next command or transaction are tracked.")
-    .args(&[Arg::one_of("mode", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")])])
+    .args(&[Arg::one_of(
+        "mode",
+        &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")],
+    )])
     .reply(Schema::Ok)
     .finish();
 
@@ -75,7 +81,9 @@ pub(crate) const GETREDIR: Spec = Spec::new("getredir", get_redir)
     .group(CommandGroup::Connection)
     .since("6.0.0")
     .complexity("O(1).")
-    .summary("Returns the ID of the client that receives the invalidations, or -1 without tracking.")
+    .summary(
+        "Returns the ID of the client that receives the invalidations, or -1 without tracking.",
+    )
     .reply(Schema::Integer)
     .finish();
 
@@ -96,12 +104,17 @@ impl<'a> TrackingRequest<'a> {
             match (option.to_ascii_lowercase().as_slice(), args.get(at + 1)) {
                 (b"redirect", Some(id)) => {
                     if request.options.redirect != 0 {
-                        return Err(Error::err("A client can only redirect to a single other client"));
+                        return Err(Error::err(
+                            "A client can only redirect to a single other client",
+                        ));
                     }
                     let id = parse_i64(id).ok_or(Error::NotAnInteger)?;
-                    let known = u64::try_from(id).ok().filter(|&id| cx.hub.clients.get(id).is_some());
-                    request.options.redirect =
-                        known.ok_or(Error::Fixed("ERR The client ID you want redirect to does not exist"))?;
+                    let known = u64::try_from(id)
+                        .ok()
+                        .filter(|&id| cx.hub.clients.get(id).is_some());
+                    request.options.redirect = known.ok_or(Error::Fixed(
+                        "ERR The client ID you want redirect to does not exist",
+                    ))?;
                     at += 1;
                 }
                 (b"prefix", Some(prefix)) => {
@@ -129,12 +142,19 @@ impl<'a> TrackingRequest<'a> {
 
     /// Rejects options that conflict with each other, or with the current tracking mode.
     fn check(&self, cx: &Cx<'_>) -> Result<(), Error> {
-        let Self { options, optin, optout, prefixes } = self;
+        let Self {
+            options,
+            optin,
+            optout,
+            prefixes,
+        } = self;
         let client = &cx.session.client;
         let caching = &cx.session.caching;
         let is = |mode| client.has(flag::TRACKING) && caching.mode == mode;
         if !options.bcast && !prefixes.is_empty() {
-            return Err(Error::Fixed("ERR PREFIX option requires BCAST mode to be enabled"));
+            return Err(Error::Fixed(
+                "ERR PREFIX option requires BCAST mode to be enabled",
+            ));
         }
         if client.has(flag::TRACKING) && client.has(flag::TRACKING_BCAST) != options.bcast {
             return Err(Error::Fixed(
@@ -143,10 +163,14 @@ impl<'a> TrackingRequest<'a> {
             ));
         }
         if options.bcast && (*optin || *optout) {
-            return Err(Error::Fixed("ERR OPTIN and OPTOUT are not compatible with BCAST"));
+            return Err(Error::Fixed(
+                "ERR OPTIN and OPTOUT are not compatible with BCAST",
+            ));
         }
         if *optin && *optout {
-            return Err(Error::Fixed("ERR You can't specify both OPTIN mode and OPTOUT mode"));
+            return Err(Error::Fixed(
+                "ERR You can't specify both OPTIN mode and OPTOUT mode",
+            ));
         }
         if *optin && is(CachingMode::OptOut) || *optout && is(CachingMode::OptIn) {
             return Err(Error::Fixed(
@@ -170,13 +194,25 @@ fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> 
             String::from_utf8_lossy(other)
         )))
     };
-    // In sorted order, some neighbours overlap if any two prefixes do. The position of a known one is `None`.
-    let new = prefixes.iter().enumerate().map(|(at, prefix)| (*prefix, Some(at)));
-    let mut sorted: Vec<(&[u8], Option<usize>)> =
-        known.iter().map(|prefix| (&**prefix, None)).chain(new).collect();
+    // In sorted order, some neighbours overlap if any two prefixes do. The position of a known one
+    // is `None`.
+    let new = prefixes
+        .iter()
+        .enumerate()
+        .map(|(at, prefix)| (*prefix, Some(at)));
+    let mut sorted: Vec<(&[u8], Option<usize>)> = known
+        .iter()
+        .map(|prefix| (&**prefix, None))
+        .chain(new)
+        .collect();
     sorted.sort_unstable();
-    match sorted.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
-        Some(&[(other, None), (new, _)] | &[(new, _), (other, None)]) => refused(new, "an existing", other),
+    match sorted
+        .windows(2)
+        .find(|pair| pair[1].0.starts_with(pair[0].0))
+    {
+        Some(&[(other, None), (new, _)] | &[(new, _), (other, None)]) => {
+            refused(new, "an existing", other)
+        }
         Some(&[one, other]) if one.1 < other.1 => refused(one.0, "another provided", other.0),
         Some(&[other, one]) => refused(one.0, "another provided", other.0),
         _ => Ok(()),
@@ -209,7 +245,11 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
     let number = tracking.start(client, request.options);
     if request.options.bcast {
         let all: &[&[u8]] = &[b""];
-        let prefixes = if request.prefixes.is_empty() { all } else { &request.prefixes };
+        let prefixes = if request.prefixes.is_empty() {
+            all
+        } else {
+            &request.prefixes
+        };
         for prefix in prefixes {
             tracking.add_prefix(client, prefix);
         }
@@ -218,19 +258,32 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
         }
     }
     let has_override = cx.session.caching.has_override;
-    cx.session.caching =
-        CachingState { on: !request.options.bcast, mode: request.mode(), has_override, tracking_id: number };
+    cx.session.caching = CachingState {
+        on: !request.options.bcast,
+        mode: request.mode(),
+        has_override,
+        tracking_id: number,
+    };
     // A transaction has already locked all shards, as the spec requires.
-    cx.data.for_each_shard(|_, shard| shard.set_modified_keys_enabled(true));
+    cx.data
+        .for_each_shard(|_, shard| shard.set_modified_keys_enabled(true));
 }
 
-/// Tracks the keys of the next command or transaction for another client, which receives a gateway's invalidations. If
-/// that client is gone, the gateway invalidates all keys.
+/// Tracks the keys of the next command or transaction for another client, which receives a
+/// gateway's invalidations. If that client is gone, the gateway invalidates all keys.
 pub(crate) fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
-    if let Some(receiver) = hub.clients.get(id).filter(|client| client.has(flag::TRACKING)) {
+    if let Some(receiver) = hub
+        .clients
+        .get(id)
+        .filter(|client| client.has(flag::TRACKING))
+    {
         let tracking_id = receiver.tracking_id.load(Ordering::Relaxed);
-        session.caching =
-            CachingState { on: true, mode: CachingMode::OptIn, has_override: true, tracking_id };
+        session.caching = CachingState {
+            on: true,
+            mode: CachingMode::OptIn,
+            has_override: true,
+            tracking_id,
+        };
     }
 }
 
@@ -272,15 +325,25 @@ fn caching(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let client = &cx.session.client;
     let caching = cx.session.caching;
-    let mode = if client.has(flag::TRACKING) { caching.mode } else { CachingMode::All };
+    let mode = if client.has(flag::TRACKING) {
+        caching.mode
+    } else {
+        CachingMode::All
+    };
     let words = [
         ("on", client.has(flag::TRACKING)),
         ("off", !client.has(flag::TRACKING)),
         ("bcast", client.has(flag::TRACKING_BCAST)),
         ("optin", mode == CachingMode::OptIn),
-        ("caching-yes", mode == CachingMode::OptIn && caching.has_override),
+        (
+            "caching-yes",
+            mode == CachingMode::OptIn && caching.has_override,
+        ),
         ("optout", mode == CachingMode::OptOut),
-        ("caching-no", mode == CachingMode::OptOut && caching.has_override),
+        (
+            "caching-no",
+            mode == CachingMode::OptOut && caching.has_override,
+        ),
         ("noloop", client.has(flag::TRACKING_NOLOOP)),
         ("broken_redirect", client.has(flag::TRACKING_BROKEN)),
     ];

@@ -1,5 +1,5 @@
-//! Redis commands that Larder does not support: BGREWRITEAOF and MIGRATE. They return an error, which is better than
-//! a false success.
+//! Redis commands that Larder does not support: BGREWRITEAOF and MIGRATE. They return an error,
+//! which is better than a false success.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -27,7 +27,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE)
         .keys(&[
             KeySpec::at(3).flags(RW | ACCESS | DELETE),
-            KeySpec::keyword("KEYS", -2).find_range(-1, 1, 0).flags(RW | ACCESS | DELETE | INCOMPLETE),
+            KeySpec::keyword("KEYS", -2)
+                .find_range(-1, 1, 0)
+                .flags(RW | ACCESS | DELETE | INCOMPLETE),
         ])
         .key_finder(migrated_keys)
         .categories(category::DANGEROUS)
@@ -48,7 +50,10 @@ const SUMMARY: &str = "Not supported. Returns an error that gives the reason.";
 const MIGRATE_ARGS: &[Arg] = &[
     Arg::string("host"),
     Arg::integer("port"),
-    Arg::one_of("key-selector", &[Arg::key("key", 0), Arg::flag("empty-string", "\"\"")]),
+    Arg::one_of(
+        "key-selector",
+        &[Arg::key("key", 0), Arg::flag("empty-string", "\"\"")],
+    ),
     Arg::integer("destination-db"),
     Arg::integer("timeout"),
     Arg::flag("copy", "COPY").optional().since("3.0.0"),
@@ -57,17 +62,24 @@ const MIGRATE_ARGS: &[Arg] = &[
         "authentication",
         &[
             Arg::string("password").token("AUTH").since("4.0.7"),
-            Arg::block("username-password", &[Arg::string("username"), Arg::string("password")])
-                .token("AUTH2")
-                .since("6.0.0"),
+            Arg::block(
+                "username-password",
+                &[Arg::string("username"), Arg::string("password")],
+            )
+            .token("AUTH2")
+            .since("6.0.0"),
         ],
     )
     .optional(),
-    Arg::key("key", 1).token("KEYS").optional().multiple().since("3.0.6"),
+    Arg::key("key", 1)
+        .token("KEYS")
+        .optional()
+        .multiple()
+        .since("3.0.6"),
 ];
 
-/// Visits the key argument or, if that is empty, the keys after KEYS. As in Redis, a request with both has no
-/// keys.
+/// Visits the key argument or, if that is empty, the keys after KEYS. As in Redis, a request with
+/// both has no keys.
 fn migrated_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
     const FLAGS: KeyFlags = RW | ACCESS | DELETE;
     let mut at = 6;
@@ -95,5 +107,7 @@ fn no_append_only_file(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn no_migration(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    Err(Error::Fixed("ERR MIGRATE is not supported: copy keys with DUMP, PTTL and RESTORE"))
+    Err(Error::Fixed(
+        "ERR MIGRATE is not supported: copy keys with DUMP, PTTL and RESTORE",
+    ))
 }

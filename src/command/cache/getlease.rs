@@ -1,7 +1,9 @@
-//! GETLEASE and UNLEASE: a read that chooses the one client which loads a missing, stale or expiring value.
+//! GETLEASE and UNLEASE: a read that chooses the one client which loads a missing, stale or
+//! expiring value.
 //!
-//! The token of a fill lease is a random number. So a token of another node, of an earlier process or of an earlier fill lease is
-//! unknown without any agreement. [`fill`](super::fill) checks it for SET.
+//! The token of a fill lease is a random number. So a token of another node, of an earlier process
+//! or of an earlier fill lease is unknown without any agreement. [`fill`](super::fill) checks it
+//! for SET.
 
 use crate::cache::fill::{TOKEN_DIGITS, fill_lease_of_token, open_fill_lease};
 use crate::cache::refresh::is_refresh_time;
@@ -29,8 +31,9 @@ const FILL_LEASE_MS: u64 = 5_000;
 /// Largest value of LEASE and WAIT.
 const TIME_MAX_MS: u64 = 600_000;
 
-/// Rows of the command table. Both commands count as writes: only a primary has fill leases, and a user who cannot fill a key
-/// must not keep others from it. Replicas get nothing of them, so their replies do not wait.
+/// Rows of the command table. Both commands count as writes: only a primary has fill leases, and a
+/// user who cannot fill a key must not keep others from it. Replicas get nothing of them, so their
+/// replies do not wait.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("getlease", getlease)
         .arity(-2)
@@ -76,7 +79,10 @@ struct GetleaseOptions {
 impl GetleaseOptions {
     /// Parses the words after the key. The last value of a repeated option counts.
     fn parse(words: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { fill_lease_ms: FILL_LEASE_MS, wait_ms: 0 };
+        let mut options = Self {
+            fill_lease_ms: FILL_LEASE_MS,
+            wait_ms: 0,
+        };
         let mut words = words.iter();
         while let Some(word) = words.next() {
             let number = words.next().ok_or(Error::Syntax)?;
@@ -95,13 +101,17 @@ impl GetleaseOptions {
 fn parse_time_ms(option: &str, number: &[u8], least_ms: u64) -> Result<u64, Error> {
     let time_ms = parse_u64(number).filter(|time_ms| (least_ms..=TIME_MAX_MS).contains(time_ms));
     time_ms.ok_or_else(|| {
-        Error::err(format!("{option} must be between {least_ms} and {TIME_MAX_MS} milliseconds"))
+        Error::err(format!(
+            "{option} must be between {least_ms} and {TIME_MAX_MS} milliseconds"
+        ))
     })
 }
 
 /// Returns the position of the time after WAIT.
 fn wait_position(args: Args<'_>) -> Option<usize> {
-    (3..args.len()).step_by(2).rfind(|&at| args[at - 1].eq_ignore_ascii_case(b"wait"))
+    (3..args.len())
+        .step_by(2)
+        .rfind(|&at| args[at - 1].eq_ignore_ascii_case(b"wait"))
 }
 
 fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -123,12 +133,14 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .fill_lease(key.bytes)
         .filter(|fill_lease| fill_lease.is_open(now_ms))
         .copied();
-    // A reader under GUARD has not promised a fill, so its fill lease does not keep this caller from loading a missing value.
+    // A reader under GUARD has not promised a fill, so its fill lease does not keep this caller
+    // from loading a missing value.
     let promised = open.filter(|fill_lease| matches!(fill_lease.terms.grant, Grant::Token(_)));
     if let Some(fill_lease) = promised
         && waits_for_holder(cx, &key, &fill_lease, options.wait_ms)?
     {
-        // The miss counts when the client blocks. After a provisional reply, the gateway sends the request again.
+        // The miss counts when the client blocks. After a provisional reply, the gateway sends the
+        // request again.
         if cx.pending_wait.is_some() {
             cx.data.get(&key);
         }
@@ -151,7 +163,10 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     write_value(cx.reply, db, found);
     if wait::has_waited(cx) {
         // A waiter that gets the fill lease has not timed out: it is the only one to load.
-        cx.count_wait(rule, (found.is_none() && !gets_fill_lease).then_some(options.wait_ms));
+        cx.count_wait(
+            rule,
+            (found.is_none() && !gets_fill_lease).then_some(options.wait_ms),
+        );
     }
     if !gets_fill_lease {
         if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
@@ -161,15 +176,23 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let token = cx.worker.rng.next_u64();
-    open_fill_lease(cx, &key, Grant::Token(token), options.fill_lease_ms, WAIT_MAX_MS);
-    cx.reply.bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
+    open_fill_lease(
+        cx,
+        &key,
+        Grant::Token(token),
+        options.fill_lease_ms,
+        WAIT_MAX_MS,
+    );
+    cx.reply
+        .bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
     if let (Some(rule), Some(_)) = (rule, fresh) {
         rule.stats.early_refreshes.increment();
     }
     Ok(())
 }
 
-/// Makes a caller wait that would get neither a value nor a token. Returns whether that has ended the request.
+/// Makes a caller wait that would get neither a value nor a token. Returns whether that has ended
+/// the request.
 fn waits_for_holder(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
@@ -177,11 +200,17 @@ fn waits_for_holder(
     wait_ms: u64,
 ) -> Result<bool, Error> {
     let db = cx.data.db(key);
-    if wait_ms == 0 || db.peek_live(key, cx.now_ms).is_some() || db.peek_stale(key, cx.now_ms).is_some() {
+    if wait_ms == 0
+        || db.peek_live(key, cx.now_ms).is_some()
+        || db.peek_stale(key, cx.now_ms).is_some()
+    {
         return Ok(false);
     }
     // If the holder has died, a waiter takes over at the end of the fill lease.
-    let fill = FillWait { recheck_ms: fill_lease.terms.period.end_ms(), ends_at_input: false };
+    let fill = FillWait {
+        recheck_ms: fill_lease.terms.period.end_ms(),
+        ends_at_input: false,
+    };
     let outcome = wait::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
     if outcome == FillOutcome::Provisional {
         cx.reply.array(3);

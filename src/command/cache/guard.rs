@@ -1,12 +1,13 @@
 //! GUARD: stampede protection for clients that know only GET and SET. This file has the reads, and
 //! [`fill`](super::fill) the writes.
 //!
-//! Invariant: GUARD only delays a read, for a bounded time. The reply is that of a request which arrives at the end of
-//! the wait. Only the option REFRESH changes replies; see [`refresh`](super::refresh).
+//! Invariant: GUARD only delays a read, for a bounded time. The reply is that of a request which
+//! arrives at the end of the wait. Only the option REFRESH changes replies; see
+//! [`refresh`](super::refresh).
 //!
-//! A miss opens a fill lease, and later readers wait for its fill, for as long as the [shape](larder_hub::cache::key_shapes)
-//! of the key allows. Scripts, transactions and replicas never wait. A read counts as a hit or a miss when it arrives, and not
-//! again when it is repeated.
+//! A miss opens a fill lease, and later readers wait for its fill, for as long as the
+//! [shape](larder_hub::cache::key_shapes) of the key allows. Scripts, transactions and replicas
+//! never wait. A read counts as a hit or a miss when it arrives, and not again when it is repeated.
 
 use crate::cache::fill::{fill_lease_ms, open_fill_lease};
 use crate::cache::refresh::refreshes_early;
@@ -23,8 +24,8 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 use larder_store::observe::fill_leases::{Evidence, Grant, Period};
 
-/// Share of a rule's loads, in percent, by which the length of its fill leases is chosen. A key that is written long after a
-/// miss, such as a session, must not lengthen all fill leases.
+/// Share of a rule's loads, in percent, by which the length of its fill leases is chosen. A key
+/// that is written long after a miss, such as a session, must not lengthen all fill leases.
 const COVERED_LOADS_PERCENT: u64 = 90;
 
 /// The result of a read under GUARD.
@@ -35,10 +36,13 @@ pub(crate) enum GuardedRead {
     Waiting,
 }
 
-/// Whether a GET that finds its key needs more than the reply: it may be chosen for an early refresh, or end a wait.
+/// Whether a GET that finds its key needs more than the reply: it may be chosen for an early
+/// refresh, or end a wait.
 #[inline(always)]
 pub(crate) fn concerns_hits(cx: &Cx<'_>) -> bool {
-    cx.data.rules.is_some_and(|rules| rules.has_refresh() || wait::has_waited(cx))
+    cx.data
+        .rules
+        .is_some_and(|rules| rules.has_refresh() || wait::has_waited(cx))
 }
 
 /// Runs GET, if GUARD [concerns its hits](concerns_hits).
@@ -92,8 +96,9 @@ pub(crate) fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedR
 
 /// Runs MGET on a server with rules.
 ///
-/// A client that waits takes no fill leases, because others would wait for loads that have not begun. That holds only within a
-/// slot of a cluster, because the gateway sends one request for each.
+/// A client that waits takes no fill leases, because others would wait for loads that have not
+/// begun. That holds only within a slot of a cluster, because the gateway sends one request for
+/// each.
 ///
 /// # Errors
 /// As [`wait::wait_for_fill`].
@@ -122,7 +127,10 @@ pub(crate) fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
 }
 
 /// Makes a reader wait for those of its keys that other clients are loading.
-fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Result<FillOutcome, Error> {
+fn wait_for_keys<'k>(
+    cx: &mut Cx<'_>,
+    names: impl Iterator<Item = &'k [u8]>,
+) -> Result<FillOutcome, Error> {
     let mut awaited = Vec::new();
     let mut recheck_ms = u64::MAX;
     for name in names {
@@ -132,18 +140,27 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
             recheck_ms = recheck_ms.min(wait.end_ms());
         }
     }
-    // A client with requests on other nodes sends several at a time, so it may be sharing its connection.
+    // A client with requests on other nodes sends several at a time, so it may be sharing its
+    // connection.
     if awaited.is_empty() || cx.session.pending_remote_view() != 0 {
         return Ok(FillOutcome::Unawaited);
     }
-    let outcome =
-        wait::wait_for_fill(cx, &awaited, WAIT_MAX_MS, FillWait { recheck_ms, ends_at_input: true })?;
+    let outcome = wait::wait_for_fill(
+        cx,
+        &awaited,
+        WAIT_MAX_MS,
+        FillWait {
+            recheck_ms,
+            ends_at_input: true,
+        },
+    )?;
     if outcome != FillOutcome::Unawaited && !wait::has_waited(cx) {
         for name in awaited {
             let key = cx.data.key(name);
             if let Some(fill_lease) = cx.data.db(&key).fill_leases().get_mut(name) {
                 fill_lease.waiters += 1;
-                fill_lease.arrivals_ms += cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms);
+                fill_lease.arrivals_ms +=
+                    cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms);
             }
         }
     }
@@ -154,9 +171,15 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
 fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     cx.guarding_rule(key)?;
     let db = cx.data.read_db(key);
-    let terms =
-        db.observers().fill_lease(key.bytes).filter(|fill_lease| fill_lease.is_open(cx.now_ms))?.terms;
-    let wait = Period { length_ms: terms.wait_ms, ..terms.period };
+    let terms = db
+        .observers()
+        .fill_lease(key.bytes)
+        .filter(|fill_lease| fill_lease.is_open(cx.now_ms))?
+        .terms;
+    let wait = Period {
+        length_ms: terms.wait_ms,
+        ..terms.period
+    };
     let is_awaited = wait.lasts(cx.now_ms)
         && terms.holder != cx.session.connection_id()
         && db.peek_live(key, cx.now_ms).is_none();
@@ -182,13 +205,15 @@ fn finish_read(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) {
 /// Counts the wait for a key, and lets its shape learn from the first one that ends.
 #[cold]
 fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
-    // The client's next request has ended the wait. That is no sign of whether the fill would have come.
+    // The client's next request has ended the wait. That is no sign of whether the fill would have
+    // come.
     if wait_period(cx, key).is_some() {
         return;
     }
     let reader = cx.session.connection_id();
     let fill_lease = cx.data.db(key).fill_leases().get_mut(key.bytes);
-    // MGET also has keys for which it has not waited, and a gateway reads all of them once more at the end.
+    // MGET also has keys for which it has not waited, and a gateway reads all of them once more at
+    // the end.
     let fill_lease = fill_lease.filter(|fill_lease| {
         fill_lease.ended_waiters < fill_lease.waiters && fill_lease.terms.holder != reader
     });
@@ -197,12 +222,22 @@ fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
     let is_evidence = fill_lease.terms.grant == Grant::Miss
         && (is_filled || fill_lease.is_unfilled_miss())
         && std::mem::replace(&mut fill_lease.evidence, Evidence::Used) != Evidence::Used;
-    // A gateway does not tell when its client began to wait. With the mean of all waiters, the sum is right.
-    let ended_ms = cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms).min(fill_lease.terms.wait_ms);
+    // A gateway does not tell when its client began to wait. With the mean of all waiters, the sum
+    // is right.
+    let ended_ms = cx
+        .now_ms
+        .saturating_sub(fill_lease.terms.period.start_ms)
+        .min(fill_lease.terms.wait_ms);
     let waited_ms = ended_ms.saturating_sub(fill_lease.arrivals_ms / fill_lease.waiters);
     let timed_out_ms = (!is_filled).then_some(waited_ms);
     let user = fill_lease.terms.user;
-    cx.hub.key_shapes.record_wait(cx.key_at(key, user), EndedWait { timed_out_ms, is_evidence });
+    cx.hub.key_shapes.record_wait(
+        cx.key_at(key, user),
+        EndedWait {
+            timed_out_ms,
+            is_evidence,
+        },
+    );
     cx.count_wait(Some(rule), timed_out_ms);
     cx.worker.stats.saved_loads.add(is_filled.into());
 }
@@ -213,7 +248,8 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
     let now_ms = cx.now_ms;
     let reader = cx.session.connection_id();
     let mut unfilled_since_ms = None;
-    // Some frameworks read twice. After an early null they have found the value again, and have loaded nothing.
+    // Some frameworks read twice. After an early null they have found the value again, and have
+    // loaded nothing.
     let last = cx
         .data
         .db(key)
@@ -236,10 +272,13 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
     let wait_ms = if unfilled_since_ms.is_some() {
         0
     } else {
-        cx.hub.key_shapes.record_miss(cx.key_at(key, cx.session.user_id()))
+        cx.hub
+            .key_shapes
+            .record_miss(cx.key_at(key, cx.session.user_id()))
     };
     let cost_ms = cost_percentile_ms(&rule.stats.costs(), COVERED_LOADS_PERCENT).unwrap_or(0);
-    if let Some(fill_lease) = open_fill_lease(cx, key, Grant::Miss, fill_lease_ms(cost_ms), wait_ms) {
+    if let Some(fill_lease) = open_fill_lease(cx, key, Grant::Miss, fill_lease_ms(cost_ms), wait_ms)
+    {
         fill_lease.loading_since_ms = unfilled_since_ms.unwrap_or(now_ms);
     }
 }

@@ -1,6 +1,7 @@
 //! HOTKEYS: the keys with the most requests, from the samples of [`larder_hub::stats::usage`].
 //!
-//! The reply has the form of Valkey 9.2. Redis 8 has another one, and samples only after HOTKEYS START.
+//! The reply has the form of Valkey 9.2. Redis 8 has another one, and samples only after HOTKEYS
+//! START.
 
 use crate::acl::check::key_reader;
 use crate::admin::introspect::help_row;
@@ -25,13 +26,20 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("get", get)
         .arity(2)
         .flags(ADMIN | NOSCRIPT)
-        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .tips(&[
+            "nondeterministic_output",
+            "request_policy:special",
+            "response_policy:special",
+        ])
         .group(CommandGroup::Server)
         .since("8.6.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::HotKeys))
         .complexity("O(1).")
         .summary("Returns the keys with the most requests in the last seconds.")
-        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::OneOf(&[Schema::Bulk, Schema::Integer]))))
+        .reply(Schema::Array(&Schema::Map(
+            &Schema::Bulk,
+            &Schema::OneOf(&[Schema::Bulk, Schema::Integer]),
+        )))
         .finish(),
     Spec::new("reset", reset)
         .arity(2)
@@ -49,8 +57,16 @@ const SUBCOMMANDS: &[Spec] = &[
 
 fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let may_read = key_reader(cx.hub, cx.session);
-    let all = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
-    let shown: Vec<_> = all.iter().filter(|key| may_read(&key.name)).take(HOT_KEYS_MAX).collect();
+    let all = cx
+        .hub
+        .stats
+        .usage
+        .hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    let shown: Vec<_> = all
+        .iter()
+        .filter(|key| may_read(&key.name))
+        .take(HOT_KEYS_MAX)
+        .collect();
     cx.reply.array(shown.len());
     for key in shown {
         cx.reply.map(3);
@@ -66,7 +82,10 @@ fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.hub.stats.usage.reset_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    cx.hub
+        .stats
+        .usage
+        .reset_keys(cx.worker.clock.mono_ns() / 1_000_000);
     cx.reply.ok();
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The commands that Redis lacks, for the needs of a cache. `docs/reference/cache-commands.md` is their reference.
+//! The commands that Redis lacks, for the needs of a cache. `docs/reference/cache-commands.md` is
+//! their reference.
 //!
 //! - `getlease`: GETLEASE and UNLEASE, which choose the client that loads a key.
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.

@@ -37,12 +37,16 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::string("prefix"),
             DB,
             Arg::one_of("guard", YES_OR_NO).token("GUARD").optional(),
-            Arg::one_of("refresh", YES_OR_NO).token("REFRESH").optional(),
+            Arg::one_of("refresh", YES_OR_NO)
+                .token("REFRESH")
+                .optional(),
             Arg::integer("percent").token("JITTER").optional(),
             Arg::integer("seconds").token("TTL").optional(),
             Arg::integer("max-seconds").token("MAXTTL").optional(),
             Arg::one_of("evict", YES_OR_NO).token("EVICT").optional(),
-            Arg::one_of("compress", YES_OR_NO).token("COMPRESS").optional(),
+            Arg::one_of("compress", YES_OR_NO)
+                .token("COMPRESS")
+                .optional(),
         ])
         .reply(Schema::Ok)
         .finish(),
@@ -71,11 +75,17 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("stats", prefix_stats::stats)
         .arity(-2)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | STALE)
-        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .tips(&[
+            "nondeterministic_output",
+            "request_policy:all_shards",
+            "response_policy:special",
+        ])
         .group(CommandGroup::Server)
         .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
-        .summary("Returns the use of this node's keys, for each rule and for the most used prefixes.")
+        .summary(
+            "Returns the use of this node's keys, for each rule and for the most used prefixes.",
+        )
         .args(&[Arg::string("prefix").optional()])
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
@@ -94,13 +104,17 @@ const SUBCOMMANDS: &[Spec] = &[
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (scope, options) = parse(args)?;
-    if scope.db.is_some_and(|db| db as u64 >= cx.worker.config().databases) {
+    if scope
+        .db
+        .is_some_and(|db| db as u64 >= cx.worker.config().databases)
+    {
         return Err(Error::err("DB index is out of range"));
     }
     if rule_sources::change(cx, &scope, Some(options))?.is_some() {
-        cx.hub.record_action(&cx.session.client, Action::new(Cause::PrefixSet, 1), || {
-            [format!("{scope}{options}")]
-        });
+        cx.hub
+            .record_action(&cx.session.client, Action::new(Cause::PrefixSet, 1), || {
+                [format!("{scope}{options}")]
+            });
         cx.reply.ok();
     }
     Ok(())
@@ -111,14 +125,19 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     let (scope, _) = parse(args)?;
-    let Some(is_removed) = rule_sources::change(cx, &scope, None)? else { return Ok(()) };
+    let Some(is_removed) = rule_sources::change(cx, &scope, None)? else {
+        return Ok(());
+    };
     if !is_removed && cx.hub.rules.load().with_scope(&scope).is_some() {
         return Err(Error::err(format_args!(
             "the rule for {scope} comes from the configuration; remove it there, or override it with PREFIX SET"
         )));
     }
     if is_removed {
-        cx.hub.record_action(&cx.session.client, Action::new(Cause::PrefixDel, 1), || [scope.to_string()]);
+        cx.hub
+            .record_action(&cx.session.client, Action::new(Cause::PrefixDel, 1), || {
+                [scope.to_string()]
+            });
     }
     cx.reply.integer(is_removed.into());
     Ok(())
@@ -138,8 +157,15 @@ fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn write_rule(reply: &mut Reply, rule: &Rule) {
-    let RuleOptions { guard, refresh, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned, is_plain } =
-        rule.options;
+    let RuleOptions {
+        guard,
+        refresh,
+        jitter_percent,
+        ttl_seconds,
+        max_ttl_seconds,
+        is_pinned,
+        is_plain,
+    } = rule.options;
     let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
     reply.map(10);
     reply.bulk_str("prefix");
@@ -153,9 +179,11 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
     reply.bulk_str(yes_or_no(guard));
     reply.bulk_str("refresh");
     reply.bulk_str(yes_or_no(refresh));
-    for (name, number) in
-        [("jitter", jitter_percent.into()), ("ttl", ttl_seconds), ("maxttl", max_ttl_seconds)]
-    {
+    for (name, number) in [
+        ("jitter", jitter_percent.into()),
+        ("ttl", ttl_seconds),
+        ("maxttl", max_ttl_seconds),
+    ] {
         reply.bulk_str(name);
         reply.integer(number.into());
     }
@@ -164,5 +192,9 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
     reply.bulk_str("compress");
     reply.bulk_str(yes_or_no(!is_plain));
     reply.bulk_str("source");
-    reply.bulk_str(if rule.is_configured { "config" } else { "command" });
+    reply.bulk_str(if rule.is_configured {
+        "config"
+    } else {
+        "command"
+    });
 }

@@ -1,10 +1,11 @@
 //! PREFIX STATS and PREFIX RESETSTAT: the use of this node's keys, by rule and by sampled prefix.
 //!
-//! A rule has counters. The reads of other prefixes come from the sample of the requests. Keys and bytes of both come from
-//! a sample of the entries, which is taken for each reply. GUARD counts its waits for both.
+//! A rule has counters. The reads of other prefixes come from the sample of the requests. Keys and
+//! bytes of both come from a sample of the entries, which is taken for each reply. GUARD counts its
+//! waits for both.
 //!
-//! The stored size of a value shows how much it resembles other values. So a user who may not read all keys gets plain
-//! sizes and no ratio.
+//! The stored size of a value shows how much it resembles other values. So a user who may not read
+//! all keys gets plain sizes and no ratio.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 
-/// Rows for the most used prefixes without a rule, and for those with the most time lost in wait timeouts.
+/// Rows for the most used prefixes without a rule, and for those with the most time lost in wait
+/// timeouts.
 const SAMPLED_ROWS_MAX: usize = 32;
 const WAITING_ROWS_MAX: usize = 32;
 /// Largest keys in a row.
@@ -62,14 +64,26 @@ struct Report<'a> {
 
 impl Report<'_> {
     fn add(&mut self, scope: RuleScope, is_rule: bool, counts: RuleCounts) {
-        let places = if is_rule { &mut self.rule_rows } else { &mut self.sampled_rows };
+        let places = if is_rule {
+            &mut self.rule_rows
+        } else {
+            &mut self.sampled_rows
+        };
         places.insert(scope.clone(), self.rows.len());
-        self.rows.push(Row { scope, is_rule, counts, ..Row::default() });
+        self.rows.push(Row {
+            scope,
+            is_rule,
+            counts,
+            ..Row::default()
+        });
     }
 
     /// Adds the work of GUARD to the row of its prefix, which may be new.
     fn add_waits(&mut self, waits: PrefixWaits) {
-        let scope = RuleScope { prefix: waits.prefix[..].into(), db: Some(waits.db) };
+        let scope = RuleScope {
+            prefix: waits.prefix[..].into(),
+            db: Some(waits.db),
+        };
         if !self.sampled_rows.contains_key(&scope) {
             self.add(scope.clone(), false, RuleCounts::default());
         }
@@ -82,8 +96,14 @@ impl Report<'_> {
 
     /// Visits the row of a key's rule, and that of its prefix.
     fn for_rows_of(&mut self, db: usize, key: &[u8], mut visit: impl FnMut(&mut Row)) {
-        let of_rule = self.rules.find(db, key).and_then(|rule| self.rule_rows.get(&rule.scope));
-        let of_prefix = self.sampled_rows.get(&RuleScope { prefix: prefix_of(key)[..].into(), db: Some(db) });
+        let of_rule = self
+            .rules
+            .find(db, key)
+            .and_then(|rule| self.rule_rows.get(&rule.scope));
+        let of_prefix = self.sampled_rows.get(&RuleScope {
+            prefix: prefix_of(key)[..].into(),
+            db: Some(db),
+        });
         for &at in of_rule.into_iter().chain(of_prefix) {
             visit(&mut self.rows[at]);
         }
@@ -97,9 +117,17 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let wanted = args.get(2).unwrap_or_default();
     let may_read = key_reader(cx.hub, cx.session);
     let rules = cx.hub.rules.load();
-    let mut report =
-        Report { rules: &rules, rows: Vec::new(), rule_rows: BTreeMap::new(), sampled_rows: BTreeMap::new() };
-    for rule in rules.all().iter().filter(|rule| rule.scope.prefix.starts_with(wanted)) {
+    let mut report = Report {
+        rules: &rules,
+        rows: Vec::new(),
+        rule_rows: BTreeMap::new(),
+        sampled_rows: BTreeMap::new(),
+    };
+    for rule in rules
+        .all()
+        .iter()
+        .filter(|rule| rule.scope.prefix.starts_with(wanted))
+    {
         report.add(rule.scope.clone(), true, rule.stats.counts_since_reset());
     }
     let mut waiting = cx.hub.key_shapes.prefixes(cx.now_ms);
@@ -109,14 +137,28 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     waiting.truncate(WAITING_ROWS_MAX);
     let mut sampled = cx.hub.stats.usage.prefixes();
     sampled.retain(|used| {
-        let has_rule = rules.find(used.db, &used.name).is_some_and(|rule| *rule.scope.prefix == *used.name);
-        let has_waits = waiting.iter().any(|waits| waits.db == used.db && waits.prefix == used.name);
+        let has_rule = rules
+            .find(used.db, &used.name)
+            .is_some_and(|rule| *rule.scope.prefix == *used.name);
+        let has_waits = waiting
+            .iter()
+            .any(|waits| waits.db == used.db && waits.prefix == used.name);
         (!has_rule || has_waits) && is_shown(&used.name)
     });
     for used in sampled.into_iter().take(SAMPLED_ROWS_MAX) {
-        let counts =
-            RuleCounts { hits: used.details.hits, misses: used.details.misses, ..RuleCounts::default() };
-        report.add(RuleScope { prefix: used.name[..].into(), db: Some(used.db) }, false, counts);
+        let counts = RuleCounts {
+            hits: used.details.hits,
+            misses: used.details.misses,
+            ..RuleCounts::default()
+        };
+        report.add(
+            RuleScope {
+                prefix: used.name[..].into(),
+                db: Some(used.db),
+            },
+            false,
+            counts,
+        );
     }
     for mut waits in waiting {
         waits.stopped_shapes.retain(|shape| may_read(shape));
@@ -135,7 +177,11 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
     let keyspace = &cx.hub.keyspace;
     let shows_stored = crate::acl::check::sees_stored_sizes(cx.hub, cx.session);
     let has_all_keys = keyspace.sample_entries(&mut cx.worker.rng, |entry| {
-        let bytes = if shows_stored { entry.bytes } else { entry.plain_bytes };
+        let bytes = if shows_stored {
+            entry.bytes
+        } else {
+            entry.plain_bytes
+        };
         report.for_rows_of(entry.db, entry.key, |row| {
             row.keys += entry.weight;
             row.bytes += entry.weight * bytes;
@@ -149,14 +195,26 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
         });
     });
     // A sample misses most of the few very large keys, but those that are in use matter most.
-    let hot_keys = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    let hot_keys = cx
+        .hub
+        .stats
+        .usage
+        .hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
     for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
         let size = keyspace.with_key(hot.db, &hot.name, |db, key| {
-            let found = db.peek_live(key, cx.now_ms).filter(|_| cx.hub.cluster.router.serves(key.slot))?;
-            Some(if shows_stored { db.entry_bytes(found) } else { db.plain_entry_bytes(found) })
+            let found = db
+                .peek_live(key, cx.now_ms)
+                .filter(|_| cx.hub.cluster.router.serves(key.slot))?;
+            Some(if shows_stored {
+                db.entry_bytes(found)
+            } else {
+                db.plain_entry_bytes(found)
+            })
         });
         if let Some(bytes) = size.flatten() {
-            report.for_rows_of(hot.db, &hot.name, |row| row.offer_largest(&hot.name, bytes as u64));
+            report.for_rows_of(hot.db, &hot.name, |row| {
+                row.offer_largest(&hot.name, bytes as u64)
+            });
         }
     }
     has_all_keys
@@ -212,9 +270,16 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         reply.bulk(key);
         reply.integer(*bytes as i64);
     }
-    let reads: &[&str] = if row.is_rule { &[] } else { &["hits", "misses"] };
-    let sizes: &[&str] =
-        if has_all_keys { &[] } else { &["keys", "bytes", "compression_ratio", "largest_keys"] };
+    let reads: &[&str] = if row.is_rule {
+        &[]
+    } else {
+        &["hits", "misses"]
+    };
+    let sizes: &[&str] = if has_all_keys {
+        &[]
+    } else {
+        &["keys", "bytes", "compression_ratio", "largest_keys"]
+    };
     reply.bulk_str("estimated");
     reply.array(reads.len() + sizes.len());
     for name in reads.iter().chain(sizes) {

@@ -1,10 +1,11 @@
 //! PURGE: removes keys by prefix, pattern or cache tag, and replies when they are gone.
 //!
-//! The handler runs the first slice itself, which is enough for a small purge. Otherwise all workers continue
-//! ([`larder_hub::cache::purge`]), and the connection repeats the request until they are done.
+//! The handler runs the first slice itself, which is enough for a small purge. Otherwise all
+//! workers continue ([`larder_hub::cache::purge`]), and the connection repeats the request until
+//! they are done.
 //!
-//! In a cluster, a client's request does not reach the handler. The node sends it to the owners of all slots, as its
-//! gateway would, and each of them [covers](crate::core::cover) its share.
+//! In a cluster, a client's request does not reach the handler. The node sends it to the owners of
+//! all slots, as its gateway would, and each of them [covers](crate::core::cover) its share.
 
 use std::sync::Arc;
 
@@ -82,7 +83,9 @@ fn prefix(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn pattern(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    purge(cx, args, || Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into())))
+    purge(cx, args, || {
+        Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into()))
+    })
 }
 
 fn tags(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -127,7 +130,9 @@ fn start(
     let cover = Cover::begin(cx);
     let target = parse()?;
     if !cx.hub.purges.has_room(&target) {
-        return Err(Error::Custom(format!("TRYAGAIN {PURGES_MAX} purges are running; try again later")));
+        return Err(Error::Custom(format!(
+            "TRYAGAIN {PURGES_MAX} purges are running; try again later"
+        )));
     }
     let table_version = cover.as_ref().map(|cover| cover.table_version);
     let slots = match (cover, cx.slot) {
@@ -145,26 +150,46 @@ fn start(
     }))
 }
 
-/// Replies with the number of removed keys. It includes those of slots that are not covered, because no other node
-/// will find them.
+/// Replies with the number of removed keys. It includes those of slots that are not covered,
+/// because no other node will find them.
 fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), Error> {
-    let RunningPurge { purge, table_version, began_ms, .. } = running;
+    let RunningPurge {
+        purge,
+        table_version,
+        began_ms,
+        ..
+    } = running;
     cx.data.dirty += purge.removed();
-    // Another client may have removed a matching key, and a failover must not bring that back either.
+    // Another client may have removed a matching key, and a failover must not bring that back
+    // either.
     let purged = purge.purged_slots();
     cx.hub.replication.note_writes(|slot| purged.contains(slot));
     acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);
     if cx.hub.clients.blocked.any() {
-        cx.data.for_each_shard(|_, shard| shard.take_ready_keys(&mut cx.worker.ready_keys));
+        cx.data
+            .for_each_shard(|_, shard| shard.take_ready_keys(&mut cx.worker.ready_keys));
     }
     if let Some(table_version) = table_version {
-        Cover { slots: purged, table_version }.finish(cx);
-    } else if purge.has_skipped_slots() || cx.slot.is_some_and(|slot| !cx.hub.cluster.router.serves(slot)) {
+        Cover {
+            slots: purged,
+            table_version,
+        }
+        .finish(cx);
+    } else if purge.has_skipped_slots()
+        || cx
+            .slot
+            .is_some_and(|slot| !cx.hub.cluster.router.serves(slot))
+    {
         // The gateway repeats the purge, and no later request may overtake it.
         route::record_refusal(cx.session, cx.slot);
         return Err(Error::SlotNotServed);
     } else {
-        let removal = Removal { request: args, db: cx.session.db, keys: purge.removed(), began_ms };
+        let removal = Removal {
+            request: args,
+            db: cx.session.db,
+            keys: purge.removed(),
+            began_ms,
+        };
         cx.hub.record_removal(&cx.session.client, removal);
     }
     cx.reply.integer(purge.removed() as i64);

@@ -1,7 +1,9 @@
-//! The early refresh of a value whose load has a known cost: shortly before its TTL ends, one client reloads it.
+//! The early refresh of a value whose load has a known cost: shortly before its TTL ends, one
+//! client reloads it.
 //!
-//! GETLEASE gives that client a token. An ordinary read can only get null, which ends the key early for that client. So it
-//! happens only under the option REFRESH, with which the operator has declared the keys to be copies.
+//! GETLEASE gives that client a token. An ordinary read can only get null, which ends the key early
+//! for that client. So it happens only under the option REFRESH, with which the operator has
+//! declared the keys to be copies.
 
 use crate::cache::fill::{WINDOW_COSTS, fill_lease_ms, open_fill_lease};
 use crate::core::context::Cx;
@@ -27,9 +29,15 @@ pub(super) fn refreshes_early(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> b
 
 #[cold]
 fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
-    let Some(rule) = cx.guarding_rule(key).filter(|rule| rule.options.refresh) else { return false };
+    let Some(rule) = cx.guarding_rule(key).filter(|rule| rule.options.refresh) else {
+        return false;
+    };
     let db = cx.data.db(key);
-    if db.observers().fill_lease(key.bytes).is_some_and(|fill_lease| fill_lease.is_open(cx.now_ms)) {
+    if db
+        .observers()
+        .fill_lease(key.bytes)
+        .is_some_and(|fill_lease| fill_lease.is_open(cx.now_ms))
+    {
         return false;
     }
     let cost_ms = u64::from(db.attributes(found).cost_ms());
@@ -38,13 +46,20 @@ fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
     true
 }
 
-/// Returns whether an existing key counts as missing for EXISTS and SET NX, because a reader got null for it. Flask
-/// checks a null with EXISTS, and Django fills with NX.
+/// Returns whether an existing key counts as missing for EXISTS and SET NX, because a reader got
+/// null for it. Flask checks a null with EXISTS, and Django fills with NX.
 #[inline]
 pub(crate) fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
     cx.data.rules.is_some()
-        && cx.guarding_rule(key).is_some_and(|rule| rule.options.refresh)
-        && cx.data.db(key).observers().fill_lease(key.bytes).is_some_and(|fill_lease| {
-            fill_lease.terms.grant == Grant::EarlyRefresh && fill_lease.is_open(cx.now_ms)
-        })
+        && cx
+            .guarding_rule(key)
+            .is_some_and(|rule| rule.options.refresh)
+        && cx
+            .data
+            .db(key)
+            .observers()
+            .fill_lease(key.bytes)
+            .is_some_and(|fill_lease| {
+                fill_lease.terms.grant == Grant::EarlyRefresh && fill_lease.is_open(cx.now_ms)
+            })
 }

@@ -1,5 +1,5 @@
-//! Keeps the rules of PREFIX SET: in `dir`, so that they hold before the snapshot is loaded, and in a cluster as agreed
-//! settings.
+//! Keeps the rules of PREFIX SET: in `dir`, so that they hold before the snapshot is loaded, and in
+//! a cluster as agreed settings.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,18 +34,34 @@ pub fn path(config: &Config) -> Option<PathBuf> {
 /// # Errors
 /// The rules cannot be read or are invalid.
 pub fn load(hub: &Hub) -> anyhow::Result<()> {
-    let Some(path) = path(&hub.config.load()) else { return Ok(()) };
+    let Some(path) = path(&hub.config.load()) else {
+        return Ok(());
+    };
     let rules = read(&path).with_context(|| {
-        format!("cannot load {}; correct it, or remove it and repeat PREFIX SET", path.display())
+        format!(
+            "cannot load {}; correct it, or remove it and repeat PREFIX SET",
+            path.display()
+        )
     })?;
-    replace(hub, CommandRules { rules, agreed_version: None });
+    replace(
+        hub,
+        CommandRules {
+            rules,
+            agreed_version: None,
+        },
+    );
     Ok(())
 }
 
 fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
     match file::read(path, FILE_MAX_BYTES) {
         // A later step of the start reports a `dir` that is no directory.
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             Ok(RuleDefinitions::new())
         }
         bytes => Ok(definition::parse_lines(&String::from_utf8(bytes?)?)?),
@@ -57,7 +73,11 @@ fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
 /// # Errors
 /// Those of the system. The file is unchanged.
 pub fn save(path: &Path, rules: &RuleDefinitions) -> io::Result<()> {
-    file::replace(path, (definition::print_lines(rules) + "\n").as_bytes(), FILE_MODE)
+    file::replace(
+        path,
+        (definition::print_lines(rules) + "\n").as_bytes(),
+        FILE_MODE,
+    )
 }
 
 fn replace(hub: &Hub, new: CommandRules) {
@@ -67,8 +87,8 @@ fn replace(hub: &Hub, new: CommandRules) {
     });
 }
 
-/// Sets or removes a rule: in a cluster at all nodes, and otherwise also in `dir`. Returns whether there was a rule to
-/// set or remove, or `None` if the command must retry.
+/// Sets or removes a rule: in a cluster at all nodes, and otherwise also in `dir`. Returns whether
+/// there was a rule to set or remove, or `None` if the command must retry.
 ///
 /// # Errors
 /// There would be too many rules, the file cannot be written, or the cluster does not agree.
@@ -80,26 +100,38 @@ pub(super) fn change(
     let hub = cx.hub;
     if hub.cluster.is_enabled() {
         let plan = |_: &mut Cx<'_>| {
-            let is_change =
-                edit(&mut hub.rules.of_commands(|present| present.rules.clone()), scope, options)?;
+            let is_change = edit(
+                &mut hub.rules.of_commands(|present| present.rules.clone()),
+                scope,
+                options,
+            )?;
             let value = options.map(|options| Arc::from(options.to_string().as_bytes()));
-            Ok(Vec::from_iter(is_change.then(|| (scope.to_string(), value))))
+            Ok(Vec::from_iter(
+                is_change.then(|| (scope.to_string(), value)),
+            ))
         };
         return Ok(agreed::change(cx, RULES, plan)?.map(|entries| entries > 0));
     }
     hub.rules.change(|present| {
         let is_change = edit(&mut present.rules, scope, options)?;
         if is_change && let Some(path) = path(&hub.config.load()) {
-            save(&path, &present.rules)
-                .map_err(|error| Error::err(format_args!("cannot save {}: {error}", path.display())))?;
+            save(&path, &present.rules).map_err(|error| {
+                Error::err(format_args!("cannot save {}: {error}", path.display()))
+            })?;
         }
         Ok(Some(is_change))
     })
 }
 
 /// Returns false if the rule to remove is missing.
-fn edit(rules: &mut RuleDefinitions, scope: &RuleScope, options: Option<RuleOptions>) -> Result<bool, Error> {
-    let Some(options) = options else { return Ok(rules.remove(scope).is_some()) };
+fn edit(
+    rules: &mut RuleDefinitions,
+    scope: &RuleScope,
+    options: Option<RuleOptions>,
+) -> Result<bool, Error> {
+    let Some(options) = options else {
+        return Ok(rules.remove(scope).is_some());
+    };
     rules.insert(scope.clone(), options);
     if rules.len() > definition::RULES_MAX {
         return Err(Error::err(definition::RuleError::TooMany));
@@ -107,12 +139,18 @@ fn edit(rules: &mut RuleDefinitions, scope: &RuleScope, options: Option<RuleOpti
     Ok(true)
 }
 
-/// Replaces the rules of PREFIX SET by those of a slot table, unless they are the same version. A rule that this release
-/// does not understand costs only itself.
+/// Replaces the rules of PREFIX SET by those of a slot table, unless they are the same version. A
+/// rule that this release does not understand costs only itself.
 pub fn install_agreed(hub: &Hub, table: &SlotTable) {
     let agreed = table.settings_of(RULES);
-    let agreed_version = Some(TableVersion { generation: table.generation, version: agreed.version });
-    if hub.rules.of_commands(|present| present.agreed_version == agreed_version) {
+    let agreed_version = Some(TableVersion {
+        generation: table.generation,
+        version: agreed.version,
+    });
+    if hub
+        .rules
+        .of_commands(|present| present.agreed_version == agreed_version)
+    {
         return;
     }
     let mut rules = RuleDefinitions::new();
@@ -122,5 +160,11 @@ pub fn install_agreed(hub: &Hub, table: &SlotTable) {
             Err(why) => error!("this node ignores the cluster's rule for {scope}: {why}"),
         }
     }
-    replace(hub, CommandRules { rules, agreed_version });
+    replace(
+        hub,
+        CommandRules {
+            rules,
+            agreed_version,
+        },
+    );
 }

@@ -1,4 +1,5 @@
-//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::curve) of hit ratios.
+//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::curve) of
+//! hit ratios.
 
 use std::cell::Cell;
 
@@ -14,7 +15,8 @@ use larder_store::key::Key;
 /// Of a request with more arguments, only some keys are sampled, with a greater weight.
 const SAMPLED_ARGS_MAX: usize = 32;
 
-/// Records the keys of a sampled command that is about to run under its locks. Returns the recorder of its reads.
+/// Records the keys of a sampled command that is about to run under its locks. Returns the recorder
+/// of its reads.
 pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<ReadSample<'a>> {
     let now_ns = cx.worker.last_end_ns;
     let weight = cx.worker.sampler.restart(&mut cx.worker.rng, now_ns);
@@ -31,28 +33,52 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, flags| {
         number += 1;
-        let Some(bytes) = args.get(at).filter(|_| number.is_multiple_of(stride)) else { return };
+        let Some(bytes) = args.get(at).filter(|_| number.is_multiple_of(stride)) else {
+            return;
+        };
         let key = cx.data.key(bytes);
         // Clients fill a key with SET and its relatives, which overwrite a string.
         let is_fill = spec.group == CommandGroup::String && flags == OW | UPDATE;
         let is_repeated_fill = is_fill
             && exists(cx, &key)
-            && cx.data.db(&key).recent_misses.take_repeats(key.hashed.hash, weight, cx.now_ms);
-        let used = KeyUse { db: cx.data.db, key, weight, is_repeated_fill };
+            && cx
+                .data
+                .db(&key)
+                .recent_misses
+                .take_repeats(key.hashed.hash, weight, cx.now_ms);
+        let used = KeyUse {
+            db: cx.data.db,
+            key,
+            weight,
+            is_repeated_fill,
+        };
         hub.stats.usage.record(used, shard_map, now_ns / 1_000_000);
     });
-    Some(ReadSample { usage: &hub.stats.usage, shard_map, weight, stride, number: Cell::new(first) })
+    Some(ReadSample {
+        usage: &hub.stats.usage,
+        shard_map,
+        weight,
+        stride,
+        number: Cell::new(first),
+    })
 }
 
 fn exists(cx: &Cx<'_>, key: &Key<'_>) -> bool {
-    cx.data.existing_db(key).is_some_and(|db| db.peek_live(key, cx.now_ms).is_some())
+    cx.data
+        .existing_db(key)
+        .is_some_and(|db| db.peek_live(key, cx.now_ms).is_some())
 }
 
-/// Reports the sampled keys of a write that has succeeded to the simulations. The write still has its locks.
+/// Reports the sampled keys of a write that has succeeded to the simulations. The write still has
+/// its locks.
 #[inline]
 pub(crate) fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: &Args<'_>) {
     // Most writes have one key, whose hash is known.
-    if cx.data.only_hash().is_none_or(|hash| cx.hub.keyspace.curve.samples(hash)) {
+    if cx
+        .data
+        .only_hash()
+        .is_none_or(|hash| cx.hub.keyspace.curve.samples(hash))
+    {
         simulate_keys(cx, spec, *args);
     }
 }
@@ -62,17 +88,28 @@ fn simulate_keys(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
     let curve = &cx.hub.keyspace.curve;
     // The keys of a write that has succeeded are well-formed.
     let _ = keys::for_each_key(spec, args, |at, flags| {
-        let Some(bytes) = args.get(at).filter(|_| flags & RO == 0) else { return };
+        let Some(bytes) = args.get(at).filter(|_| flags & RO == 0) else {
+            return;
+        };
         let hash = cx.data.shard_map().hash(bytes);
         if !curve.samples(hash) {
             return;
         }
         let key = cx.data.key(bytes);
-        let sampled = SampledKey { db: cx.data.db, hash, now_ms: cx.now_ms };
-        match cx.data.existing_db(&key).and_then(|db| Some((db, db.peek_live(&key, cx.now_ms)?))) {
+        let sampled = SampledKey {
+            db: cx.data.db,
+            hash,
+            now_ms: cx.now_ms,
+        };
+        match cx
+            .data
+            .existing_db(&key)
+            .and_then(|db| Some((db, db.peek_live(&key, cx.now_ms)?)))
+        {
             Some((db, found)) => curve.write(sampled, db, found),
             None if flags & DELETE != 0 => curve.delete(sampled),
-            // A larger cache would have changed its entry, as for EXPIRE of an evicted key, and kept it.
+            // A larger cache would have changed its entry, as for EXPIRE of an evicted key, and
+            // kept it.
             None => {}
         }
     });

@@ -1,6 +1,6 @@
-//! Subcommands that change the cluster. DRAIN, UNDRAIN, RECOVER and SET-REPLICAS pass a request to the node's
-//! tasks, and reply when the cluster has agreed on it or it has failed. Subcommands that assign slots by hand return an
-//! error.
+//! Subcommands that change the cluster. DRAIN, UNDRAIN, RECOVER and SET-REPLICAS pass a request to
+//! the node's tasks, and reply when the cluster has agreed on it or it has failed. Subcommands that
+//! assign slots by hand return an error.
 
 use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
@@ -32,7 +32,9 @@ pub(super) fn drain(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             && let Some(obstacle) = cx.hub.forecast(Step::Drain(id))
         {
             let reason = obstacle.reason;
-            return Err(Error::err(format_args!("no drain: {reason}, or use CLUSTER DRAIN {id} FORCE")));
+            return Err(Error::err(format_args!(
+                "no drain: {reason}, or use CLUSTER DRAIN {id} FORCE"
+            )));
         }
         Ok(AdminRequest::Drain(node))
     })
@@ -45,7 +47,9 @@ pub(super) fn undrain(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         let node = other_node(cx, args.get(2))?;
         if node.is_none() && cx.hub.shutdown_signal.requested().is_some() {
-            return Err(Error::err("the server is shutting down; use SHUTDOWN ABORT"));
+            return Err(Error::err(
+                "the server is shutting down; use SHUTDOWN ABORT",
+            ));
         }
         Ok(AdminRequest::Undrain(node))
     })
@@ -63,7 +67,11 @@ fn other_node(cx: &Cx<'_>, text: Option<&[u8]>) -> Result<Option<NodeId>, Error>
 
 pub(super) fn recover(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     submit(cx, |cx| {
-        if args.len() > 3 || args.get(2).is_some_and(|word| !word.eq_ignore_ascii_case(b"force")) {
+        if args.len() > 3
+            || args
+                .get(2)
+                .is_some_and(|word| !word.eq_ignore_ascii_case(b"force"))
+        {
             return Err(Error::Syntax);
         }
         // A valid lease proves that a leader granted it moments ago.
@@ -74,11 +82,15 @@ pub(super) fn recover(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             return Ok(AdminRequest::Recover);
         }
         // No forecast can tell whether the other nodes are dead, so a recovery always needs FORCE.
-        let loss = cx.hub.forecast(Step::Recover).map(|obstacle| obstacle.reason);
+        let loss = cx
+            .hub
+            .forecast(Step::Recover)
+            .map(|obstacle| obstacle.reason);
         Err(Error::err(format_args!(
             "a recovery drops the nodes that this one cannot reach: {}. If those nodes still run elsewhere, there will \
              be two clusters; start them again if you can, or use CLUSTER RECOVER FORCE",
-            loss.as_deref().unwrap_or("each slot has a copy on a node that stays")
+            loss.as_deref()
+                .unwrap_or("each slot has a copy on a node that stays")
         )))
     })
 }
@@ -95,8 +107,8 @@ pub(super) fn set_replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error>
     })
 }
 
-/// Passes the request that `plan` returns to the node's tasks. The command is repeated until it has the outcome, but
-/// `plan` runs only once, because the request changes what it checks.
+/// Passes the request that `plan` returns to the node's tasks. The command is repeated until it has
+/// the outcome, but `plan` runs only once, because the request changes what it checks.
 pub(super) fn submit(
     cx: &mut Cx<'_>,
     plan: impl FnOnce(&Cx<'_>) -> Result<AdminRequest, Error>,
@@ -109,7 +121,12 @@ pub(super) fn submit(
         Some(proposal) => proposal,
         None => {
             let outcome = AdminOutcome(cx.hub.cluster.request(plan(cx)?).map_err(Error::err)?);
-            Box::new(Proposal { outcome, entries: 0, command: cx.command.id, is_audited: false })
+            Box::new(Proposal {
+                outcome,
+                entries: 0,
+                command: cx.command.id,
+                is_audited: false,
+            })
         }
     };
     match proposal.outcome.poll() {
@@ -134,8 +151,15 @@ pub(super) fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 pub(super) fn unsupported(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
     let command = cx.command.full_name.replace('|', " ").to_ascii_uppercase();
-    let reason = cx.command.spec.summary.trim_start_matches(UNSUPPORTED).trim_end_matches('.');
-    Err(Error::err(format_args!("{command} is not supported: {reason}")))
+    let reason = cx
+        .command
+        .spec
+        .summary
+        .trim_start_matches(UNSUPPORTED)
+        .trim_end_matches('.');
+    Err(Error::err(format_args!(
+        "{command} is not supported: {reason}"
+    )))
 }
 
 #[cfg(test)]
@@ -147,12 +171,18 @@ mod tests {
     #[test]
     fn every_unsupported_subcommand_gives_a_reason() {
         let is_unsupported = |spec: &&Spec| spec.reply == Some(Schema::Nothing);
-        let summaries: Vec<&str> =
-            SUBCOMMANDS.iter().filter(is_unsupported).map(|spec| spec.summary).collect();
+        let summaries: Vec<&str> = SUBCOMMANDS
+            .iter()
+            .filter(is_unsupported)
+            .map(|spec| spec.summary)
+            .collect();
         assert!(!summaries.is_empty());
         for summary in summaries {
             let reason = summary.strip_prefix(UNSUPPORTED).unwrap_or_default();
-            assert!(reason.starts_with("the cluster ") && reason.ends_with('.'), "{summary}");
+            assert!(
+                reason.starts_with("the cluster ") && reason.ends_with('.'),
+                "{summary}"
+            );
         }
     }
 }

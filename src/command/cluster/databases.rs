@@ -1,4 +1,5 @@
-//! CLUSTER DATABASES and MOVE-DATABASE: the places of the databases 1 to 15, which the slot map for clients leaves out.
+//! CLUSTER DATABASES and MOVE-DATABASE: the places of the databases 1 to 15, which the slot map for
+//! clients leaves out.
 
 use super::admin::submit;
 use super::keys::count_entries;
@@ -13,13 +14,18 @@ use larder_hub::cluster::AdminRequest;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
-/// Replies with a map for each database that has been used. `node` and `target` are IDs, which differ during a move, and
-/// are empty while there is none. Only the owner adds `keys` and `bytes`.
+/// Replies with a map for each database that has been used. `node` and `target` are IDs, which
+/// differ during a move, and are empty while there is none. Only the owner adds `keys` and `bytes`.
 pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
     let view = cx.hub.cluster.router.view();
     let table = &view.table;
-    let id_of = |index: u16| table.members.get(usize::from(index)).map(|member| member.id.to_string());
+    let id_of = |index: u16| {
+        table
+            .members
+            .get(usize::from(index))
+            .map(|member| member.id.to_string())
+    };
     cx.reply.array(table.database_ranges().len());
     for (slot, range) in table.used_databases().iter().zip(table.database_ranges()) {
         cx.reply.map(if view.is_local(slot) { 6 } else { 4 });
@@ -46,14 +52,17 @@ pub(super) fn move_to(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn plan_move(cx: &Cx<'_>, args: Args<'_>) -> Result<AdminRequest, Error> {
     let database = parse_i64(&args[2]).and_then(|database| usize::try_from(database).ok());
-    let slot = database
-        .and_then(Slot::of_database)
-        .ok_or(Error::Fixed("ERR the database must be an integer from 1 to 15"))?;
+    let slot = database.and_then(Slot::of_database).ok_or(Error::Fixed(
+        "ERR the database must be an integer from 1 to 15",
+    ))?;
     let view = cx.hub.cluster.router.view();
     let member = NodeId::parse(&args[3]).and_then(|id| view.table.member(id));
     let member = member.ok_or_else(|| unknown_node(&args[3]))?;
     if !member.accepts_slots() {
         return Err(Error::err(ChangeError::NoTarget));
     }
-    Ok(AdminRequest::MoveDatabase { slot, to: member.id })
+    Ok(AdminRequest::MoveDatabase {
+        slot,
+        to: member.id,
+    })
 }

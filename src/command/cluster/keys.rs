@@ -1,7 +1,7 @@
 //! CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS.
 //!
-//! They show only slots that this node owns. Keys of a slot that is arriving stay hidden until the slot
-//! table changes.
+//! They show only slots that this node owns. Keys of a slot that is arriving stay hidden until the
+//! slot table changes.
 
 use std::cmp::Reverse;
 use std::ops::RangeInclusive;
@@ -29,7 +29,11 @@ pub(super) fn count(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_lease(cx)?;
     let number = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let slot = slot_from_number(number).ok_or(Error::Fixed("ERR Invalid slot"))?;
-    let count = if is_served_here(cx, slot) { count_entries(cx, slot.number()..=slot.number()) } else { 0 };
+    let count = if is_served_here(cx, slot) {
+        count_entries(cx, slot.number()..=slot.number())
+    } else {
+        0
+    };
     cx.reply.integer(count as i64);
     Ok(())
 }
@@ -44,13 +48,22 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.array(0);
         return Ok(());
     }
-    let Cx { hub, data, reply, now_ms, .. } = cx;
+    let Cx {
+        hub,
+        data,
+        reply,
+        now_ms,
+        ..
+    } = cx;
     let shard_map = hub.keyspace.shard_map();
     let shard = shard_map.shard_of(slot);
     let local = shard_map.slot_in_shard(slot);
     let mark = reply.deferred_array();
     let mut found = 0;
-    let mut next = Some(ScanCursor { slot: local, position: ScanPosition::default() });
+    let mut next = Some(ScanCursor {
+        slot: local,
+        position: ScanPosition::default(),
+    });
     while let Some(step) = next.filter(|step| step.slot == local && found < wanted) {
         next = data.with_shard(shard, |shard| {
             let db = shard.existing_db_mut(0)?;
@@ -77,9 +90,13 @@ fn is_served_here(cx: &Cx<'_>, slot: Slot) -> bool {
     cx.hub.cluster.router.view().is_local(slot)
 }
 
-/// Counts the keys in these slots, regardless of their owner. Expired keys count until they are removed.
+/// Counts the keys in these slots, regardless of their owner. Expired keys count until they are
+/// removed.
 pub(super) fn count_entries(cx: &mut Cx<'_>, slots: RangeInclusive<u16>) -> u64 {
-    count_by_slot(cx, slots.filter_map(Slot::new)).iter().map(|(_, keys)| keys).sum()
+    count_by_slot(cx, slots.filter_map(Slot::new))
+        .iter()
+        .map(|(_, keys)| keys)
+        .sum()
 }
 
 /// Counts the keys per slot. Each shard is locked once.
@@ -90,10 +107,17 @@ fn count_by_slot(cx: &mut Cx<'_>, slots: impl Iterator<Item = Slot>) -> Vec<(Slo
         by_shard[shard_map.shard_of(slot)].push(slot);
     }
     let mut counts = Vec::new();
-    for (number, slots) in by_shard.iter().enumerate().filter(|(_, slots)| !slots.is_empty()) {
+    for (number, slots) in by_shard
+        .iter()
+        .enumerate()
+        .filter(|(_, slots)| !slots.is_empty())
+    {
         cx.data.with_shard(number, |shard| {
             let db = shard.existing_db_mut(0);
-            let keys_in = |slot| db.as_ref().map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)));
+            let keys_in = |slot| {
+                db.as_ref()
+                    .map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
+            };
             counts.extend(slots.iter().map(|&slot| (slot, keys_in(slot) as u64)));
         });
     }
@@ -116,13 +140,24 @@ enum SlotStatsOrder {
 
 pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_lease(cx)?;
-    let SlotStatsQuery { slots, limit, order } = parse_slot_stats(args)?;
+    let SlotStatsQuery {
+        slots,
+        limit,
+        order,
+    } = parse_slot_stats(args)?;
     let view = cx.hub.cluster.router.view();
-    let mut counts = count_by_slot(cx, slots.filter_map(Slot::new).filter(|slot| view.is_local(*slot)));
+    let mut counts = count_by_slot(
+        cx,
+        slots
+            .filter_map(Slot::new)
+            .filter(|slot| view.is_local(*slot)),
+    );
     match order {
         SlotStatsOrder::BySlot => counts.sort_unstable_by_key(|(slot, _)| *slot),
         SlotStatsOrder::FewestFirst => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
-        SlotStatsOrder::MostFirst => counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot)),
+        SlotStatsOrder::MostFirst => {
+            counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot))
+        }
     }
     counts.truncate(limit);
     cx.reply.array(counts.len());
@@ -139,7 +174,12 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
     if args.len() == 5 && args[2].eq_ignore_ascii_case(b"slotsrange") {
         const OUT: Error = Error::Fixed("ERR Invalid or out of range slot");
-        let slot = |at: usize| parse_i64(&args[at]).and_then(slot_from_number).map(Slot::number).ok_or(OUT);
+        let slot = |at: usize| {
+            parse_i64(&args[at])
+                .and_then(slot_from_number)
+                .map(Slot::number)
+                .ok_or(OUT)
+        };
         let start = slot(3)?;
         let end = slot(4)?;
         if start > end {
@@ -147,13 +187,19 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
                 "Start slot number {start} is greater than end slot number {end}"
             )));
         }
-        return Ok(SlotStatsQuery { slots: start..=end, limit: SLOT_COUNT, order: SlotStatsOrder::BySlot });
+        return Ok(SlotStatsQuery {
+            slots: start..=end,
+            limit: SLOT_COUNT,
+            order: SlotStatsOrder::BySlot,
+        });
     }
     if !args[2].eq_ignore_ascii_case(b"orderby") {
         return Err(Error::bad_subcommand("cluster", &args[1]));
     }
     if !args[3].eq_ignore_ascii_case(b"key-count") {
-        return Err(Error::Fixed("ERR Unrecognized sort metric for ORDERBY: only key-count is known."));
+        return Err(Error::Fixed(
+            "ERR Unrecognized sort metric for ORDERBY: only key-count is known.",
+        ));
     }
     let mut limit = None;
     let mut order = None;
@@ -166,7 +212,9 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
             _ => return Err(Error::Syntax),
         };
         if is_repeated {
-            return Err(Error::Fixed("ERR Multiple filters of the same type are disallowed."));
+            return Err(Error::Fixed(
+                "ERR Multiple filters of the same type are disallowed.",
+            ));
         }
     }
     Ok(SlotStatsQuery {
@@ -180,5 +228,7 @@ fn parse_limit(text: &[u8]) -> Result<usize, Error> {
     let limit = parse_i64(text).and_then(|limit| usize::try_from(limit).ok());
     limit
         .filter(|limit| (1..=SLOT_COUNT).contains(limit))
-        .ok_or(Error::Fixed("ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."))
+        .ok_or(Error::Fixed(
+            "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).",
+        ))
 }

@@ -1,10 +1,11 @@
 //! CLUSTER: the cluster's state for clients and operators.
 //!
-//! Larder assigns slots automatically, so subcommands that assign them by hand return an error that names the
-//! alternative.
+//! Larder assigns slots automatically, so subcommands that assign them by hand return an error that
+//! names the alternative.
 //!
-//! Without a lease, a node returns neither slots nor keys, which may be outdated; clients then ask another
-//! node. It still reports its identity and state. Outside a cluster, every subcommand returns an error.
+//! Without a lease, a node returns neither slots nor keys, which may be outdated; clients then ask
+//! another node. It still reports its identity and state. Outside a cluster, every subcommand
+//! returns an error.
 //!
 //! - `specs`: the rows of all subcommands
 //! - `topology`: SLOTS, SHARDS and NODES
@@ -43,20 +44,33 @@ pub const COMMANDS: &[Spec] = &[Spec::container("cluster", specs::SUBCOMMANDS)
 
 /// Returns an error unless this server belongs to a cluster.
 fn require_cluster(cx: &Cx<'_>) -> Result<(), Error> {
-    if cx.shows_cluster() { Ok(()) } else { Err(Error::ClusterDisabled) }
+    if cx.shows_cluster() {
+        Ok(())
+    } else {
+        Err(Error::ClusterDisabled)
+    }
 }
 
 /// Returns an error unless this node holds a valid lease, or has stopped and redirects its clients.
 fn require_lease(cx: &Cx<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
-    if is_leased(cx) || cx.hub.cluster.router.is_stopped() { Ok(()) } else { Err(Error::ClusterDown) }
+    if is_leased(cx) || cx.hub.cluster.router.is_stopped() {
+        Ok(())
+    } else {
+        Err(Error::ClusterDown)
+    }
 }
 
 fn is_leased(cx: &Cx<'_>) -> bool {
     cx.hub.cluster.router.is_leased(cx.worker.clock.boot_ns())
 }
 
-/// Returns this node's ID from the slot table, or from the node's tasks before the first table arrives.
+/// Returns this node's ID from the slot table, or from the node's tasks before the first table
+/// arrives.
 fn my_id(hub: &Hub, view: &RoutingView) -> NodeId {
-    if view.node_id == NodeId::default() { hub.cluster.status().node_id } else { view.node_id }
+    if view.node_id == NodeId::default() {
+        hub.cluster.status().node_id
+    } else {
+        view.node_id
+    }
 }

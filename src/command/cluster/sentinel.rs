@@ -1,5 +1,5 @@
-//! SENTINEL: the subcommands with which clients find a master, and monitors watch it. The master is a gateway, which `hub::cluster::sentinel`
-//! chooses.
+//! SENTINEL: the subcommands with which clients find a master, and monitors watch it. The master is
+//! a gateway, which `hub::cluster::sentinel` chooses.
 //!
 //! The command exists on the Sentinel port only. `acl::check` keeps other commands off that port.
 
@@ -129,33 +129,49 @@ const fn refused_row(name: &'static str, handler: Handler) -> Spec {
 }
 
 fn require_port(cx: &Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if cx.session.client.has(flag::SENTINEL_PORT) { Ok(()) } else { Err(Error::unknown_command(args)) }
+    if cx.session.client.has(flag::SENTINEL_PORT) {
+        Ok(())
+    } else {
+        Err(Error::unknown_command(args))
+    }
 }
 
 fn is_master_name(cx: &Cx<'_>, name: &[u8]) -> bool {
     name == cx.hub.config.load().sentinel_master_name.as_bytes()
 }
 
-/// Whether the master that this node has chosen last is the present one. Without a lease, its slot table may be outdated.
+/// Whether the master that this node has chosen last is the present one. Without a lease, its slot
+/// table may be outdated.
 pub(crate) fn knows_master(cx: &Cx<'_>) -> bool {
     is_leased(cx) || cx.hub.cluster.router.is_stopped()
 }
 
 /// The master, unless the request has another name for it.
 ///
-/// A node that does not know the master names none. Clients then ask the next node, which some would not do after an
-/// error.
+/// A node that does not know the master names none. Clients then ask the next node, which some
+/// would not do after an error.
 fn find_master(cx: &Cx<'_>, args: Args<'_>) -> Result<Option<Member>, Error> {
     require_port(cx, args)?;
     let is_meant = args.get(2).is_none_or(|name| is_master_name(cx, name));
-    Ok(cx.hub.sentinel.master().filter(|_| is_meant && knows_master(cx)))
+    Ok(cx
+        .hub
+        .sentinel
+        .master()
+        .filter(|_| is_meant && knows_master(cx)))
 }
 
 /// The other members that have a Sentinel port and are present.
 pub(crate) fn other_sentinels(cx: &Cx<'_>) -> Vec<Member> {
     let view = cx.hub.cluster.router.view();
-    let others = view.table.members.iter().filter(|member| member.id != view.node_id);
-    others.filter(|member| member.is_present() && member.client_address.sentinel_port != 0).cloned().collect()
+    let others = view
+        .table
+        .members
+        .iter()
+        .filter(|member| member.id != view.node_id);
+    others
+        .filter(|member| member.is_present() && member.client_address.sentinel_port != 0)
+        .cloned()
+        .collect()
 }
 
 /// Writes the reply to ROLE.
@@ -163,7 +179,8 @@ pub(crate) fn write_role(cx: &mut Cx<'_>) {
     cx.reply.array(2);
     cx.reply.bulk_str("sentinel");
     cx.reply.array(1);
-    cx.reply.bulk_str(&cx.hub.config.load().sentinel_master_name);
+    cx.reply
+        .bulk_str(&cx.hub.config.load().sentinel_master_name);
 }
 
 fn master_address(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -224,22 +241,31 @@ fn check_quorum(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let status = cx.hub.cluster.status();
     let is_reachable = |id: &NodeId| *id == status.node_id || status.reachable.contains(id);
-    let votes =
-        status.voters.iter().filter(|id| is_reachable(id) && !status.unable_to_vote.contains(id)).count();
-    let usable = other_sentinels(cx).iter().filter(|member| is_reachable(&member.id)).count() + 1;
+    let votes = status
+        .voters
+        .iter()
+        .filter(|id| is_reachable(id) && !status.unable_to_vote.contains(id))
+        .count();
+    let usable = other_sentinels(cx)
+        .iter()
+        .filter(|member| is_reachable(&member.id))
+        .count()
+        + 1;
     if !is_leased(cx) || votes * 2 <= status.voters.len() {
         return Err(Error::Custom(format!(
             "NOQUORUM {usable} usable Sentinels. This node does not reach a majority of its cluster; run larder cluster status"
         )));
     }
-    cx.reply
-        .simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
+    cx.reply.simple(&format!(
+        "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+    ));
     Ok(())
 }
 
 fn own_id(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_port(cx, args)?;
-    cx.reply.bulk_display(my_id(cx.hub, &cx.hub.cluster.router.view()));
+    cx.reply
+        .bulk_display(my_id(cx.hub, &cx.hub.cluster.router.view()));
     Ok(())
 }
 
@@ -247,9 +273,14 @@ fn is_master_down(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_port(cx, args)?;
     let port = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
     parse_i64(&args[4]).ok_or(Error::NotAnInteger)?;
-    let is_meant = cx.hub.sentinel.master().is_some_and(|Member { client_address, .. }| {
-        client_address.name_or_host().as_bytes() == &args[2] && i64::from(client_address.gateway_port) == port
-    });
+    let is_meant = cx
+        .hub
+        .sentinel
+        .master()
+        .is_some_and(|Member { client_address, .. }| {
+            client_address.name_or_host().as_bytes() == &args[2]
+                && i64::from(client_address.gateway_port) == port
+        });
     let is_down = is_meant && !knows_master(cx);
     cx.reply.array(3);
     cx.reply.integer(i64::from(is_down));
@@ -285,10 +316,22 @@ fn config(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !args[2].eq_ignore_ascii_case(b"get") {
         return Err(NOT_CONFIGURABLE);
     }
-    let patterns: Vec<&[u8]> = args.iter().skip(3).map(checked_pattern).collect::<Result<_, _>>()?;
+    let patterns: Vec<&[u8]> = args
+        .iter()
+        .skip(3)
+        .map(checked_pattern)
+        .collect::<Result<_, _>>()?;
     let view = cx.hub.cluster.router.view();
-    let address = view.table.member(view.node_id).map(|own| own.client_address.clone()).unwrap_or_default();
-    let has_hostname = if address.hostname.is_empty() { "no" } else { "yes" };
+    let address = view
+        .table
+        .member(view.node_id)
+        .map(|own| own.client_address.clone())
+        .unwrap_or_default();
+    let has_hostname = if address.hostname.is_empty() {
+        "no"
+    } else {
+        "yes"
+    };
     let port = address.sentinel_port.to_string();
     let mut fields = vec![
         ("resolve-hostnames", has_hostname),
@@ -296,7 +339,11 @@ fn config(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         ("announce-ip", address.name_or_host()),
         ("announce-port", port.as_str()),
     ];
-    fields.retain(|(name, _)| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes(), true)));
+    fields.retain(|(name, _)| {
+        patterns
+            .iter()
+            .any(|pattern| glob::matches(pattern, name.as_bytes(), true))
+    });
     write_fields(cx.reply, &fields);
     Ok(())
 }
@@ -322,9 +369,15 @@ fn write_master(cx: &mut Cx<'_>, master: &Member) {
         ("runid", &master.id.to_string()),
         ("flags", "master"),
         ("role-reported", "master"),
-        ("down-after-milliseconds", &cx.hub.config.load().cluster_node_timeout.to_string()),
+        (
+            "down-after-milliseconds",
+            &cx.hub.config.load().cluster_node_timeout.to_string(),
+        ),
         ("num-slaves", "0"),
-        ("num-other-sentinels", &other_sentinels(cx).len().to_string()),
+        (
+            "num-other-sentinels",
+            &other_sentinels(cx).len().to_string(),
+        ),
         // The answer of one node is enough, because the cluster has agreed on it.
         ("quorum", "1"),
     ];

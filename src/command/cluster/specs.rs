@@ -1,5 +1,5 @@
-//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER, SET-REPLICAS, DATABASES,
-//! MOVE-DATABASE and GETSLOTMIGRATIONS do not exist in Redis 7.
+//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER,
+//! SET-REPLICAS, DATABASES, MOVE-DATABASE and GETSLOTMIGRATIONS do not exist in Redis 7.
 
 use super::{databases, keys, state, topology};
 use crate::cluster::admin;
@@ -286,21 +286,33 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
 ];
 
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
-/// Start of the summaries of unsupported subcommands. The reason follows, and is also part of the error.
+/// Start of the summaries of unsupported subcommands. The reason follows, and is also part of the
+/// error.
 pub(crate) const UNSUPPORTED: &str = "Not supported: ";
 
 const BY_WEIGHT: &str = "Not supported: the cluster assigns slots by weight; see cluster-weight.";
-const BY_DRAIN: &str = "Not supported: the cluster assigns slots itself; use CLUSTER DRAIN to empty a node.";
+const BY_DRAIN: &str =
+    "Not supported: the cluster assigns slots itself; use CLUSTER DRAIN to empty a node.";
 
 /// Host, port, ID, further address information.
-const SLOT_NODE: Schema =
-    Schema::Tuple(&[Schema::Bulk, Schema::Integer, Schema::Bulk, Schema::Map(&Schema::Bulk, &Schema::Bulk)]);
+const SLOT_NODE: Schema = Schema::Tuple(&[
+    Schema::Bulk,
+    Schema::Integer,
+    Schema::Bulk,
+    Schema::Map(&Schema::Bulk, &Schema::Bulk),
+]);
 const NODE_LINES: Schema = Schema::Array(&Schema::Bulk);
 
 const NODE_ID: &[Arg] = &[Arg::string("node-id")];
-const RANGES: &[Arg] =
-    &[Arg::block("start-slot_end-slot", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()];
-const FAILOVER: &[Arg] = &[Arg::flag("force", "FORCE"), Arg::flag("takeover", "TAKEOVER")];
+const RANGES: &[Arg] = &[Arg::block(
+    "start-slot_end-slot",
+    &[Arg::integer("start-slot"), Arg::integer("end-slot")],
+)
+.multiple()];
+const FAILOVER: &[Arg] = &[
+    Arg::flag("force", "FORCE"),
+    Arg::flag("takeover", "TAKEOVER"),
+];
 const RESET: &[Arg] = &[Arg::flag("hard", "HARD"), Arg::flag("soft", "SOFT")];
 const SETSLOT: &[Arg] = &[
     Arg::string("importing").token("IMPORTING"),
@@ -308,14 +320,21 @@ const SETSLOT: &[Arg] = &[
     Arg::string("node").token("NODE"),
     Arg::flag("stable", "STABLE"),
 ];
-const SLOTS_RANGE: Arg =
-    Arg::block("slotsrange", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).token("SLOTSRANGE");
+const SLOTS_RANGE: Arg = Arg::block(
+    "slotsrange",
+    &[Arg::integer("start-slot"), Arg::integer("end-slot")],
+)
+.token("SLOTSRANGE");
 const SLOTS_ORDER: Arg = Arg::block(
     "orderby",
     &[
         Arg::string("metric"),
         Arg::integer("limit").token("LIMIT").optional(),
-        Arg::one_of("order", &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")]).optional(),
+        Arg::one_of(
+            "order",
+            &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
+        )
+        .optional(),
     ],
 )
 .token("ORDERBY");
@@ -344,12 +363,32 @@ const fn admin_spec(
     since: &'static str,
     summary: &'static str,
 ) -> SpecBuilder {
-    base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING, since, summary)
+    base_spec(
+        name,
+        handler,
+        arity,
+        ADMIN | STALE | NO_ASYNC_LOADING,
+        since,
+        summary,
+    )
 }
 
-/// A subcommand of Larder that changes the cluster. Scripts cannot call it, because an import replays those of its source.
-const fn own_spec(name: &'static str, handler: Handler, arity: i32, summary: &'static str) -> SpecBuilder {
-    base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING | NOSCRIPT, "1.0.0", summary)
+/// A subcommand of Larder that changes the cluster. Scripts cannot call it, because an import
+/// replays those of its source.
+const fn own_spec(
+    name: &'static str,
+    handler: Handler,
+    arity: i32,
+    summary: &'static str,
+) -> SpecBuilder {
+    base_spec(
+        name,
+        handler,
+        arity,
+        ADMIN | STALE | NO_ASYNC_LOADING | NOSCRIPT,
+        "1.0.0",
+        summary,
+    )
 }
 
 const fn node_spec(
@@ -372,5 +411,8 @@ const fn unsupported_spec(
     summary: &'static str,
     args: &'static [Arg],
 ) -> Spec {
-    admin_spec(name, admin::unsupported, arity, since, summary).args(args).reply(Schema::Nothing).finish()
+    admin_spec(name, admin::unsupported, arity, since, summary)
+        .args(args)
+        .reply(Schema::Nothing)
+        .finish()
 }

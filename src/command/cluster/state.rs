@@ -1,5 +1,5 @@
-//! CLUSTER INFO, MYID, LINKS, REPLICAS, GETSLOTMIGRATIONS and similar: the state of this node and its
-//! cluster. They also reply without a lease, so that an operator can see why it is missing.
+//! CLUSTER INFO, MYID, LINKS, REPLICAS, GETSLOTMIGRATIONS and similar: the state of this node and
+//! its cluster. They also reply without a lease, so that an operator can see why it is missing.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
@@ -53,50 +53,94 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     let unreachable = unreachable_members(cx.hub, table);
     let slots_of = |id: &NodeId| table.index_of(*id).map_or(0, |place| counts[place]);
     let pending: u32 = unreachable.iter().map(slots_of).sum();
-    let my_epoch = table.index_of(id_of(cx.hub, view)).map_or(0, |place| epoch_of(table, place));
+    let my_epoch = table
+        .index_of(id_of(cx.hub, view))
+        .map_or(0, |place| epoch_of(table, place));
     let counters = &cx.hub.cluster.counters;
     let serves = is_leased(cx) && is_fully_assigned(table);
     lines.field("cluster_state", if serves { "ok" } else { "fail" });
     lines.field("cluster_slots_assigned", assigned);
-    let failed: u32 =
-        table.members.iter().filter(|member| !member.is_present()).map(|member| slots_of(&member.id)).sum();
+    let failed: u32 = table
+        .members
+        .iter()
+        .filter(|member| !member.is_present())
+        .map(|member| slots_of(&member.id))
+        .sum();
     lines.field("cluster_slots_ok", assigned - pending - failed);
     lines.field("cluster_slots_pfail", pending);
     lines.field("cluster_slots_fail", failed);
     lines.field("cluster_known_nodes", table.members.len().max(1));
-    lines.field("cluster_size", counts.iter().filter(|count| **count > 0).count());
+    lines.field(
+        "cluster_size",
+        counts.iter().filter(|count| **count > 0).count(),
+    );
     lines.field("cluster_current_epoch", table.version);
     lines.field("cluster_my_epoch", my_epoch);
-    lines.field("cluster_stats_messages_sent", counters.gossip_sent_messages.load(Ordering::Relaxed));
-    lines.field("cluster_stats_messages_received", counters.gossip_received_messages.load(Ordering::Relaxed));
+    lines.field(
+        "cluster_stats_messages_sent",
+        counters.gossip_sent_messages.load(Ordering::Relaxed),
+    );
+    lines.field(
+        "cluster_stats_messages_received",
+        counters.gossip_received_messages.load(Ordering::Relaxed),
+    );
     lines.field("total_cluster_links_buffer_limit_exceeded", 0);
 }
 
-fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus, lines: &mut FieldLines) {
+fn write_larder_fields(
+    cx: &mut Cx<'_>,
+    view: &RoutingView,
+    status: &NodeStatus,
+    lines: &mut FieldLines,
+) {
     let table = &*view.table;
     let routes = &cx.hub.cluster.router;
     let name = sanitize_value(&cx.worker.config().cluster_name);
-    let left_ns = routes.lease_until_ns().saturating_sub(cx.worker.clock.boot_ns());
-    let cluster = if table.cluster.is_bootstrapped() { table.cluster } else { status.cluster_id };
+    let left_ns = routes
+        .lease_until_ns()
+        .saturating_sub(cx.worker.clock.boot_ns());
+    let cluster = if table.cluster.is_bootstrapped() {
+        table.cluster
+    } else {
+        status.cluster_id
+    };
     lines.field("cluster_name", name);
     lines.field("cluster_id", cluster);
     let (state, reason) = status.state(left_ns > 0);
     let loading = cx.hub.persistence.load_progress(cx.now_ms);
     lines.field("cluster_node_state", state.name());
-    lines.field("cluster_node_state_reason", sanitize_value(loading.as_deref().unwrap_or(reason)));
+    lines.field(
+        "cluster_node_state_reason",
+        sanitize_value(loading.as_deref().unwrap_or(reason)),
+    );
     lines.field("cluster_table_version", table.version);
     lines.field("cluster_generation", table.recoveries());
     lines.field("cluster_format_level", table.level);
-    lines.field("cluster_table_digest", format_args!("{:016x}", digest(view)));
-    lines.field("cluster_leader", status.leader.map_or_else(String::new, |id| id.to_string()));
+    lines.field(
+        "cluster_table_digest",
+        format_args!("{:016x}", digest(view)),
+    );
+    lines.field(
+        "cluster_leader",
+        status.leader.map_or_else(String::new, |id| id.to_string()),
+    );
     lines.field("cluster_term", status.term);
     let voters: Vec<String> = status.voters.iter().map(NodeId::to_string).collect();
     lines.field("cluster_voters", voters.join(","));
-    lines.field("cluster_members_alive", reachable_member_count(table, status));
+    lines.field(
+        "cluster_members_alive",
+        reachable_member_count(table, status),
+    );
     lines.field("cluster_lease_ms", left_ns / 1_000_000);
-    lines.field("cluster_slots_owned", owned_slot_count(table, id_of(cx.hub, view)));
+    lines.field(
+        "cluster_slots_owned",
+        owned_slot_count(table, id_of(cx.hub, view)),
+    );
     lines.field("cluster_slots_served", routes.served().hash_part().len());
-    lines.field("cluster_placement_pending", u8::from(table.unplaced_since.is_some()));
+    lines.field(
+        "cluster_placement_pending",
+        u8::from(table.unplaced_since.is_some()),
+    );
     lines.field("cluster_slots_misplaced", table.misplaced_slots().len());
     lines.field("cluster_replicas", table.replicas);
     let slots = SlotCounts::of(table, id_of(cx.hub, view));
@@ -105,9 +149,17 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_slots_under_replicated", table.under_replicated());
     lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
     let situation = status.situation(table);
-    lines.field("cluster_drain_free_bytes", situation.drain_free_bytes(status.node_id));
+    lines.field(
+        "cluster_drain_free_bytes",
+        situation.drain_free_bytes(status.node_id),
+    );
     let unfinished = situation.forecast(Step::Proceed(None));
-    lines.field("cluster_unfinished_work", unfinished.map(|obstacle| obstacle.reason).unwrap_or_default());
+    lines.field(
+        "cluster_unfinished_work",
+        unfinished
+            .map(|obstacle| obstacle.reason)
+            .unwrap_or_default(),
+    );
     lines.field(
         "cluster_rebalance_eta_ms",
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),
@@ -119,19 +171,33 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     }
     let held = cx.hub.cluster.pause_times();
     lines.field("cluster_stats_migration_pauses", held.count());
-    lines.field("cluster_stats_migration_pauses_p99_us", held.quantile_us(0.99).round());
-    lines.field("cluster_stats_migration_pauses_max_us", held.quantile_us(1.0).round());
+    lines.field(
+        "cluster_stats_migration_pauses_p99_us",
+        held.quantile_us(0.99).round(),
+    );
+    lines.field(
+        "cluster_stats_migration_pauses_max_us",
+        held.quantile_us(1.0).round(),
+    );
 }
 
-/// Counts the members that this node can reach, itself included. Nodes outside the slot table, which have not
-/// joined yet or have left, do not count.
+/// Counts the members that this node can reach, itself included. Nodes outside the slot table,
+/// which have not joined yet or have left, do not count.
 pub fn reachable_member_count(table: &SlotTable, status: &NodeStatus) -> usize {
-    let reachable = status.peers.iter().filter(|peer| peer.alive).map(|peer| peer.id);
-    reachable.chain([status.node_id]).filter(|id| table.member(*id).is_some_and(Member::is_present)).count()
+    let reachable = status
+        .peers
+        .iter()
+        .filter(|peer| peer.alive)
+        .map(|peer| peer.id);
+    reachable
+        .chain([status.node_id])
+        .filter(|id| table.member(*id).is_some_and(Member::is_present))
+        .count()
 }
 
-/// Estimates the time until all slots are at their place, from the rate since the rebalance started. `None` until
-/// some slots have moved. The single slot that a new node gets first does not count.
+/// Estimates the time until all slots are at their place, from the rate since the rebalance
+/// started. `None` until some slots have moved. The single slot that a new node gets first does not
+/// count.
 fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
     let remaining = view.table.misplaced_slots().len() as u64;
     if remaining == 0 {
@@ -145,7 +211,9 @@ fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
 
 /// Counts the hash slots that a member owns.
 pub fn owned_slot_count(table: &SlotTable, id: NodeId) -> u32 {
-    table.index_of(id).map_or(0, |place| table.slot_counts()[place])
+    table
+        .index_of(id)
+        .map_or(0, |place| table.slot_counts()[place])
 }
 
 /// Replaces line ends and colons, which would start another field.
@@ -174,8 +242,8 @@ pub(super) fn links(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 fn parse_member(cx: &Cx<'_>, args: Args<'_>) -> Result<NodeId, Error> {
     require_cluster(cx)?;
     let view = cx.hub.cluster.router.view();
-    let id =
-        NodeId::parse(&args[2]).filter(|id| *id == id_of(cx.hub, &view) || view.table.member(*id).is_some());
+    let id = NodeId::parse(&args[2])
+        .filter(|id| *id == id_of(cx.hub, &view) || view.table.member(*id).is_some());
     id.ok_or_else(|| unknown_node(&args[2]))
 }
 
@@ -212,7 +280,11 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
     let view = cx.hub.cluster.router.view();
     let me = id_of(cx.hub, &view);
-    let started_ms = cx.hub.cluster.rebalance_start().map_or(cx.now_ms, |(_, since_ms)| since_ms);
+    let started_ms = cx
+        .hub
+        .cluster
+        .rebalance_start()
+        .map_or(cx.now_ms, |(_, since_ms)| since_ms);
     let mut own = view.table.migrations();
     own.retain(|migration| migration.source == me || migration.target == me);
     // CLUSTER DATABASES shows the others.
@@ -233,13 +305,33 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         let keys = count(&arrived);
         let keys_total = count(&slots);
         cx.reply.map(10);
-        write_text_field(cx, "name", format_args!("{}:{ranges}", migration.target.short()));
-        write_text_field(cx, "operation", if migration.source == me { "EXPORT" } else { "IMPORT" });
+        write_text_field(
+            cx,
+            "name",
+            format_args!("{}:{ranges}", migration.target.short()),
+        );
+        write_text_field(
+            cx,
+            "operation",
+            if migration.source == me {
+                "EXPORT"
+            } else {
+                "IMPORT"
+            },
+        );
         write_text_field(cx, "slot_ranges", ranges);
         write_text_field(cx, "source_node", migration.source);
         write_text_field(cx, "target_node", migration.target);
         write_integer_field(cx, "create_time", started_ms / 1000);
-        write_text_field(cx, "state", if arrived == slots { "waiting" } else { "in_progress" });
+        write_text_field(
+            cx,
+            "state",
+            if arrived == slots {
+                "waiting"
+            } else {
+                "in_progress"
+            },
+        );
         write_integer_field(cx, "elapsed_ms", cx.now_ms.saturating_sub(started_ms));
         write_integer_field(cx, "keys", keys);
         write_integer_field(cx, "keys_total", keys_total);

@@ -1,11 +1,11 @@
 //! CLUSTER SLOTS, SHARDS and NODES: the slot map for clients.
 //!
-//! Replies are cached per slot table, protocol and client network, so all nodes send equal bytes for the same
-//! table. NODES differs in `myself`. SHARDS and NODES also flag unreachable nodes; such replies are not
-//! cached.
+//! Replies are cached per slot table, protocol and client network, so all nodes send equal bytes
+//! for the same table. NODES differs in `myself`. SHARDS and NODES also flag unreachable nodes;
+//! such replies are not cached.
 //!
-//! - Each node is the master of its slots. SLOTS also lists the replicas in sync, if `cluster-announce-replicas`
-//!   is set.
+//! - Each node is the master of its slots. SLOTS also lists the replicas in sync, if
+//!   `cluster-announce-replicas` is set.
 //! - An absent member stays listed as failed, as in Redis, also with the slots that wait for it.
 //! - Slots are in ascending order, and adjacent ranges with the same owner are merged.
 //! - The slots of the databases 1 to 15 are left out.
@@ -29,8 +29,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 
-/// Indexes of cached replies in a view. The first three kinds have a second entry for RESP3. Clients on the
-/// external network have entries of their own, at an offset of [`EXTERNAL`].
+/// Indexes of cached replies in a view. The first three kinds have a second entry for RESP3.
+/// Clients on the external network have entries of their own, at an offset of [`EXTERNAL`].
 const SLOTS: usize = 0;
 const SLOTS_WITH_REPLICAS: usize = 2;
 const SHARDS: usize = 4;
@@ -52,15 +52,22 @@ pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let proto = cx.reply.proto();
     let network = cx.session.network;
     let has_replicas = cx.worker.config().cluster_announce_replicas && !is_glide(cx);
-    let kind = if has_replicas { SLOTS_WITH_REPLICAS } else { SLOTS };
-    let cached = view.cached_replies[cache_index(kind, proto, network)]
-        .get_or_init(|| encode_reply(proto, |reply| write_slots(reply, &view.table, network, has_replicas)));
+    let kind = if has_replicas {
+        SLOTS_WITH_REPLICAS
+    } else {
+        SLOTS
+    };
+    let cached = view.cached_replies[cache_index(kind, proto, network)].get_or_init(|| {
+        encode_reply(proto, |reply| {
+            write_slots(reply, &view.table, network, has_replicas)
+        })
+    });
     cx.reply.raw_shared(cached.clone());
     Ok(())
 }
 
-/// Whether the client is Valkey GLIDE, which gives each address one role. If a primary is also listed as a replica, GLIDE
-/// leaves it out of FLUSHALL, DBSIZE and SCAN, without an error.
+/// Whether the client is Valkey GLIDE, which gives each address one role. If a primary is also
+/// listed as a replica, GLIDE leaves it out of FLUSHALL, DBSIZE and SCAN, without an error.
 fn is_glide(cx: &Cx<'_>) -> bool {
     cx.session.client.labels().library.starts_with("Glide")
 }
@@ -76,8 +83,11 @@ pub(super) fn shards(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         write_shards(cx.reply, &view.table, network, &unreachable);
         return Ok(());
     }
-    let cached = view.cached_replies[cache_index(SHARDS, proto, network)]
-        .get_or_init(|| encode_reply(proto, |reply| write_shards(reply, &view.table, network, &[])));
+    let cached = view.cached_replies[cache_index(SHARDS, proto, network)].get_or_init(|| {
+        encode_reply(proto, |reply| {
+            write_shards(reply, &view.table, network, &[])
+        })
+    });
     cx.reply.raw_shared(cached.clone());
     Ok(())
 }
@@ -100,15 +110,20 @@ pub(super) fn nodes(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     }
     if unreachable.is_empty() {
         let at = cache_index(NODES, Proto::Resp2, network);
-        let text = view.cached_replies[at].get_or_init(|| node_lines(&view.table, network, me, &[]).into());
+        let text = view.cached_replies[at]
+            .get_or_init(|| node_lines(&view.table, network, me, &[]).into());
         cx.reply.verbatim("txt", text);
     } else {
-        cx.reply.verbatim("txt", node_lines(&view.table, network, me, &unreachable).as_bytes());
+        cx.reply.verbatim(
+            "txt",
+            node_lines(&view.table, network, me, &unreachable).as_bytes(),
+        );
     }
     Ok(())
 }
 
-/// Returns the table's digest, which is equal on nodes with the same table. It is computed once per table.
+/// Returns the table's digest, which is equal on nodes with the same table. It is computed once per
+/// table.
 pub(super) fn digest(view: &RoutingView) -> u64 {
     let cached = view.cached_replies[DIGEST]
         .get_or_init(|| Bytes::copy_from_slice(&view.table.digest().to_le_bytes()));
@@ -142,11 +157,20 @@ pub(super) fn is_fully_assigned(table: &SlotTable) -> bool {
 }
 
 fn require_fully_assigned(table: &SlotTable) -> Result<(), Error> {
-    if is_fully_assigned(table) { Ok(()) } else { Err(Error::ClusterDown) }
+    if is_fully_assigned(table) {
+        Ok(())
+    } else {
+        Err(Error::ClusterDown)
+    }
 }
 
 fn cache_index(kind: usize, proto: Proto, network: ClientNetwork) -> usize {
-    kind + usize::from(proto == Proto::Resp3) + if network == ClientNetwork::External { EXTERNAL } else { 0 }
+    kind + usize::from(proto == Proto::Resp3)
+        + if network == ClientNetwork::External {
+            EXTERNAL
+        } else {
+            0
+        }
 }
 
 /// Encodes what `write` writes.
@@ -166,12 +190,14 @@ fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Returns the slot ranges in ascending order, each with its owner and, if wanted, its replicas in sync. Adjacent
-/// ranges of the same nodes are merged.
+/// Returns the slot ranges in ascending order, each with its owner and, if wanted, its replicas in
+/// sync. Adjacent ranges of the same nodes are merged.
 fn owned_ranges(table: &SlotTable, has_replicas: bool) -> Vec<(u16, u16, Vec<&Member>)> {
     let mut ranges: Vec<(u16, u16, Vec<&Member>)> = Vec::new();
     for run in table.hash_ranges() {
-        let Some(owner) = table.members.get(run.owner as usize) else { continue };
+        let Some(owner) = table.members.get(run.owner as usize) else {
+            continue;
+        };
         let mut nodes = vec![owner];
         if has_replicas {
             nodes.extend(table.in_sync(run.start));
@@ -213,7 +239,12 @@ fn write_node(reply: &mut Reply, node: &Member, network: ClientNetwork) {
     }
 }
 
-fn write_shards(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, unreachable: &[NodeId]) {
+fn write_shards(
+    reply: &mut Reply,
+    table: &SlotTable,
+    network: ClientNetwork,
+    unreachable: &[NodeId],
+) {
     reply.array(table.members.len());
     for member in &table.members {
         let ranges = table.merged_ranges(member.id);
@@ -246,23 +277,27 @@ fn write_shards(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, un
         reply.bulk_str("replication-offset");
         reply.integer(0);
         reply.bulk_str("health");
-        reply.bulk_str(if unreachable.contains(&member.id) || !member.is_present() {
-            "fail"
-        } else {
-            "online"
-        });
+        reply.bulk_str(
+            if unreachable.contains(&member.id) || !member.is_present() {
+                "fail"
+            } else {
+                "online"
+            },
+        );
     }
 }
 
 /// Returns the client addresses of the replicas that INFO and ROLE list: host and port.
 ///
-/// These are the in-sync replicas of the slot that has the fewest. Clients pass their number to WAIT, and a write reaches
-/// only the replicas of its own slot.
+/// These are the in-sync replicas of the slot that has the fewest. Clients pass their number to
+/// WAIT, and a write reaches only the replicas of its own slot.
 pub fn own_replicas(cx: &Cx<'_>) -> Vec<(String, u16)> {
     let view = cx.hub.cluster.router.view();
     let replicas = fewest_replicas(&view).into_iter();
     let addresses = replicas.map(|replica| replica.client_address.endpoint_for(cx.session.network));
-    addresses.map(|(host, port)| (host.to_owned(), port)).collect()
+    addresses
+        .map(|(host, port)| (host.to_owned(), port))
+        .collect()
 }
 
 /// Returns the in-sync replicas of the slot of this node that has the fewest.
@@ -270,12 +305,16 @@ pub fn fewest_replicas(view: &RoutingView) -> Vec<&Member> {
     let table = &view.table;
     let starts = table.owned_ranges(view.node_id).map(|range| range.start);
     let slot = starts.min_by_key(|&start| table.in_sync(start).count());
-    slot.into_iter().flat_map(|slot| table.in_sync(slot)).collect()
+    slot.into_iter()
+        .flat_map(|slot| table.in_sync(slot))
+        .collect()
 }
 
 /// Returns the members that are replicas in sync of some slots of a node, in the table's order.
 fn replicas_of(table: &SlotTable, primary: NodeId) -> Vec<&Member> {
-    let in_sync = table.owned_ranges(primary).flat_map(|run| table.in_sync(run.start));
+    let in_sync = table
+        .owned_ranges(primary)
+        .flat_map(|run| table.in_sync(run.start));
     let ids: BTreeSet<NodeId> = in_sync.map(|member| member.id).collect();
     ids.into_iter().filter_map(|id| table.member(id)).collect()
 }
@@ -286,8 +325,14 @@ pub(super) fn replica_lines(cx: &Cx<'_>, view: &RoutingView, primary: NodeId) ->
     let me = my_id(cx.hub, view);
     let unreachable = unreachable_members(cx.hub, table);
     let line = |replica: &Member| {
-        let role =
-            format!("slave{} {primary}", if unreachable.contains(&replica.id) { ",fail?" } else { "" });
+        let role = format!(
+            "slave{} {primary}",
+            if unreachable.contains(&replica.id) {
+                ",fail?"
+            } else {
+                ""
+            }
+        );
         node_line(table, replica, cx.session.network, me, &role, &unreachable)
     };
     replicas_of(table, primary).into_iter().map(line).collect()
@@ -302,7 +347,12 @@ fn node_line(
     role: &str,
     unreachable: &[NodeId],
 ) -> String {
-    let Member { id, client_address: client, peer_address: peer, .. } = member;
+    let Member {
+        id,
+        client_address: client,
+        peer_address: peer,
+        ..
+    } = member;
     let myself = if *id == me { "myself," } else { "" };
     let link = if *id != me && (unreachable.contains(id) || !member.is_present()) {
         "disconnected"
@@ -310,13 +360,25 @@ fn node_line(
         "connected"
     };
     let (host, port) = client.endpoint_for(network);
-    let hostname = client.hostname_for(network).map_or(String::new(), |name| format!(",{name}"));
-    let epoch = table.index_of(*id).map_or(0, |place| epoch_of(table, place));
-    format!("{id} {host}:{port}@{}{hostname} {myself}{role} 0 0 {epoch} {link}", peer.port())
+    let hostname = client
+        .hostname_for(network)
+        .map_or(String::new(), |name| format!(",{name}"));
+    let epoch = table
+        .index_of(*id)
+        .map_or(0, |place| epoch_of(table, place));
+    format!(
+        "{id} {host}:{port}@{}{hostname} {myself}{role} 0 0 {epoch} {link}",
+        peer.port()
+    )
 }
 
 /// Formats a line per member, in the table's order.
-fn node_lines(table: &SlotTable, network: ClientNetwork, me: NodeId, unreachable: &[NodeId]) -> String {
+fn node_lines(
+    table: &SlotTable,
+    network: ClientNetwork,
+    me: NodeId,
+    unreachable: &[NodeId],
+) -> String {
     let mut text = String::new();
     for member in &table.members {
         let role = match member.absence {
@@ -327,15 +389,19 @@ fn node_lines(table: &SlotTable, network: ClientNetwork, me: NodeId, unreachable
         text.push_str(&node_line(table, member, network, me, role, unreachable));
         for (start, end) in table.merged_ranges(member.id) {
             // Writing to a string cannot fail.
-            let _ = if start == end { write!(text, " {start}") } else { write!(text, " {start}-{end}") };
+            let _ = if start == end {
+                write!(text, " {start}")
+            } else {
+                write!(text, " {start}-{end}")
+            };
         }
         text.push('\n');
     }
     text
 }
 
-/// Formats the line of a node that is not a member yet. Its host is empty: clients keep the address that they
-/// connected to.
+/// Formats the line of a node that is not a member yet. Its host is empty: clients keep the address
+/// that they connected to.
 fn unregistered_node_line(cx: &mut Cx<'_>, me: NodeId) -> String {
     let config = cx.worker.config();
     let bus = match config.cluster_port {

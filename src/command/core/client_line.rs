@@ -8,9 +8,13 @@ use larder_hub::clients::{Client, NO_COMMAND, flag};
 /// Estimated memory of a connection without its buffers: task, registry entry and socket.
 const CONNECTION_BYTES: usize = 2048;
 
-/// A client's line of CLIENT LIST, with its running command if that is known. Values contain neither spaces nor `=`,
-/// because tools split at both.
-pub(crate) fn client_line(client: &Client, running: Option<&registry::Command>, now_ms: u64) -> String {
+/// A client's line of CLIENT LIST, with its running command if that is known. Values contain
+/// neither spaces nor `=`, because tools split at both.
+pub(crate) fn client_line(
+    client: &Client,
+    running: Option<&registry::Command>,
+    now_ms: u64,
+) -> String {
     let read = |value: &std::sync::atomic::AtomicUsize| value.load(Ordering::Relaxed);
     let labels = client.labels();
     let idle_s = client.idle_ms(now_ms) / 1000;
@@ -27,7 +31,10 @@ pub(crate) fn client_line(client: &Client, running: Option<&registry::Command>, 
     let command = match (running, last) {
         (Some(command), _) => command.full_name.as_str(),
         (_, NO_COMMAND) => "NULL",
-        (_, id) => registry::table().all().get(id as usize).map_or("NULL", |entry| entry.full_name.as_str()),
+        (_, id) => registry::table()
+            .all()
+            .get(id as usize)
+            .map_or("NULL", |entry| entry.full_name.as_str()),
     };
     let events = if unsent > 0 { "rw" } else { "r" };
     format!(
@@ -74,12 +81,24 @@ fn flag_letters(flags: u32) -> String {
         (flag::NO_EVICT, 'e'),
         (flag::NO_TOUCH, 'T'),
     ];
-    let letters: String =
-        LETTERS.iter().filter(|(bit, _)| flags & bit != 0).map(|&(_, letter)| letter).collect();
-    if letters.is_empty() { "N".to_owned() } else { letters }
+    let letters: String = LETTERS
+        .iter()
+        .filter(|(bit, _)| flags & bit != 0)
+        .map(|&(_, letter)| letter)
+        .collect();
+    if letters.is_empty() {
+        "N".to_owned()
+    } else {
+        letters
+    }
 }
 
-/// Returns the ID of the client that receives a client's invalidations: 0 for itself, -1 without tracking.
+/// Returns the ID of the client that receives a client's invalidations: 0 for itself, -1 without
+/// tracking.
 pub(crate) fn redirect_of(client: &Client) -> i64 {
-    if client.has(flag::TRACKING) { client.tracking_redirect.load(Ordering::Relaxed) as i64 } else { -1 }
+    if client.has(flag::TRACKING) {
+        client.tracking_redirect.load(Ordering::Relaxed) as i64
+    } else {
+        -1
+    }
 }

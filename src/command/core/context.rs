@@ -33,8 +33,8 @@ use larder_store::key::Key;
 use larder_store::observe::invalidation::ModifiedKeys;
 use larder_store::shard_set::ShardSet;
 
-/// Longest time that clients wait for a thread because of another client's command. A lower `busy-reply-threshold`
-/// comes first.
+/// Longest time that clients wait for a thread because of another client's command. A lower
+/// `busy-reply-threshold` comes first.
 const CLIENT_HOLD_MAX_MS: u64 = 5000;
 
 /// State of one worker thread, borrowed by every command that runs on it.
@@ -45,8 +45,8 @@ pub struct WorkerLocal {
     pub lookahead: Lookahead,
 }
 
-/// Hands the clients that wait for this thread to others. If another thread then continues with the worker's
-/// counters, it returns new ones for this thread.
+/// Hands the clients that wait for this thread to others. If another thread then continues with the
+/// worker's counters, it returns new ones for this thread.
 pub type ClientRelease = dyn Fn() -> Option<Arc<WorkerStats>>;
 
 /// The memory that the running request has added to the store.
@@ -62,7 +62,8 @@ impl Growth {
     /// The best known value.
     #[inline]
     pub fn bytes(self) -> usize {
-        self.measured_bytes.map_or(self.estimated_bytes, |bytes| bytes.max(0) as usize)
+        self.measured_bytes
+            .map_or(self.estimated_bytes, |bytes| bytes.max(0) as usize)
     }
 }
 
@@ -83,7 +84,8 @@ pub struct WorkerState {
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
-    /// Whether commands must check the restrictions of `hub::persistence` and the replicas, as of the start of the batch.
+    /// Whether commands must check the restrictions of `hub::persistence` and the replicas, as of
+    /// the start of the batch.
     pub is_restricted: bool,
     /// Version of the users at the start of the batch.
     pub users_version: u64,
@@ -113,7 +115,8 @@ pub struct WorkerState {
     pub invalidations: PendingInvalidations,
     /// Reused buffer for collecting changed keys; empty between uses.
     pub modified_keys_buffer: ModifiedKeys,
-    /// The sorted hashes of the keys that the running write must leave alone, because a later one has overtaken it.
+    /// The sorted hashes of the keys that the running write must leave alone, because a later one
+    /// has overtaken it.
     pub(crate) overtaken_keys: Vec<u64>,
     /// Keys that the running request has filled too late. They are evicted at its end.
     pub(crate) late_fills: BTreeSet<Box<[u8]>>,
@@ -188,7 +191,12 @@ impl WorkerLocal {
             client_release: None,
             clock,
         };
-        Self { hub, state, rules: RuleReader::new(number), lookahead: Lookahead::default() }
+        Self {
+            hub,
+            state,
+            rules: RuleReader::new(number),
+            lookahead: Lookahead::default(),
+        }
     }
 
     /// Reads the clock and the current configuration. Called once per batch of requests.
@@ -212,14 +220,15 @@ impl WorkerLocal {
         self.state.users_version = self.hub.security.users.version();
     }
 
-    /// Returns whether the batch's replies may be sent. If the process was suspended for longer than its
-    /// lease, the batch may have used data that another node owns by now.
+    /// Returns whether the batch's replies may be sent. If the process was suspended for longer
+    /// than its lease, the batch may have used data that another node owns by now.
     #[inline]
     pub fn may_send_replies(&self) -> bool {
         !self.state.is_cluster_member || !self.state.touched_data || self.is_leased()
     }
 
-    /// Returns whether the lease is about to end, or has ended less than `gateway-hold-timeout` ago.
+    /// Returns whether the lease is about to end, or has ended less than `gateway-hold-timeout`
+    /// ago.
     pub fn awaits_lease(&self) -> bool {
         let router = &self.hub.cluster.router;
         let now_ns = self.state.clock.boot_ns();
@@ -230,7 +239,10 @@ impl WorkerLocal {
     /// Returns whether the node holds its lease now.
     #[inline]
     pub fn is_leased(&self) -> bool {
-        self.hub.cluster.router.is_leased(self.state.clock.boot_ns())
+        self.hub
+            .cluster
+            .router
+            .is_leased(self.state.clock.boot_ns())
     }
 }
 
@@ -294,14 +306,18 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// Returns whether the running write counts as done before a later one, and must leave this key alone.
+    /// Returns whether the running write counts as done before a later one, and must leave this key
+    /// alone.
     #[inline(always)]
     pub(crate) fn is_overtaken(&self, key: &Key<'_>) -> bool {
-        self.worker.overtaken_keys.binary_search(&key.hashed.hash).is_ok()
+        self.worker
+            .overtaken_keys
+            .binary_search(&key.hashed.hash)
+            .is_ok()
     }
 
-    /// Returns whether this connection sees a cluster. Clients of the gateway see a single server, also when
-    /// another node runs their transaction or script.
+    /// Returns whether this connection sees a cluster. Clients of the gateway see a single server,
+    /// also when another node runs their transaction or script.
     pub(crate) fn shows_cluster(&self) -> bool {
         self.hub.cluster.is_enabled() && !self.session.serves_gateway()
     }

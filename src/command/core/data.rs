@@ -1,7 +1,8 @@
 //! The data that a command sees: the session's database in the shards that the command has locked.
 //!
-//! [`Data::count_read`] defines hits and misses for all statistics: the lookups that Redis counts in `keyspace_hits` and
-//! `keyspace_misses`. The lookup of a key that a command is about to change, as LPOP does, is neither.
+//! [`Data::count_read`] defines hits and misses for all statistics: the lookups that Redis counts
+//! in `keyspace_hits` and `keyspace_misses`. The lookup of a key that a command is about to change,
+//! as LPOP does, is neither.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -48,20 +49,22 @@ pub struct Data<'a> {
     hashed_key: Option<(&'a [u8], &'a PrefetchTarget)>,
     /// The same for a command with several keys.
     pub(crate) hashed_keys: &'a [PrefetchTarget],
-    /// The worker's hot keys. A read adds its key if it left the entry unchanged. `None` unless the command may use
-    /// [shared locks](crate::core::spec::Spec::shares_locks).
+    /// The worker's hot keys. A read adds its key if it left the entry unchanged. `None` unless the
+    /// command may use [shared locks](crate::core::spec::Spec::shares_locks).
     pub(crate) hot_keys: Option<&'a HotKeys>,
     /// EXEC or a script holds the locks across several commands.
     pub keeps_locks: bool,
     pub db: usize,
-    /// The prefix rules as of the start of the command, transaction or script; `None` if there are none.
+    /// The prefix rules as of the start of the command, transaction or script; `None` if there are
+    /// none.
     pub rules: Option<&'a RuleReader>,
     now_ms: u64,
     /// Bits of [`read_mode`]; 0 for ordinary reads.
     read_mode: u8,
     /// Present while a sampled command runs.
     sample: Option<ReadSample<'a>>,
-    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import may need them.
+    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import
+    /// may need them.
     pub keeps_expired: bool,
     /// Reads that found their key.
     pub hits: Cell<u64>,
@@ -89,7 +92,11 @@ impl<'a> Data<'a> {
             db,
             rules: None,
             now_ms,
-            read_mode: if counts_access { 0 } else { read_mode::NO_TOUCH },
+            read_mode: if counts_access {
+                0
+            } else {
+                read_mode::NO_TOUCH
+            },
             sample: None,
             keeps_expired: false,
             hits: Cell::new(0),
@@ -100,7 +107,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at [`Cx::now_ms`](super::context::Cx::now_ms).
+    /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at
+    /// [`Cx::now_ms`](super::context::Cx::now_ms).
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -117,7 +125,8 @@ impl<'a> Data<'a> {
         self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
     }
 
-    /// Returns the session's database in the key's shard, if the shard is locked and the database exists.
+    /// Returns the session's database in the key's shard, if the shard is locked and the database
+    /// exists.
     #[inline(always)]
     pub(crate) fn existing_db(&self, key: &Key<'_>) -> Option<&Db> {
         self.locked_part(key.shard)
@@ -129,15 +138,25 @@ impl<'a> Data<'a> {
         self.locked.get(shard)?.shard().existing_db(self.db)
     }
 
-    /// Locks the shard of a command's only key, which `target` describes. A script may lock more shards later.
+    /// Locks the shard of a command's only key, which `target` describes. A script may lock more
+    /// shards later.
     #[inline(always)]
     pub(crate) fn lock_key(&mut self, bytes: &'a [u8], target: &'a PrefetchTarget) {
-        self.hold_key(ShardLock::Exclusive(self.keyspace.lock(target.shard())), bytes, target);
+        self.hold_key(
+            ShardLock::Exclusive(self.keyspace.lock(target.shard())),
+            bytes,
+            target,
+        );
     }
 
     /// Takes over the lock of a command's only key.
     #[inline(always)]
-    pub(crate) fn hold_key(&mut self, lock: ShardLock<'a>, bytes: &'a [u8], target: &'a PrefetchTarget) {
+    pub(crate) fn hold_key(
+        &mut self,
+        lock: ShardLock<'a>,
+        bytes: &'a [u8],
+        target: &'a PrefetchTarget,
+    ) {
         self.locked.hold(lock);
         self.hashed_key = Some((bytes, target));
     }
@@ -183,7 +202,9 @@ impl<'a> Data<'a> {
         if self.locked.get(shard).is_some() {
             return true;
         }
-        let Some(guard) = self.keyspace.try_lock(shard) else { return false };
+        let Some(guard) = self.keyspace.try_lock(shard) else {
+            return false;
+        };
         if self.keyspace.is_reserved(shard) {
             return false;
         }
@@ -191,7 +212,8 @@ impl<'a> Data<'a> {
         true
     }
 
-    /// Moves the changed keys that clients wait for to `into`: shard by shard, each in the order of change.
+    /// Moves the changed keys that clients wait for to `into`: shard by shard, each in the order of
+    /// change.
     pub(crate) fn take_ready_keys(&mut self, into: &mut VecDeque<BlockedKey>) {
         self.for_each_locked(|_, shard| shard.take_ready_keys(into));
     }
@@ -220,10 +242,13 @@ impl<'a> Data<'a> {
         self.keyspace.map_of(self.db)
     }
 
-    /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
+    /// Returns the hash of the command's only key; `None` for other commands, and in a transaction
+    /// or script.
     #[inline]
     pub(crate) fn only_hash(&self) -> Option<u64> {
-        self.hashed_key.filter(|_| !self.keeps_locks).map(|(_, target)| target.hash())
+        self.hashed_key
+            .filter(|_| !self.keeps_locks)
+            .map(|(_, target)| target.hash())
     }
 
     /// Returns slot, shard and hash of a key.
@@ -257,7 +282,8 @@ impl<'a> Data<'a> {
     /// Returns the session's database in the key's shard.
     ///
     /// # Panics
-    /// If the shard is not locked exclusively, because the command's spec does not declare the key or shares locks.
+    /// If the shard is not locked exclusively, because the command's spec does not declare the key
+    /// or shares locks.
     #[inline(always)]
     pub fn db(&mut self, key: &Key<'_>) -> &mut Db {
         self.db_by_number(key, self.db)
@@ -278,9 +304,9 @@ impl<'a> Data<'a> {
         let number = self.db;
         match self.locked.get_mut(key.shard).expect(UNDECLARED_KEY) {
             ShardLock::Exclusive(guard) => guard.db(number),
-            ShardLock::Shared(guard) => {
-                guard.existing_db(number).expect("a hot key was found under this lock")
-            }
+            ShardLock::Shared(guard) => guard
+                .existing_db(number)
+                .expect("a hot key was found under this lock"),
         }
     }
 
@@ -334,7 +360,11 @@ impl<'a> Data<'a> {
     }
 
     #[inline(never)]
-    fn read_unusually<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
+    fn read_unusually<R>(
+        &mut self,
+        key: &Key<'_>,
+        with: impl FnOnce(ReadEntry<'_>) -> R,
+    ) -> Option<R> {
         if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
             // The entry was fresh under this lock, and has recorded an access like this one.
             let db = guard.existing_db(self.db)?;
@@ -384,8 +414,8 @@ impl<'a> Data<'a> {
         found
     }
 
-    /// Counts a hit or a miss: for INFO, the key's rule, its sampled prefix and the simulations. `counts_access` says
-    /// whether the read protects the entry from eviction.
+    /// Counts a hit or a miss: for INFO, the key's rule, its sampled prefix and the simulations.
+    /// `counts_access` says whether the read protects the entry from eviction.
     #[inline(always)]
     pub(crate) fn count_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
         if self.read_mode & read_mode::COUNTED != 0 {
@@ -400,7 +430,11 @@ impl<'a> Data<'a> {
     /// All that [`Data::count_read`] does without a [`read_mode`].
     #[inline(always)]
     fn count_ordinary_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
-        let count = if found.is_some() { &self.hits } else { &self.misses };
+        let count = if found.is_some() {
+            &self.hits
+        } else {
+            &self.misses
+        };
         count.set(count.get() + 1);
         if let Some(rules) = self.rules {
             rules.count_read(self.db, key.bytes, found.is_some());
@@ -413,12 +447,17 @@ impl<'a> Data<'a> {
     /// Reports the read of a sampled key to the [simulations](larder_store::curve).
     #[cold]
     fn simulate_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
-        // Every simulated cache has a hot key too, and its readers would all wait for the simulations' lock.
+        // Every simulated cache has a hot key too, and its readers would all wait for the
+        // simulations' lock.
         if matches!(self.locked.get(key.shard), Some(ShardLock::Shared(_))) {
             return;
         }
         if let Some(db) = self.existing_db(key) {
-            let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
+            let sampled = SampledKey {
+                db: self.db,
+                hash: key.hashed.hash,
+                now_ms: self.now_ms,
+            };
             self.keyspace.curve.read(sampled, db, found, counts_access);
         }
     }
@@ -432,12 +471,14 @@ impl<'a> Data<'a> {
         self.sample = sample;
     }
 
-    /// Counts no further reads, because the request has waited for a fill and was counted when it arrived.
+    /// Counts no further reads, because the request has waited for a fill and was counted when it
+    /// arrived.
     pub(crate) fn stop_counting_reads(&mut self) {
         self.read_mode |= read_mode::COUNTED;
     }
 
-    /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
+    /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is
+    /// outdated from now on.
     #[inline(always)]
     pub(crate) fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
         let now_ms = self.now_ms;
@@ -453,8 +494,9 @@ impl<'a> Data<'a> {
         found
     }
 
-    /// As [`Data::find_for_update`], to change the key's expiration. This resets its idle time, as in Redis. It does not
-    /// protect the key from eviction, because many clients send EXPIRE after each write.
+    /// As [`Data::find_for_update`], to change the key's expiration. This resets its idle time, as
+    /// in Redis. It does not protect the key from eviction, because many clients send EXPIRE after
+    /// each write.
     pub(crate) fn find_for_expiry(&mut self, key: &Key<'_>) -> Option<Found> {
         let found = self.find_for_update(key)?;
         if self.read_mode & read_mode::NO_TOUCH == 0 {
@@ -470,7 +512,11 @@ impl<'a> Data<'a> {
         let now_ms = self.now_ms;
         let keeps_expired = self.keeps_expired;
         let db = self.db(key);
-        if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) }
+        if keeps_expired {
+            db.peek_live(key, now_ms)
+        } else {
+            db.find(key, now_ms)
+        }
     }
 
     /// Returns the numbers of expired and evicted entries since the start.
@@ -480,16 +526,19 @@ impl<'a> Data<'a> {
         sum
     }
 
-    /// Visits the parts of the session's database that exist, with the numbers of their shards. It locks them as
-    /// [`Data::for_each_shard`] does.
+    /// Visits the parts of the session's database that exist, with the numbers of their shards. It
+    /// locks them as [`Data::for_each_shard`] does.
     pub(crate) fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
         let db = self.db;
         for number in self.shard_map().database_shards() {
-            self.with_shard(number, |shard| shard.existing_db_mut(db).map(|part| visit(number, part)));
+            self.with_shard(number, |shard| {
+                shard.existing_db_mut(db).map(|part| visit(number, part))
+            });
         }
     }
 
-    /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is locked during its visit.
+    /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is
+    /// locked during its visit.
     pub(crate) fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
         for number in 0..self.keyspace.shards() {
             self.with_shard(number, |shard| visit(number, shard));
@@ -497,11 +546,18 @@ impl<'a> Data<'a> {
     }
 
     /// Visits one shard, which is locked during the visit unless it is already.
-    pub(crate) fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
+    pub(crate) fn with_shard<R>(
+        &mut self,
+        number: usize,
+        visit: impl FnOnce(&mut Shard) -> R,
+    ) -> R {
         match self.guard(number) {
             Some(guard) => visit(guard),
             None => {
-                debug_assert!(!self.keeps_locks, "the spec of this command needs .all_shards()");
+                debug_assert!(
+                    !self.keeps_locks,
+                    "the spec of this command needs .all_shards()"
+                );
                 visit(&mut self.keyspace.lock(number))
             }
         }
@@ -528,10 +584,12 @@ mod tests {
             let target = PrefetchTarget::new(0, &key, false);
             let mut data = Data::new(&keyspace, 0, 0, true);
             data.lock_key(b"k", &target);
-            data.with_shard(key.shard, |_| visited.send("the only one")).expect("the test waits");
+            data.with_shard(key.shard, |_| visited.send("the only one"))
+                .expect("the test waits");
             data.unlock();
             data.lock_shards(ShardSet::of_range(0..2));
-            data.with_shard(key.shard, |_| visited.send("one of several")).expect("the test waits");
+            data.with_shard(key.shard, |_| visited.send("one of several"))
+                .expect("the test waits");
         });
         for expected in ["the only one", "one of several"] {
             assert_eq!(

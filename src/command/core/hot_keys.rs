@@ -5,7 +5,8 @@ use std::cell::Cell;
 /// Keys that a worker remembers at most.
 const HOT_KEYS_MAX: usize = 256;
 
-/// Fingerprints of the keys whose last read by this worker changed nothing. A new one replaces the one in its place.
+/// Fingerprints of the keys whose last read by this worker changed nothing. A new one replaces the
+/// one in its place.
 #[derive(Debug)]
 pub struct HotKeys([Cell<u32>; HOT_KEYS_MAX]);
 

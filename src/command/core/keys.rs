@@ -1,8 +1,8 @@
 //! Finds the keys of a request through its spec, for routing, locking, ACLs and COMMAND GETKEYS.
 //!
-//! This module neither allocates nor reads values. Positions are indexes into the arguments, with the
-//! command's name at 0. [`MalformedKeys`] means that the command will fail with a syntax error, so routing
-//! ignores its keys.
+//! This module neither allocates nor reads values. Positions are indexes into the arguments, with
+//! the command's name at 0. [`MalformedKeys`] means that the command will fail with a syntax error,
+//! so routing ignores its keys.
 
 use crate::core::spec::Spec;
 use crate::core::spec::key_spec::{BeginSearch, FindKeys, KeyFlags, KeySpec, NOT_KEY};
@@ -39,7 +39,11 @@ pub(crate) fn for_each_routing_arg(
     mut key: impl FnMut(usize, KeyFlags),
 ) -> Result<(), MalformedKeys> {
     if let Some(finder) = spec.key_finder {
-        return if finder(args, &mut key) { Ok(()) } else { Err(MalformedKeys) };
+        return if finder(args, &mut key) {
+            Ok(())
+        } else {
+            Err(MalformedKeys)
+        };
     }
     for rule in spec.key_specs {
         let span = key_range(rule, args).ok_or(MalformedKeys)?;
@@ -73,7 +77,11 @@ fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
     let begin = search_start(rule.begin_search, args)?;
     let count = i64::try_from(args.len()).ok()?;
     let (first, last, step) = match rule.find_keys {
-        FindKeys::Range { last_key, step, limit } => {
+        FindKeys::Range {
+            last_key,
+            step,
+            limit,
+        } => {
             let last = if last_key >= 0 {
                 begin + i64::from(last_key)
             } else if limit <= 1 {
@@ -83,7 +91,11 @@ fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
             };
             (begin, last, step)
         }
-        FindKeys::KeyNum { key_num_index, first_key, step } => {
+        FindKeys::KeyNum {
+            key_num_index,
+            first_key,
+            step,
+        } => {
             let at = usize::try_from(begin + i64::from(key_num_index)).ok()?;
             let keys = parse_i64(args.get(at)?)?;
             // Also keeps the product below from overflowing.
@@ -114,7 +126,9 @@ fn search_start(search: BeginSearch, args: Args<'_>) -> Option<i64> {
     let found = if start_from >= 0 {
         (distance..args.len()).find(is_word)
     } else {
-        (1..=args.len().saturating_sub(distance)).rev().find(is_word)
+        (1..=args.len().saturating_sub(distance))
+            .rev()
+            .find(is_word)
     };
     i64::try_from(found? + 1).ok()
 }

@@ -11,7 +11,8 @@ use larder_store::shard_set::ShardSet;
 const POSITIONS_MAX: usize = 32;
 
 thread_local! {
-    /// The empty list of this thread's last command with several locks. The next one so allocates nothing.
+    /// The empty list of this thread's last command with several locks. The next one so allocates
+    /// nothing.
     static SPARE_LIST: Cell<Vec<ShardLock<'static>>> = const { Cell::new(Vec::new()) };
 }
 
@@ -46,7 +47,8 @@ impl ShardLock<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct LockedShards<'a> {
     only: Option<ShardLock<'a>>,
-    /// In the ascending order of their shards, which is also the order of locking. So two commands cannot deadlock.
+    /// In the ascending order of their shards, which is also the order of locking. So two commands
+    /// cannot deadlock.
     list: Vec<ShardLock<'a>>,
     /// The probable position of a shard's lock in the list, by the remainder of the shard's number.
     positions: [u8; POSITIONS_MAX],
@@ -60,7 +62,8 @@ impl<'a> LockedShards<'a> {
         self.only = Some(lock);
     }
 
-    /// Locks some shards, after the release of all present locks. Those that are also in `shared` get a shared lock.
+    /// Locks some shards, after the release of all present locks. Those that are also in `shared`
+    /// get a shared lock.
     pub(crate) fn lock(&mut self, keyspace: &'a Keyspace, shards: ShardSet, shared: ShardSet) {
         self.release();
         if shards.is_empty() {
@@ -89,8 +92,14 @@ impl<'a> LockedShards<'a> {
     #[inline(never)]
     fn release_list(&mut self) {
         self.list.clear();
-        // Collecting the items of a vector keeps its allocation, and here ends the lifetime in its type.
-        SPARE_LIST.set(std::mem::take(&mut self.list).into_iter().map_while(|_| None).collect());
+        // Collecting the items of a vector keeps its allocation, and here ends the lifetime in its
+        // type.
+        SPARE_LIST.set(
+            std::mem::take(&mut self.list)
+                .into_iter()
+                .map_while(|_| None)
+                .collect(),
+        );
     }
 
     #[inline(always)]
@@ -100,7 +109,11 @@ impl<'a> LockedShards<'a> {
 
     /// The locked shards.
     pub(crate) fn shards(&self) -> ShardSet {
-        self.only.iter().chain(&self.list).map(ShardLock::number).collect()
+        self.only
+            .iter()
+            .chain(&self.list)
+            .map(ShardLock::number)
+            .collect()
     }
 
     /// Adds the guard of another shard, which was locked without waiting.
@@ -109,7 +122,9 @@ impl<'a> LockedShards<'a> {
             self.list = SPARE_LIST.take();
             self.list.extend(self.only.take());
         }
-        let position = self.list.partition_point(|lock| lock.number() < guard.number());
+        let position = self
+            .list
+            .partition_point(|lock| lock.number() < guard.number());
         self.list.insert(position, ShardLock::Exclusive(guard));
     }
 
@@ -132,19 +147,27 @@ impl<'a> LockedShards<'a> {
         self.list.get_mut(position)
     }
 
-    /// The guards of the exclusively locked shards, which are the only ones that the command can have changed.
+    /// The guards of the exclusively locked shards, which are the only ones that the command can
+    /// have changed.
     pub(crate) fn exclusive(&mut self) -> impl Iterator<Item = &mut ShardGuard<'a>> {
-        self.only.iter_mut().chain(&mut self.list).filter_map(|lock| match lock {
-            ShardLock::Exclusive(guard) => Some(guard),
-            ShardLock::Shared(_) => None,
-        })
+        self.only
+            .iter_mut()
+            .chain(&mut self.list)
+            .filter_map(|lock| match lock {
+                ShardLock::Exclusive(guard) => Some(guard),
+                ShardLock::Shared(_) => None,
+            })
     }
 
     /// The position of a shard's lock in the list, or the length of the list.
     #[inline(always)]
     fn position(&self, shard: usize) -> usize {
         let probable = usize::from(self.positions[shard % POSITIONS_MAX]);
-        if self.list.get(probable).is_some_and(|lock| lock.number() == shard) {
+        if self
+            .list
+            .get(probable)
+            .is_some_and(|lock| lock.number() == shard)
+        {
             probable
         } else {
             self.search(shard)
@@ -153,6 +176,8 @@ impl<'a> LockedShards<'a> {
 
     #[inline(never)]
     fn search(&self, shard: usize) -> usize {
-        self.list.binary_search_by_key(&shard, ShardLock::number).unwrap_or(self.list.len())
+        self.list
+            .binary_search_by_key(&shard, ShardLock::number)
+            .unwrap_or(self.list.len())
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the options of a command: names in any case and order, some followed by values.
 //!
-//! A value is never taken for a name, so a command that reads its words only here cannot confuse the two.
+//! A value is never taken for a name, so a command that reads its words only here cannot confuse
+//! the two.
 
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -56,7 +57,9 @@ impl<'a> Options<'a> {
     /// A syntax error if the words have ended.
     #[inline]
     pub fn value(&mut self) -> Result<&'a [u8], Error> {
-        let Some(word) = self.next_word() else { return Err(Error::Syntax) };
+        let Some(word) = self.next_word() else {
+            return Err(Error::Syntax);
+        };
         Ok(word)
     }
 

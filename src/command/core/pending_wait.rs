@@ -22,7 +22,8 @@ impl TimeoutReply {
     }
 }
 
-/// Details of a wait for a fill. Such a wait has no reply of its own: when it ends, the read runs again.
+/// Details of a wait for a fill. Such a wait has no reply of its own: when it ends, the read runs
+/// again.
 #[derive(Clone, Copy, Debug)]
 pub struct FillWait {
     /// Unix time at which the read runs again although its key has not changed.

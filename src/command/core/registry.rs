@@ -1,8 +1,8 @@
 //! Command table: finds the command of a request by name.
 //!
-//! [`install`] builds it from the specs of all families, which only `command::families` knows. A lookup
-//! neither allocates nor locks, and compares at most three machine words. [`Command::id`] is a dense index,
-//! also for subcommands, so per-command statistics are arrays.
+//! [`install`] builds it from the specs of all families, which only `command::families` knows. A
+//! lookup neither allocates nor locks, and compares at most three machine words. [`Command::id`] is
+//! a dense index, also for subcommands, so per-command statistics are arrays.
 
 use std::fmt::Write;
 use std::sync::OnceLock;
@@ -51,7 +51,9 @@ pub fn install(families: &[&'static [Spec]]) -> &'static CommandTable {
 /// Before [`install`]. `families::table` installs and returns the table in one step.
 #[inline]
 pub fn table() -> &'static CommandTable {
-    TABLE.get().expect("a server installs the command table before it starts")
+    TABLE
+        .get()
+        .expect("a server installs the command table before it starts")
 }
 
 fn push(entries: &mut Vec<Command>, spec: &'static Spec, parent: Option<usize>, full_name: String) {
@@ -97,7 +99,9 @@ impl CommandTable {
 
     /// Returns the commands without subcommands.
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
-        self.entries.iter().filter(|command| command.parent.is_none())
+        self.entries
+            .iter()
+            .filter(|command| command.parent.is_none())
     }
 
     /// Returns the subcommands of `command`.
@@ -159,14 +163,22 @@ impl CommandTable {
 
     /// Formats the reference's list of commands, by group.
     pub fn markdown(&self) -> String {
-        let mut groups: Vec<CommandGroup> = self.entries.iter().map(|command| command.spec.group).collect();
+        let mut groups: Vec<CommandGroup> = self
+            .entries
+            .iter()
+            .map(|command| command.spec.group)
+            .collect();
         groups.sort_unstable();
         groups.dedup();
         let mut page = String::new();
         for group in groups {
             let heading = group.title();
             let _ = writeln!(page, "### {heading}\n");
-            for command in self.entries.iter().filter(|command| command.spec.group == group) {
+            for command in self
+                .entries
+                .iter()
+                .filter(|command| command.spec.group == group)
+            {
                 if let Some(syntax) = command.syntax() {
                     let _ = writeln!(page, "- `{syntax}`: {}", command.spec.summary);
                 }
@@ -179,7 +191,8 @@ impl CommandTable {
     }
 }
 
-/// The last request's command. Pipelines repeat commands, and comparing the name costs a fifth of a lookup.
+/// The last request's command. Pipelines repeat commands, and comparing the name costs a fifth of a
+/// lookup.
 #[derive(Default)]
 pub struct LastCommand {
     name: [u8; NAME_MAX],
@@ -198,7 +211,8 @@ impl LastCommand {
     pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Error> {
         match self.command {
             Some(command)
-                if self.arg_count == args.len() && same_bytes(&self.name[..self.length], &args[0]) =>
+                if self.arg_count == args.len()
+                    && same_bytes(&self.name[..self.length], &args[0]) =>
             {
                 Ok(command)
             }
@@ -225,8 +239,8 @@ impl LastCommand {
 
 const TOP_LEVEL: u64 = u64::MAX;
 
-/// A lower-case name in three words, with its scope: [`TOP_LEVEL`], or the container's ID. Packed names are
-/// equal exactly if scope and name are.
+/// A lower-case name in three words, with its scope: [`TOP_LEVEL`], or the container's ID. Packed
+/// names are equal exactly if scope and name are.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct PackedName {
     words: [u64; 3],
@@ -234,10 +248,14 @@ struct PackedName {
     tag: u64,
 }
 
-const FREE: PackedName = PackedName { words: [0; 3], tag: 0 };
+const FREE: PackedName = PackedName {
+    words: [0; 3],
+    tag: 0,
+};
 
 impl PackedName {
-    /// Returns `None` for names that no command can have: empty ones, and those longer than [`NAME_MAX`].
+    /// Returns `None` for names that no command can have: empty ones, and those longer than
+    /// [`NAME_MAX`].
     fn new(scope: u64, name: &[u8]) -> Option<Self> {
         let words = match name.len() {
             1..=3 => [
@@ -254,12 +272,17 @@ impl PackedName {
                 0,
             ],
             8..=16 => [word(name.first_chunk()?), word(name.last_chunk()?), 0],
-            17..=NAME_MAX => {
-                [word(name.first_chunk()?), word(name[8..].first_chunk()?), word(name.last_chunk()?)]
-            }
+            17..=NAME_MAX => [
+                word(name.first_chunk()?),
+                word(name[8..].first_chunk()?),
+                word(name.last_chunk()?),
+            ],
             _ => return None,
         };
-        Some(Self { words: words.map(lower), tag: scope << 8 | name.len() as u64 })
+        Some(Self {
+            words: words.map(lower),
+            tag: scope << 8 | name.len() as u64,
+        })
     }
 
     fn hash(&self) -> u64 {
@@ -281,8 +304,8 @@ fn word(bytes: &[u8; 8]) -> u64 {
 fn lower(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x80 * ONES;
-    // With the top bits cleared, no byte carries into the next. A sum's top bit then shows that the byte is
-    // past the bound.
+    // With the top bits cleared, no byte carries into the next. A sum's top bit then shows that the
+    // byte is past the bound.
     let low_bits = word & !HIGH;
     let from_a = low_bits + (0x80 - u64::from(b'A')) * ONES;
     let past_z = low_bits + (0x7F - u64::from(b'Z')) * ONES;
@@ -300,7 +323,9 @@ impl NameIndex {
     /// At startup, if two commands share a name or a name is too long.
     fn build(entries: &[Command]) -> Self {
         let capacity = (entries.len() * 4).next_power_of_two();
-        let mut index = Self { slots: vec![(FREE, 0); capacity] };
+        let mut index = Self {
+            slots: vec![(FREE, 0); capacity],
+        };
         for command in entries {
             let scope = command.parent.map_or(TOP_LEVEL, |id| id as u64);
             let Some(key) = PackedName::new(scope, command.spec.name.as_bytes()) else {

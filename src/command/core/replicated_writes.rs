@@ -1,10 +1,10 @@
 //! Writes of a connection that its replicas may lack.
 //!
-//! A reply that waits for the replicas also waits for all earlier writes of the connection. Otherwise a crash could
-//! undo a write that a lock protected, but not the release of the lock.
+//! A reply that waits for the replicas also waits for all earlier writes of the connection.
+//! Otherwise a crash could undo a write that a lock protected, but not the release of the lock.
 //!
-//! Bound: the lists are pruned before they grow. Then a long list has one entry for each slot with a write that a
-//! replica lacks.
+//! Bound: the lists are pruned before they grow. Then a long list has one entry for each slot with
+//! a write that a replica lacks.
 
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use larder_hub::clients::Client;
 use larder_hub::mailboxes::replication::{Replication, WritePosition};
 
-/// Fewest writes for which the lists are pruned. Pruning locks each shard, so it should find several writes there.
+/// Fewest writes for which the lists are pruned. Pruning locks each shard, so it should find
+/// several writes there.
 const PRUNED_WRITES_MIN: usize = 256;
 
 /// Writes of a connection while other nodes replicate its slots.
@@ -40,8 +41,8 @@ pub struct ReplicatedWrites {
 #[derive(Debug)]
 pub struct AwaitedWrites {
     pub writes: Vec<WritePosition>,
-    /// [`Replication::failovers`] at the first of these replies. After another failover, the fate of the writes is
-    /// unknown.
+    /// [`Replication::failovers`] at the first of these replies. After another failover, the fate
+    /// of the writes is unknown.
     pub failovers: u32,
 }
 
@@ -49,7 +50,9 @@ impl AwaitedWrites {
     /// Whether all replicas have the writes. If not, the client is woken when it should ask again.
     pub fn are_applied(&mut self, replication: &Replication, client: &Arc<Client>) -> bool {
         replication.drop_applied(&mut self.writes);
-        let Some(at) = self.writes.last() else { return true };
+        let Some(at) = self.writes.last() else {
+            return true;
+        };
         replication.wake_when_applied(*at, client);
         false
     }
@@ -66,8 +69,9 @@ impl ReplicatedWrites {
         self.has_new = true;
     }
 
-    /// Ends a command. If its reply `waits`, it does so for all writes until now, unless the request itself has not
-    /// written. Commands within a transaction or script are not the `last` one of their request.
+    /// Ends a command. If its reply `waits`, it does so for all writes until now, unless the
+    /// request itself has not written. Commands within a transaction or script are not the `last`
+    /// one of their request.
     pub fn end_command(&mut self, waits: bool, is_last: bool) {
         if waits && self.has_new {
             self.waits_since.get_or_insert(self.failovers);
@@ -82,7 +86,10 @@ impl ReplicatedWrites {
 
     /// Returns the writes that [`Self::take_awaited`] would return.
     pub fn awaited(&self) -> Option<AwaitedWrites> {
-        self.waits_since.map(|failovers| AwaitedWrites { writes: self.recent.clone(), failovers })
+        self.waits_since.map(|failovers| AwaitedWrites {
+            writes: self.recent.clone(),
+            failovers,
+        })
     }
 
     /// Returns the writes for which the replies since the last call must wait, if any.
@@ -93,8 +100,9 @@ impl ReplicatedWrites {
         Some(awaited)
     }
 
-    /// Returns the number of replicas that have all writes of the connection. Unless all replicas have them, the
-    /// client is woken then. `None` if some of the writes may be lost, once for each failover.
+    /// Returns the number of replicas that have all writes of the connection. Unless all replicas
+    /// have them, the client is woken then. `None` if some of the writes may be lost, once for each
+    /// failover.
     pub fn copies(&mut self, replication: &Replication, client: &Arc<Client>) -> Option<usize> {
         self.forget_lost(replication);
         if take(&mut self.has_lost) {
@@ -105,7 +113,10 @@ impl ReplicatedWrites {
         if let Some(at) = unapplied().next_back() {
             replication.wake_when_applied(*at, client);
         }
-        let copies = unapplied().chain(&self.rarest).map(|at| replication.copies(*at)).min();
+        let copies = unapplied()
+            .chain(&self.rarest)
+            .map(|at| replication.copies(*at))
+            .min();
         Some(copies.unwrap_or_else(|| replication.nodes()))
     }
 
@@ -152,7 +163,11 @@ mod tests {
 
     /// A write to one of the slots of the only shard.
     fn write(slot: u16, changeset: u64) -> WritePosition {
-        WritePosition { slot: Slot::new(slot), shard: 0, changeset }
+        WritePosition {
+            slot: Slot::new(slot),
+            shard: 0,
+            changeset,
+        }
     }
 
     /// Progress of one node that replicates the first `slots` slots.
@@ -174,11 +189,17 @@ mod tests {
             writes.end_command(waits, true);
         }
         assert!(writes.has_awaited());
-        assert_eq!(writes.take_awaited().expect("a reply waits").writes, [write(0, 1), write(1, 1)]);
+        assert_eq!(
+            writes.take_awaited().expect("a reply waits").writes,
+            [write(0, 1), write(1, 1)]
+        );
         assert!(writes.take_awaited().is_none());
         writes.add(&replication, write(2, 1));
         writes.end_command(true, true);
-        assert_eq!(writes.take_awaited().expect("a reply waits").writes, [write(2, 1)]);
+        assert_eq!(
+            writes.take_awaited().expect("a reply waits").writes,
+            [write(2, 1)]
+        );
     }
 
     #[test]
@@ -251,7 +272,11 @@ mod tests {
         let awaited = writes.take_awaited().expect("a reply waits");
         assert_eq!((awaited.writes, awaited.failovers), (vec![write(1, 2)], 1));
         replication.record_applied(NODE, 0, 2);
-        assert_eq!(writes.copies(&replication, &client), None, "the first write may be lost");
+        assert_eq!(
+            writes.copies(&replication, &client),
+            None,
+            "the first write may be lost"
+        );
         assert_eq!(writes.copies(&replication, &client), Some(1));
     }
 }

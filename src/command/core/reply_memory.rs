@@ -1,5 +1,6 @@
-//! The memory of a read's reply. Its size is known only afterwards, and no key can be evicted under the read's locks. So a long
-//! reply is only measured at first. Its connection then makes room, and repeats the read.
+//! The memory of a read's reply. Its size is known only afterwards, and no key can be evicted under
+//! the read's locks. So a long reply is only measured at first. Its connection then makes room, and
+//! repeats the read.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -30,8 +31,13 @@ impl Cx<'_> {
         let was_refused = std::mem::take(&mut self.session.reply_memory) == ReplyMemory::Refused;
         let max_bytes = self.hub.client_bounds(self.worker.config()).request_max as usize;
         if bytes <= max_bytes && !was_refused {
-            // A reply that has outgrown its reservation may do so again, so the number of attempts is kept small.
-            let bytes = if reserved_bytes != 0 && bytes > reserved_bytes { bytes + bytes / 2 } else { bytes };
+            // A reply that has outgrown its reservation may do so again, so the number of attempts
+            // is kept small.
+            let bytes = if reserved_bytes != 0 && bytes > reserved_bytes {
+                bytes + bytes / 2
+            } else {
+                bytes
+            };
             self.session.reply_memory = ReplyMemory::Awaited(bytes.min(max_bytes));
             self.must_retry = true;
             self.data.hits.set(0);

@@ -60,7 +60,8 @@ pub struct WatchedKey {
     pub key: Box<[u8]>,
     /// The key existed when WATCH ran. Its expiry then counts as a change.
     pub existed: bool,
-    /// How often the key's slot had left this node when WATCH ran. A further loss counts as a change.
+    /// How often the key's slot had left this node when WATCH ran. A further loss counts as a
+    /// change.
     pub slot_losses: u32,
 }
 
@@ -105,7 +106,8 @@ pub struct ForwardedWrites {
     pub table_version: u64,
     /// The lowest and the highest of their slots.
     pub slots: (u16, u16),
-    /// A WAIT has followed. The record stays until the next write, because the client may repeat a WAIT that has failed.
+    /// A WAIT has followed. The record stays until the next write, because the client may repeat a
+    /// WAIT that has failed.
     pub is_awaited: bool,
 }
 
@@ -164,7 +166,8 @@ pub struct Login {
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
     pub proposal: Option<Box<Proposal>>,
-    /// While a command waits for the change of another: the node's submissions without a leader when the wait began.
+    /// While a command waits for the change of another: the node's submissions without a leader
+    /// when the wait began.
     pub submissions_without_leader: Option<u64>,
 }
 
@@ -177,18 +180,19 @@ pub enum Origin {
     Client,
     /// A connection on the gateway port, which serves the keys of all nodes.
     Gateway(GatewaySession),
-    /// A link from a node's gateway, or a part of a request that the gateway of this node runs in place.
+    /// A link from a node's gateway, or a part of a request that the gateway of this node runs in
+    /// place.
     Link(LinkSession),
-    /// The server itself, which applies a snapshot or the commands of a primary on a thread of its own. No restriction
-    /// holds for it.
+    /// The server itself, which applies a snapshot or the commands of a primary on a thread of its
+    /// own. No restriction holds for it.
     Internal,
 }
 
 /// State of the requests that the gateway has forwarded to other nodes for its client.
 #[derive(Debug, Default)]
 pub struct GatewaySession {
-    /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0 without
-    /// any. Under a later version, local commands could overtake them.
+    /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0
+    /// without any. Under a later version, local commands could overtake them.
     pub pending_remote_view: u64,
     /// Slot whose keys the gateway watches on another node.
     pub remote_watched_slot: Option<Slot>,
@@ -213,7 +217,8 @@ pub struct Session {
     /// The part that other connections can access.
     pub client: Arc<Client>,
     pub db: usize,
-    /// The last SELECT has named a database that the configuration asks for, and that the server lacks.
+    /// The last SELECT has named a database that the configuration asks for, and that the server
+    /// lacks.
     pub lacks_database: bool,
     pub authenticated: bool,
     pub login: Login,
@@ -226,10 +231,11 @@ pub struct Session {
     /// Present between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
-    /// Monotonic time since when the next command retries, because its slot is paused; 0 if it does not.
+    /// Monotonic time since when the next command retries, because its slot is paused; 0 if it does
+    /// not.
     pub retrying_since_ms: u64,
-    /// The next command retries only for a moment, until the store is ready for it. It runs even if the client has closed
-    /// its sending side by then.
+    /// The next command retries only for a moment, until the store is ready for it. It runs even if
+    /// the client has closed its sending side by then.
     pub awaits_store: bool,
     pub reply_memory: ReplyMemory,
     pub origin: Origin,
@@ -301,22 +307,31 @@ impl Session {
 
     /// Creates the session of a link, which needs no password.
     pub fn for_link(client: Arc<Client>) -> Self {
-        Self { origin: Origin::Link(LinkSession::default()), ..Self::new(client, true) }
+        Self {
+            origin: Origin::Link(LinkSession::default()),
+            ..Self::new(client, true)
+        }
     }
 
     /// The database in which the session starts, and for which the number 0 stands.
     pub fn default_database(&self, config: &Config) -> usize {
-        if self.via_gateway() { config.gateway_default_database as usize } else { 0 }
+        if self.via_gateway() {
+            config.gateway_default_database as usize
+        } else {
+            0
+        }
     }
 
-    /// Forgets the proposal or the purge of a request that has failed, so that no later request takes its outcome.
+    /// Forgets the proposal or the purge of a request that has failed, so that no later request
+    /// takes its outcome.
     pub(crate) fn abandon_request(&mut self) {
         self.login.proposal = None;
         self.login.submissions_without_leader = None;
         self.purge = None;
     }
 
-    /// Records that the next command retries. Returns the time since its first attempt. `now_ms` is on the monotonic clock.
+    /// Records that the next command retries. Returns the time since its first attempt. `now_ms` is
+    /// on the monotonic clock.
     pub(crate) fn note_retry(&mut self, now_ms: u64) -> u64 {
         if self.retrying_since_ms == 0 {
             self.retrying_since_ms = now_ms.max(1);
@@ -334,29 +349,46 @@ impl Session {
     /// The state of a link; `None` for other origins.
     #[inline]
     pub fn link(&self) -> Option<&LinkSession> {
-        if let Origin::Link(link) = &self.origin { Some(link) } else { None }
+        if let Origin::Link(link) = &self.origin {
+            Some(link)
+        } else {
+            None
+        }
     }
 
     /// As [`Self::link`], for changes.
     #[inline]
     pub fn link_mut(&mut self) -> Option<&mut LinkSession> {
-        if let Origin::Link(link) = &mut self.origin { Some(link) } else { None }
+        if let Origin::Link(link) = &mut self.origin {
+            Some(link)
+        } else {
+            None
+        }
     }
 
-    /// The connection of the client that has sent the current request. On a link, it is one of the gateway's.
+    /// The connection of the client that has sent the current request. On a link, it is one of the
+    /// gateway's.
     pub(crate) fn connection_id(&self) -> ConnectionId {
         let local = self.client.id;
         ConnectionId {
             local,
-            client: self.link().and_then(|link| link.client).map_or(local, |client| client.id),
+            client: self
+                .link()
+                .and_then(|link| link.client)
+                .map_or(local, |client| client.id),
         }
     }
 
-    /// The [id](user_id) of the user who has sent the current request. On a link, it is the one that the gateway has named.
+    /// The [id](user_id) of the user who has sent the current request. On a link, it is the one
+    /// that the gateway has named.
     pub fn user_id(&self) -> u64 {
         match self.link() {
             Some(link) => link.user_id,
-            None => self.login.user.as_ref().map_or(0, |user| user_id(&user.name)),
+            None => self
+                .login
+                .user
+                .as_ref()
+                .map_or(0, |user| user_id(&user.name)),
         }
     }
 
@@ -377,26 +409,39 @@ impl Session {
         matches!(self.origin, Origin::Internal)
     }
 
-    /// The state of a gateway's client. The placeholder that a connection has while its session is parked has none.
+    /// The state of a gateway's client. The placeholder that a connection has while its session is
+    /// parked has none.
     #[inline]
     pub fn gateway_mut(&mut self) -> Option<&mut GatewaySession> {
-        if let Origin::Gateway(gateway) = &mut self.origin { Some(gateway) } else { None }
+        if let Origin::Gateway(gateway) = &mut self.origin {
+            Some(gateway)
+        } else {
+            None
+        }
     }
 
     /// See [`GatewaySession::pending_remote_view`]; 0 for other origins.
     #[inline]
     pub(crate) fn pending_remote_view(&self) -> u64 {
-        if let Origin::Gateway(gateway) = &self.origin { gateway.pending_remote_view } else { 0 }
+        if let Origin::Gateway(gateway) = &self.origin {
+            gateway.pending_remote_view
+        } else {
+            0
+        }
     }
 
     /// See [`GatewaySession::remote_watched_slot`]; `None` for other origins.
     #[inline]
     pub fn remote_watched_slot(&self) -> Option<Slot> {
-        if let Origin::Gateway(gateway) = &self.origin { gateway.remote_watched_slot } else { None }
+        if let Origin::Gateway(gateway) = &self.origin {
+            gateway.remote_watched_slot
+        } else {
+            None
+        }
     }
 
-    /// Returns whether only commands for subscribers are allowed. RESP2 clients cannot tell other replies
-    /// from messages.
+    /// Returns whether only commands for subscribers are allowed. RESP2 clients cannot tell other
+    /// replies from messages.
     #[inline]
     pub(crate) fn subscriber_only(&self) -> bool {
         self.client.has(flag::PUBSUB) && self.client.protocol.load(Ordering::Relaxed) != 3

@@ -1,8 +1,8 @@
 //! Typed access to values for command handlers, and the keyspace events of their changes.
 //!
-//! Access to a value of another type fails with `WRONGTYPE`. A handler that needs several values first looks up
-//! all keys ([`Data::get_value`]), which may remove expired ones. It then borrows the values together
-//! ([`Data::peek_value`]).
+//! Access to a value of another type fails with `WRONGTYPE`. A handler that needs several values
+//! first looks up all keys ([`Data::get_value`]), which may remove expired ones. It then borrows
+//! the values together ([`Data::peek_value`]).
 
 use crate::core::context::Cx;
 use crate::core::data::Data;
@@ -35,7 +35,8 @@ pub(super) fn edit_error(error: EditError) -> Error {
 }
 
 impl Cx<'_> {
-    /// Deletes a key if it exists, counts the change and records `del`. Stops its fills in any case.
+    /// Deletes a key if it exists, counts the change and records `del`. Stops its fills in any
+    /// case.
     pub(crate) fn delete_key(&mut self, key: &Key<'_>) {
         self.record_deletion(key);
         if let Some(found) = self.data.find_for_update(key) {
@@ -45,7 +46,8 @@ impl Cx<'_> {
         }
     }
 
-    /// Stores the result of a command, replacing any other value of the key. Deletes the key if the result is `None`.
+    /// Stores the result of a command, replacing any other value of the key. Deletes the key if the
+    /// result is `None`.
     ///
     /// Counts one change and records `event` or `del`.
     ///
@@ -65,17 +67,21 @@ impl Cx<'_> {
         let found = self.data.find_for_update(key);
         growth::check_value(self, key, found, &value)?;
         let now_ms = self.data.now_ms();
-        let stored = self.data.db(key).set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
+        let stored = self
+            .data
+            .db(key)
+            .set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;
         self.data.dirty += 1;
         self.data.notify(class, event, key.bytes);
         Ok(())
     }
 
-    /// Edits the value under a key. With [`CreateMissing::Yes`], a missing key starts with an empty value.
+    /// Edits the value under a key. With [`CreateMissing::Yes`], a missing key starts with an empty
+    /// value.
     ///
-    /// A value that is empty afterwards is removed. Returns the result of `edit` and what became of the key, or
-    /// `None` if there was no key to edit.
+    /// A value that is empty afterwards is removed. Returns the result of `edit` and what became of
+    /// the key, or `None` if there was no key to edit.
     ///
     /// # Errors
     /// `WRONGTYPE`, or `OOM` if the store has no room for another entry. An error changes nothing.
@@ -87,7 +93,8 @@ impl Cx<'_> {
         edit: impl FnOnce(&mut T, &Thresholds) -> EditOutcome<R>,
     ) -> Result<Option<(R, KeyOutcome)>, Error> {
         let thresholds = self.thresholds();
-        self.data.edit(key, create, |value| edit(value, &thresholds))
+        self.data
+            .edit(key, create, |value| edit(value, &thresholds))
     }
 
     /// Returns the configured limits of compact encodings.
@@ -97,7 +104,8 @@ impl Cx<'_> {
 }
 
 impl Data<'_> {
-    /// Like [`Cx::edit`], for edits that write removed elements to the reply, or that need no thresholds.
+    /// Like [`Cx::edit`], for edits that write removed elements to the reply, or that need no
+    /// thresholds.
     ///
     /// # Errors
     /// As for [`Cx::edit`]. The caller must then truncate the reply.
@@ -111,11 +119,18 @@ impl Data<'_> {
         let now_ms = self.now_ms();
         let keeps_expired = self.keeps_expired;
         let db = self.db(key);
-        let found = if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) };
+        let found = if keeps_expired {
+            db.peek_live(key, now_ms)
+        } else {
+            db.find(key, now_ms)
+        };
         if found.is_none() && create == CreateMissing::No {
             return Ok(None);
         }
-        Ok(Some(db.edit_value(key, found, now_ms, edit).map_err(edit_error)?))
+        Ok(Some(
+            db.edit_value(key, found, now_ms, edit)
+                .map_err(edit_error)?,
+        ))
     }
 
     /// Returns a key's value for reading. Counts as a hit or miss, and as an access.
@@ -123,18 +138,30 @@ impl Data<'_> {
     /// # Errors
     /// `WRONGTYPE` if the value has another type.
     #[inline]
-    pub(crate) fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
-        let Some(found) = self.get(key) else { return Ok(None) };
-        self.read_db(key).collection(found).and_then(T::of_ref).map(Some).ok_or(Error::WrongType)
+    pub(crate) fn get_value<T: Typed>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<Option<T::Ref<'_>>, Error> {
+        let Some(found) = self.get(key) else {
+            return Ok(None);
+        };
+        self.read_db(key)
+            .collection(found)
+            .and_then(T::of_ref)
+            .map(Some)
+            .ok_or(Error::WrongType)
     }
 
-    /// As [`Self::get_value`], for a hash, which may be compressed. A damaged one counts as missing.
+    /// As [`Self::get_value`], for a hash, which may be compressed. A damaged one counts as
+    /// missing.
     ///
     /// # Errors
     /// `WRONGTYPE` if the value has another type.
     #[inline]
     pub(crate) fn get_hash(&mut self, key: &Key<'_>) -> Result<Option<PlainHash<'_>>, Error> {
-        let Some(found) = self.get(key) else { return Ok(None) };
+        let Some(found) = self.get(key) else {
+            return Ok(None);
+        };
         let db = self.read_db(key);
         match db.hash(found) {
             None if db.value_type(found) != ValueType::Hash => Err(Error::WrongType),
@@ -142,14 +169,22 @@ impl Data<'_> {
         }
     }
 
-    /// Returns a key's value unless it has expired, without counting an access. Look the key up first.
+    /// Returns a key's value unless it has expired, without counting an access. Look the key up
+    /// first.
     ///
     /// # Errors
     /// `WRONGTYPE` if the value has another type.
     pub(crate) fn peek_value<T: Typed>(&self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
-        let Some(db) = self.existing_db(key) else { return Ok(None) };
-        let Some(found) = db.peek_live(key, self.now_ms()) else { return Ok(None) };
-        db.collection(found).and_then(T::of_ref).map(Some).ok_or(Error::WrongType)
+        let Some(db) = self.existing_db(key) else {
+            return Ok(None);
+        };
+        let Some(found) = db.peek_live(key, self.now_ms()) else {
+            return Ok(None);
+        };
+        db.collection(found)
+            .and_then(T::of_ref)
+            .map(Some)
+            .ok_or(Error::WrongType)
     }
 
     /// Records a keyspace event in the database of the session.
@@ -160,19 +195,32 @@ impl Data<'_> {
 
     /// Records a keyspace event in a given database.
     #[inline]
-    pub(crate) fn notify_in(&mut self, db: usize, class: EventClass, event: &'static str, key: &[u8]) {
+    pub(crate) fn notify_in(
+        &mut self,
+        db: usize,
+        class: EventClass,
+        event: &'static str,
+        key: &[u8],
+    ) {
         if self.event_classes & class as u32 != 0 {
-            self.events.push(KeyspaceEvent { class, name: event, db, key: key.into() });
+            self.events.push(KeyspaceEvent {
+                class,
+                name: event,
+                db,
+                key: key.into(),
+            });
         }
     }
 
-    /// Takes all keyspace events of the command, those of the store first. Disabled classes have none.
+    /// Takes all keyspace events of the command, those of the store first. Disabled classes have
+    /// none.
     pub(crate) fn take_events(&mut self) -> Vec<KeyspaceEvent> {
         self.insert_store_events(0);
         std::mem::take(&mut self.events)
     }
 
-    /// Moves the store's events before those that the command has recorded, which start at index `at`.
+    /// Moves the store's events before those that the command has recorded, which start at index
+    /// `at`.
     pub(crate) fn insert_store_events(&mut self, at: usize) {
         let enabled = self.event_classes;
         if enabled & keyspace_events::STORE_CLASSES == 0 {
@@ -186,7 +234,10 @@ impl Data<'_> {
         let events = store_events.into_iter().map(KeyspaceEvent::from);
         // The command may have published earlier events.
         let at = at.min(self.events.len());
-        drop(self.events.splice(at..at, events.filter(|event| enabled & event.class as u32 != 0)));
+        drop(self.events.splice(
+            at..at,
+            events.filter(|event| enabled & event.class as u32 != 0),
+        ));
     }
 }
 

@@ -1,7 +1,7 @@
 //! DUMP and RESTORE: the serialized form of a value.
 //!
-//! RESTORE checks all options before it looks up the key, and the payload before it changes the key. Payloads are
-//! untrusted: [`value_dump`] validates them completely.
+//! RESTORE checks all options before it looks up the key, and the payload before it changes the
+//! key. Payloads are untrusted: [`value_dump`] validates them completely.
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -58,8 +58,14 @@ const RESTORE_ARGS: &[Arg] = &[
     Arg::string("serialized-value"),
     Arg::flag("replace", "REPLACE").optional().since("3.0.0"),
     Arg::flag("absttl", "ABSTTL").optional().since("5.0.0"),
-    Arg::integer("seconds").token("IDLETIME").optional().since("5.0.0"),
-    Arg::integer("frequency").token("FREQ").optional().since("5.0.0"),
+    Arg::integer("seconds")
+        .token("IDLETIME")
+        .optional()
+        .since("5.0.0"),
+    Arg::integer("frequency")
+        .token("FREQ")
+        .optional()
+        .since("5.0.0"),
 ];
 
 const fn restore_spec(name: &'static str, flags: Flags, since: &'static str) -> SpecBuilder {
@@ -115,7 +121,9 @@ impl RestoreOptions {
                 b"freq" if options.idle_seconds.is_none() => {
                     let freq = words.integer()?;
                     if !(0..=FREQ_MAX).contains(&freq) {
-                        return Err(Error::Fixed("ERR Invalid FREQ value, must be >= 0 and <= 255"));
+                        return Err(Error::Fixed(
+                            "ERR Invalid FREQ value, must be >= 0 and <= 255",
+                        ));
                     }
                     options.freq = Some(freq);
                 }
@@ -133,7 +141,10 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db(&key);
-    let Some(mut payload) = db.plain_value(found, &mut ValueBuffer::default()).map(value_dump::body) else {
+    let Some(mut payload) = db
+        .plain_value(found, &mut ValueBuffer::default())
+        .map(value_dump::body)
+    else {
         cx.reply.null();
         return Ok(());
     };
@@ -149,7 +160,8 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     find_replaced(cx, &key, options)?;
     let ttl_ms = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
-    let ttl_ms = u64::try_from(ttl_ms).map_err(|_| Error::Fixed("ERR Invalid TTL value, must be >= 0"))?;
+    let ttl_ms =
+        u64::try_from(ttl_ms).map_err(|_| Error::Fixed("ERR Invalid TTL value, must be >= 0"))?;
     if cx.hub.keyspace.limit_bytes() != 0 {
         // The check before the command has counted only the compressed size of the strings.
         growth::make_room(cx, &key, expansion::of_value(&args[3]))?;
@@ -168,13 +180,23 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         growth::check_value(cx, &key, found, &value)?;
         let expires_at_ms = (ttl_ms > 0).then_some(expires_at_ms);
-        // A gateway moves a key to another slot like this. Its TTL is then still the one that the key had.
+        // A gateway moves a key to another slot like this. Its TTL is then still the one that the
+        // key had.
         let is_moved = options.absolute && expires_at_ms.is_some() && cx.session.link().is_some();
-        let attributes = if is_moved { attributes.into() } else { attributes.for_expiration(expires_at_ms) };
-        let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
+        let attributes = if is_moved {
+            attributes.into()
+        } else {
+            attributes.for_expiration(expires_at_ms)
+        };
+        let metadata = Metadata {
+            expires_at_ms,
+            raw: false,
+            attributes: attributes.as_attributes(),
+        };
         let now_ms = cx.now_ms;
         let db = cx.data.db(&key);
-        db.put(&key, found, NewValue::Decoded(value), metadata, now_ms).map_err(|_| Error::OutOfMemory)?;
+        db.put(&key, found, NewValue::Decoded(value), metadata, now_ms)
+            .map_err(|_| Error::OutOfMemory)?;
         db.set_access_stats(&key, options.idle_seconds, options.freq, now_ms);
         cx.data.notify(EventClass::Generic, "restore", key.bytes);
         cx.data.dirty += 1;
@@ -188,21 +210,37 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 ///
 /// # Errors
 /// `BUSYKEY` if the key exists and REPLACE is missing.
-fn find_replaced(cx: &mut Cx<'_>, key: &Key<'_>, options: RestoreOptions) -> Result<Option<Found>, Error> {
+fn find_replaced(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    options: RestoreOptions,
+) -> Result<Option<Found>, Error> {
     let found = cx.data.find_for_update(key);
-    if found.is_some() && !options.replace { Err(Error::BusyKey) } else { Ok(found) }
+    if found.is_some() && !options.replace {
+        Err(Error::BusyKey)
+    } else {
+        Ok(found)
+    }
 }
 
-/// Validates and decodes a payload, and adds `offset_ms` to its times. Other commands may run in between, so entries must
-/// be looked up again.
-fn decode<'a>(cx: &mut Cx<'_>, payload: &'a [u8], offset_ms: i64) -> Result<(Value, Attributes<'a>), Error> {
+/// Validates and decodes a payload, and adds `offset_ms` to its times. Other commands may run in
+/// between, so entries must be looked up again.
+fn decode<'a>(
+    cx: &mut Cx<'_>,
+    payload: &'a [u8],
+    offset_ms: i64,
+) -> Result<(Value, Attributes<'a>), Error> {
     let thresholds = cx.thresholds();
     let read = || {
         let decoded = value_dump::read(payload, &thresholds);
         decoded.map(|(value, attributes)| (value.with_clock_offset(offset_ms), attributes))
     };
     let is_unlocked = payload.len() >= UNLOCKED_MIN_BYTES && !cx.data.keeps_locks;
-    let value = if is_unlocked { locks::without_locks(cx, read)? } else { read() };
+    let value = if is_unlocked {
+        locks::without_locks(cx, read)?
+    } else {
+        read()
+    };
     value.map_err(|refused| match refused {
         InvalidDump::Footer => Error::Fixed("ERR DUMP payload version or checksum are wrong"),
         InvalidDump::Malformed => Error::Fixed("ERR Bad data format"),

@@ -1,8 +1,9 @@
-//! Helpers for all collection types: elements in replies, cursors and options of HSCAN, SSCAN and ZSCAN, and random
-//! elements.
+//! Helpers for all collection types: elements in replies, cursors and options of HSCAN, SSCAN and
+//! ZSCAN, and random elements.
 //!
-//! A cursor is a position in the order of the elements' hashes, and these differ between processes. So it also has a tag
-//! of its process. After a migration, failover or restart the tag is another one, and the scan starts over.
+//! A cursor is a position in the order of the elements' hashes, and these differ between processes.
+//! So it also has a tag of its process. After a migration, failover or restart the tag is another
+//! one, and the scan starts over.
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -20,7 +21,8 @@ use larder_store::value::listpack::Element;
 
 /// Elements that a scan step visits without COUNT, as in Redis.
 const COUNT_DEFAULT: usize = 10;
-/// Bits of a cursor's tag: all that are left of those which clients keep that store numbers as doubles.
+/// Bits of a cursor's tag: all that are left of those which clients keep that store numbers as
+/// doubles.
 const TAG_BITS: u32 = f64::MANTISSA_DIGITS - CURSOR_BITS;
 /// Maximum size of a reply with repeated random elements, which has no other limit.
 const REPEATED_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -44,7 +46,10 @@ pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
 /// The text is not a number of 64 bits, or a negative one.
 pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
-    let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
+    let spaces = text
+        .iter()
+        .take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r'))
+        .count();
     let (is_negative, digits) = match &text[spaces..] {
         [sign @ (b'+' | b'-'), digits @ ..] => (*sign == b'-', digits),
         digits => (false, digits),
@@ -53,8 +58,13 @@ pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
         let digit = digit.is_ascii_digit().then_some(u64::from(digit & 0x0f))?;
         sum.checked_mul(10)?.checked_add(digit)
     };
-    let number = digits.iter().try_fold(0, add).filter(|_| !digits.is_empty());
-    number.filter(|&number| !is_negative || number == 0).ok_or(Error::InvalidCursor)
+    let number = digits
+        .iter()
+        .try_fold(0, add)
+        .filter(|_| !digits.is_empty());
+    number
+        .filter(|&number| !is_negative || number == 0)
+        .ok_or(Error::InvalidCursor)
 }
 
 /// Identifies the order of hashes in this process.
@@ -62,7 +72,8 @@ fn cursor_tag() -> u64 {
     element_hash(b"cursor tag") >> (u64::BITS - TAG_BITS)
 }
 
-/// Returns the position at which HSCAN, SSCAN or ZSCAN continues. That is the start for a cursor of another process.
+/// Returns the position at which HSCAN, SSCAN or ZSCAN continues. That is the start for a cursor of
+/// another process.
 ///
 /// # Errors
 /// The cursor is invalid. A replica redirects the cursor of another process to the primary.
@@ -71,11 +82,13 @@ pub(crate) fn scan_position(cx: &mut Cx<'_>, text: &[u8]) -> Result<u64, Error> 
     if cursor == 0 || cursor >> CURSOR_BITS == cursor_tag() {
         return Ok(cursor % (1 << CURSOR_BITS));
     }
-    // A client that spreads its reads over several nodes would otherwise start over for ever. A gateway does not do that.
+    // A client that spreads its reads over several nodes would otherwise start over for ever. A
+    // gateway does not do that.
     if let Some(slot) = cx.slot
         && cx.session.link().is_none()
         && route::reads_replica(cx.hub, cx.session, cx.command, slot)
-        && let AdmitError::Rejected(redirect) = route::not_served_here(cx.hub, cx.worker, cx.session, slot)
+        && let AdmitError::Rejected(redirect) =
+            route::not_served_here(cx.hub, cx.worker, cx.session, slot)
     {
         return Err(redirect);
     }
@@ -93,12 +106,17 @@ pub(crate) struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Parses the options after the cursor. NOVALUES is valid only for a hash, and NOSCORES for a sorted set.
+    /// Parses the options after the cursor. NOVALUES is valid only for a hash, and NOSCORES for a
+    /// sorted set.
     ///
     /// # Errors
     /// An unknown option, or a count below 1.
     pub(crate) fn parse(words: Args<'a>, scanned: ValueType) -> Result<Self, Error> {
-        let mut options = Self { count: COUNT_DEFAULT, no_values: false, pattern: None };
+        let mut options = Self {
+            count: COUNT_DEFAULT,
+            no_values: false,
+            pattern: None,
+        };
         let mut words = Options::new(words);
         while let Some(name) = words.next_name() {
             match name.as_bytes() {
@@ -111,9 +129,17 @@ impl<'a> ScanOptions<'a> {
                         Some(checked_pattern(words.value()?)?).filter(|&pattern| pattern != b"*")
                 }
                 b"novalues" if scanned == ValueType::Hash => options.no_values = true,
-                b"novalues" => return Err(Error::Fixed("ERR NOVALUES option can only be used in HSCAN")),
+                b"novalues" => {
+                    return Err(Error::Fixed(
+                        "ERR NOVALUES option can only be used in HSCAN",
+                    ));
+                }
                 b"noscores" if scanned == ValueType::SortedSet => options.no_values = true,
-                b"noscores" => return Err(Error::Fixed("ERR NOSCORES option can only be used in ZSCAN")),
+                b"noscores" => {
+                    return Err(Error::Fixed(
+                        "ERR NOSCORES option can only be used in ZSCAN",
+                    ));
+                }
                 _ => return Err(Error::Syntax),
             }
         }
@@ -123,17 +149,23 @@ impl<'a> ScanOptions<'a> {
     /// Whether an element matches the pattern of MATCH.
     #[inline]
     pub(crate) fn matches(&self, element: Element<'_>) -> bool {
-        self.pattern.is_none_or(|pattern| element.with_bytes(|text| glob::matches(pattern, text, false)))
+        self.pattern
+            .is_none_or(|pattern| element.with_bytes(|text| glob::matches(pattern, text, false)))
     }
 }
 
 /// Writes the reply of a scan step.
 ///
-/// `step` writes the elements, and returns the next position and the number of replies that it has written.
+/// `step` writes the elements, and returns the next position and the number of replies that it has
+/// written.
 pub(crate) fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u64, usize)) {
     let mark = reply.mark();
     let (position, written) = step(reply);
-    let cursor = if position == 0 { 0 } else { cursor_tag() << CURSOR_BITS | position };
+    let cursor = if position == 0 {
+        0
+    } else {
+        cursor_tag() << CURSOR_BITS | position
+    };
     let elements = reply.split_off(mark);
     reply.array(2);
     reply.bulk_integer(cursor as i64);
@@ -151,7 +183,8 @@ pub(crate) enum RandomCount {
 }
 
 impl RandomCount {
-    /// Parses the count of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER. A negative one allows repetitions.
+    /// Parses the count of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER. A negative one allows
+    /// repetitions.
     ///
     /// # Errors
     /// The text is not an integer, or is one that cannot be negated.
@@ -173,7 +206,11 @@ impl RandomCount {
     /// Twice the count exceeds the maximum length of a reply.
     pub(crate) fn validate_for_pairs(self) -> Result<Self, Error> {
         let (Self::Distinct(count) | Self::Repeated(count)) = self;
-        if count > i64::MAX as usize / 2 { Err(Error::OutOfRange) } else { Ok(self) }
+        if count > i64::MAX as usize / 2 {
+            Err(Error::OutOfRange)
+        } else {
+            Ok(self)
+        }
     }
 }
 
@@ -201,7 +238,8 @@ pub(crate) fn write_repeated(
     Ok(())
 }
 
-/// Checks the keys of a command that reads each value as a whole, so that its work is linear in request and data.
+/// Checks the keys of a command that reads each value as a whole, so that its work is linear in
+/// request and data.
 ///
 /// # Errors
 /// A key is named more than [`REPEATS_MAX`] times.
@@ -211,8 +249,13 @@ pub(crate) fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<
     }
     let mut keys: Vec<&[u8]> = keys.collect();
     keys.sort_unstable();
-    if keys.chunk_by(|left, right| left == right).any(|same| same.len() > REPEATS_MAX) {
-        return Err(Error::err(format_args!("a key is named more than {REPEATS_MAX} times")));
+    if keys
+        .chunk_by(|left, right| left == right)
+        .any(|same| same.len() > REPEATS_MAX)
+    {
+        return Err(Error::err(format_args!(
+            "a key is named more than {REPEATS_MAX} times"
+        )));
     }
     Ok(())
 }
@@ -223,7 +266,9 @@ pub(crate) fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<
 /// It is longer than [`PATTERN_MAX_BYTES`].
 pub(crate) fn checked_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
     if pattern.len() > PATTERN_MAX_BYTES {
-        return Err(Error::err(format_args!("pattern is longer than {PATTERN_MAX_BYTES} bytes")));
+        return Err(Error::err(format_args!(
+            "pattern is longer than {PATTERN_MAX_BYTES} bytes"
+        )));
     }
     Ok(pattern)
 }

@@ -1,7 +1,8 @@
-//! Expiration of keys: the EXPIRE and TTL families, PERSIST, and the options that other commands share with them.
+//! Expiration of keys: the EXPIRE and TTL families, PERSIST, and the options that other commands
+//! share with them.
 //!
-//! Expiration times are stored as Unix timestamps in milliseconds. A time in the past deletes the key at once,
-//! and the reply is 1.
+//! Expiration times are stored as Unix timestamps in milliseconds. A time in the past deletes the
+//! key at once, and the reply is 1.
 
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
@@ -36,18 +37,41 @@ pub(crate) const COMMANDS: &[Spec] = &[
         expireat,
         "1.2.0",
         "Sets a key's expiration as a Unix timestamp in seconds.",
-        &[Arg::key("key", 0), Arg::unix_time("unix-time-seconds"), CONDITION],
+        &[
+            Arg::key("key", 0),
+            Arg::unix_time("unix-time-seconds"),
+            CONDITION,
+        ],
     ),
     setter(
         "pexpireat",
         pexpireat,
         "2.6.0",
         "Sets a key's expiration as a Unix timestamp in milliseconds.",
-        &[Arg::key("key", 0), Arg::unix_time("unix-time-milliseconds"), CONDITION],
+        &[
+            Arg::key("key", 0),
+            Arg::unix_time("unix-time-milliseconds"),
+            CONDITION,
+        ],
     ),
-    getter("ttl", ttl, "1.0.0", "Returns a key's time to live in seconds."),
-    getter("pttl", pttl, "2.6.0", "Returns a key's time to live in milliseconds."),
-    getter("expiretime", expiretime, "7.0.0", "Returns a key's expiration as a Unix timestamp in seconds."),
+    getter(
+        "ttl",
+        ttl,
+        "1.0.0",
+        "Returns a key's time to live in seconds.",
+    ),
+    getter(
+        "pttl",
+        pttl,
+        "2.6.0",
+        "Returns a key's time to live in milliseconds.",
+    ),
+    getter(
+        "expiretime",
+        expiretime,
+        "7.0.0",
+        "Returns a key's expiration as a Unix timestamp in seconds.",
+    ),
     getter(
         "pexpiretime",
         pexpiretime,
@@ -78,7 +102,12 @@ const CONDITION: Arg = FIELD_CONDITION.since("7.0.0");
 /// The condition of HEXPIRE, as an argument.
 pub(super) const FIELD_CONDITION: Arg = Arg::one_of(
     "condition",
-    &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX"), Arg::flag("gt", "GT"), Arg::flag("lt", "LT")],
+    &[
+        Arg::flag("nx", "NX"),
+        Arg::flag("xx", "XX"),
+        Arg::flag("gt", "GT"),
+        Arg::flag("lt", "LT"),
+    ],
 )
 .optional();
 
@@ -114,7 +143,12 @@ const fn setter(
         .finish()
 }
 
-const fn getter(name: &'static str, handler: Handler, since: &'static str, summary: &'static str) -> Spec {
+const fn getter(
+    name: &'static str,
+    handler: Handler,
+    since: &'static str,
+    summary: &'static str,
+) -> Spec {
     let builder = Spec::new(name, handler)
         .arity(2)
         .flags(READONLY | FAST)
@@ -132,7 +166,8 @@ const fn getter(name: &'static str, handler: Handler, since: &'static str, summa
     builder.finish()
 }
 
-/// Unit and reference time of an expiration, as the options of SET and the names of the EXPIRE family define them.
+/// Unit and reference time of an expiration, as the options of SET and the names of the EXPIRE
+/// family define them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpiryUnit {
     /// EX: seconds from now.
@@ -154,10 +189,14 @@ impl ExpiryUnit {
             (b"exat", Self::AtSeconds),
             (b"pxat", Self::AtMilliseconds),
         ];
-        units.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, unit)| *unit)
+        units
+            .iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name))
+            .map(|(_, unit)| *unit)
     }
 
-    /// Converts a number of this unit to a Unix timestamp in ms, or returns `None` if that overflows.
+    /// Converts a number of this unit to a Unix timestamp in ms, or returns `None` if that
+    /// overflows.
     pub(super) fn timestamp_ms(self, number: i64, now_ms: u64) -> Option<i64> {
         let (unit_ms, base_ms) = match self {
             Self::Seconds => (1000, now_ms),
@@ -178,19 +217,30 @@ pub(super) struct ExpireCondition {
     lt: bool,
 }
 
-/// Formats an unknown option as Redis does: a NUL byte ends it, and trailing line breaks are removed.
+/// Formats an unknown option as Redis does: a NUL byte ends it, and trailing line breaks are
+/// removed.
 fn printable_option(option: &[u8]) -> String {
-    let end = option.iter().position(|byte| *byte == 0).unwrap_or(option.len());
-    String::from_utf8_lossy(&option[..end]).trim_end_matches(['\r', '\n']).to_owned()
+    let end = option
+        .iter()
+        .position(|byte| *byte == 0)
+        .unwrap_or(option.len());
+    String::from_utf8_lossy(&option[..end])
+        .trim_end_matches(['\r', '\n'])
+        .to_owned()
 }
 
 impl ExpireCondition {
     /// Sets the condition that `word` names. Returns false for any other word.
     pub(super) fn set(&mut self, word: &[u8]) -> bool {
-        let conditions =
-            [("nx", &mut self.nx), ("xx", &mut self.xx), ("gt", &mut self.gt), ("lt", &mut self.lt)];
+        let conditions = [
+            ("nx", &mut self.nx),
+            ("xx", &mut self.xx),
+            ("gt", &mut self.gt),
+            ("lt", &mut self.lt),
+        ];
         let mut conditions = conditions.into_iter();
-        let Some((_, is_set)) = conditions.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()))
+        let Some((_, is_set)) =
+            conditions.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()))
         else {
             return false;
         };
@@ -200,14 +250,21 @@ impl ExpireCondition {
 
     /// Whether more than one option is set.
     pub(super) fn has_several(self) -> bool {
-        [self.nx, self.xx, self.gt, self.lt].into_iter().filter(|&is_set| is_set).count() > 1
+        [self.nx, self.xx, self.gt, self.lt]
+            .into_iter()
+            .filter(|&is_set| is_set)
+            .count()
+            > 1
     }
 
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut condition = Self::default();
         for option in args.iter() {
             if !condition.set(option) {
-                return Err(Error::err(format!("Unsupported option {}", printable_option(option))));
+                return Err(Error::err(format!(
+                    "Unsupported option {}",
+                    printable_option(option)
+                )));
             }
         }
         if condition.nx && (condition.xx || condition.gt || condition.lt) {
@@ -219,7 +276,8 @@ impl ExpireCondition {
         Ok(condition)
     }
 
-    /// Whether the new expiration time may replace the current one, where `None` counts as never expiring.
+    /// Whether the new expiration time may replace the current one, where `None` counts as never
+    /// expiring.
     pub(super) fn holds(self, current_ms: Option<u64>, expires_at_ms: i64) -> bool {
         let beyond = |current_ms: u64| i128::from(expires_at_ms) > i128::from(current_ms);
         let before = |current_ms: u64| i128::from(expires_at_ms) < i128::from(current_ms);
@@ -247,11 +305,17 @@ fn pexpireat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Sets the expiration time to the number `args[2]` in `unit`.
-fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: ExpiryUnit) -> Result<(), Error> {
+fn set_expiry(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    command: &'static str,
+    unit: ExpiryUnit,
+) -> Result<(), Error> {
     let condition = ExpireCondition::parse(args.from_index(3))?;
     let value = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
-    let expires_at_ms =
-        unit.timestamp_ms(value, cx.now_ms).ok_or_else(|| Error::invalid_expire_time(command))?;
+    let expires_at_ms = unit
+        .timestamp_ms(value, cx.now_ms)
+        .ok_or_else(|| Error::invalid_expire_time(command))?;
     let key = cx.data.key(&args[1]);
     if expires_at_ms <= cx.data.now_ms() as i64 {
         cx.record_deletion(&key);
@@ -263,9 +327,12 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
     let now_ms = cx.data.now_ms();
     let db = cx.data.db(&key);
     let requested_ms = rule_effects::requested_expires_at_ms(db, found);
-    // With GT or XX, Redis would leave such a key without a TTL. The rule must not end it before the requested time.
+    // With GT or XX, Redis would leave such a key without a TTL. The rule must not end it before
+    // the requested time.
     let outlasts_rule = requested_ms.is_none()
-        && db.expires_at_ms(found).is_some_and(|rule_ms| (rule_ms as i64) < expires_at_ms);
+        && db
+            .expires_at_ms(found)
+            .is_some_and(|rule_ms| (rule_ms as i64) < expires_at_ms);
     if !outlasts_rule && !condition.holds(requested_ms, expires_at_ms) {
         cx.reply.integer(0);
         return Ok(());
@@ -274,7 +341,8 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
         db.remove(key.hashed, found);
         "del"
     } else {
-        db.set_expiry(&key, found, Some(expires_at_ms as u64)).map_err(|_| Error::OutOfMemory)?;
+        db.set_expiry(&key, found, Some(expires_at_ms as u64))
+            .map_err(|_| Error::OutOfMemory)?;
         "expire"
     };
     cx.data.notify(EventClass::Generic, event, key.bytes);
@@ -285,11 +353,15 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
 
 fn ttl(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // As in Redis, the result is rounded to the nearest second.
-    reply_expiry(cx, args, |expires_at_ms, now_ms| (expires_at_ms.saturating_sub(now_ms) + 500) / 1000)
+    reply_expiry(cx, args, |expires_at_ms, now_ms| {
+        (expires_at_ms.saturating_sub(now_ms) + 500) / 1000
+    })
 }
 
 fn pttl(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_expiry(cx, args, |expires_at_ms, now_ms| expires_at_ms.saturating_sub(now_ms))
+    reply_expiry(cx, args, |expires_at_ms, now_ms| {
+        expires_at_ms.saturating_sub(now_ms)
+    })
 }
 
 fn expiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -300,9 +372,13 @@ fn pexpiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     reply_expiry(cx, args, |expires_at_ms, _| expires_at_ms)
 }
 
-/// Replies -2 without the key, -1 without an expiration time, and otherwise what `convert` returns for it and the
-/// current time.
-fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u64) -> Result<(), Error> {
+/// Replies -2 without the key, -1 without an expiration time, and otherwise what `convert` returns
+/// for it and the current time.
+fn reply_expiry(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    convert: impl Fn(u64, u64) -> u64,
+) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let result = match cx.data.get_untouched(&key) {
         None => -2,
@@ -324,7 +400,8 @@ fn persist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     };
-    db.set_expiry(&key, found, None).map_err(|_| Error::OutOfMemory)?;
+    db.set_expiry(&key, found, None)
+        .map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::Generic, "persist", key.bytes);
     cx.data.dirty += 1;
     cx.reply.integer(1);

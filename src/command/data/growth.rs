@@ -1,8 +1,9 @@
-//! Asks the ledger whether it has [room](larder_base::budget::Budget::room_for_write) for a write, and adds up the writes of a transaction
-//! or script.
+//! Asks the ledger whether it has [room](larder_base::budget::Budget::room_for_write) for a write,
+//! and adds up the writes of a transaction or script.
 //!
-//! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be larger than its request. In
-//! transactions and scripts, each command is also checked by its request, and its true growth is measured afterwards.
+//! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be
+//! larger than its request. In transactions and scripts, each command is also checked by its
+//! request, and its true growth is measured afterwards.
 
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
@@ -21,9 +22,11 @@ use larder_store::value::Value;
 
 /// Estimate for a write beside its arguments.
 const COMMAND_BYTES: usize = 256;
-/// Estimate for each argument of a write to a hash, set or sorted set. Their tables take more for a short element than its request does.
+/// Estimate for each argument of a write to a hash, set or sorted set. Their tables take more for a
+/// short element than its request does.
 const ELEMENT_BYTES: usize = 32;
-/// A transaction or script measures its growth once the estimate exceeds this. Short ones never pay for that.
+/// A transaction or script measures its growth once the estimate exceeds this. Short ones never pay
+/// for that.
 const MEASURED_MIN_BYTES: usize = 64 * 1024;
 
 /// The growth of the running transaction or script so far; `None` for a command alone.
@@ -41,7 +44,11 @@ pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
 #[inline]
 pub(crate) fn element_bytes(command: &Command, args: Args<'_>) -> usize {
     use CommandGroup::{Geo, Hash, Set, SortedSet};
-    if matches!(command.spec.group, Hash | Set | SortedSet | Geo) { args.len() * ELEMENT_BYTES } else { 0 }
+    if matches!(command.spec.group, Hash | Set | SortedSet | Geo) {
+        args.len() * ELEMENT_BYTES
+    } else {
+        0
+    }
 }
 
 /// Checks that a key of the database `db` may grow by `bytes`.
@@ -65,10 +72,16 @@ pub(crate) fn check_value(
 ) -> Result<(), Error> {
     let replaced_bytes = found.map_or(0, |found| cx.data.db(key).entry_bytes(found));
     let db = cx.session.db;
-    check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
+    check(
+        cx,
+        db,
+        key.bytes,
+        value.heap_bytes().saturating_sub(replaced_bytes),
+    )
 }
 
-/// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be compressed again.
+/// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be
+/// compressed again.
 ///
 /// # Errors
 /// `OOM`, at the ceiling.
@@ -76,10 +89,14 @@ pub(crate) fn check_value(
 pub(crate) fn check_expansion(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
     let keyspace = &cx.hub.keyspace;
     // HDEL runs in a full memory, so its allowance alone would have no end.
-    let is_full =
-        bytes > room_bytes(cx) || keyspace.ledger.budget().is_above_ceiling() && !keyspace.evicts_any_key();
+    let is_full = bytes > room_bytes(cx)
+        || keyspace.ledger.budget().is_above_ceiling() && !keyspace.evicts_any_key();
     // A refusal would lose a write of the primary.
-    if is_full && !cx.session.is_internal() { Err(Error::OutOfMemory) } else { Ok(()) }
+    if is_full && !cx.session.is_internal() {
+        Err(Error::OutOfMemory)
+    } else {
+        Ok(())
+    }
 }
 
 /// Counts that expansion after the edit, or compresses the hash again if there is no room.
@@ -92,7 +109,10 @@ pub(crate) fn settle_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) {
         && !keyspace.fills_pinned_share(all_bytes);
     if has_room || !cx.data.db(key).compress_edited(key) {
         cx.worker.growth.estimated_bytes += bytes;
-        cx.hub.process.resident.count_write(keyspace, &mut cx.worker.turnover, bytes);
+        cx.hub
+            .process
+            .resident
+            .count_write(keyspace, &mut cx.worker.turnover, bytes);
     }
 }
 
@@ -107,8 +127,8 @@ pub(crate) fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> 
     rule_effects::reject_if_pinned(cx.hub, cx.session, db, key)
 }
 
-/// As [`check`], but evicts first unless a transaction or script keeps the locks. Other commands may run in between, so
-/// entries must be looked up again.
+/// As [`check`], but evicts first unless a transaction or script keeps the locks. Other commands
+/// may run in between, so entries must be looked up again.
 ///
 /// # Errors
 /// `OOM`, or as [`locks::without_locks`].
@@ -131,7 +151,8 @@ pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
     Ok(())
 }
 
-/// The reclaimer for a command that has begun, and adds `bytes`. It cannot wait for a dictionary, but keys are spared while one is trained.
+/// The reclaimer for a command that has begun, and adds `bytes`. It cannot wait for a dictionary,
+/// but keys are spared while one is trained.
 fn reclaimer(hub: &Hub, shard: usize, bytes: usize) -> Reclaimer<'_> {
     hub.keyspace.awaits_training(bytes);
     hub.keyspace.reclaimer(shard)
@@ -157,7 +178,11 @@ pub(crate) fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(),
         // The queued commands take more than the margin, and stay until the end.
         let _ = reclaimer.before_write(bytes + cx.session.client.memory_bytes());
     }
-    if bytes > room_bytes(cx) { Err(Error::OutOfMemory) } else { Ok(()) }
+    if bytes > room_bytes(cx) {
+        Err(Error::OutOfMemory)
+    } else {
+        Ok(())
+    }
 }
 
 fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
@@ -166,7 +191,10 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
     }
     cx.worker.growth.estimated_bytes += bytes;
     if bytes >= SMALL_WRITE_BYTES {
-        cx.hub.process.resident.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, bytes);
+        cx.hub
+            .process
+            .resident
+            .count_write(&cx.hub.keyspace, &mut cx.worker.turnover, bytes);
     }
     Ok(())
 }
@@ -176,7 +204,11 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
 /// # Errors
 /// `OOM`.
 #[inline]
-pub(crate) fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn check_queued(
+    cx: &mut Cx<'_>,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
     let spec = command.spec;
     if cx.session.caching.on && spec.has(READONLY) {
         return check_tracked(cx, args);
@@ -194,7 +226,8 @@ pub(crate) fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -
     take_room(cx, bytes)
 }
 
-/// Checks a read whose keys will be tracked. The table of tracked keys shrinks only after the transaction or script.
+/// Checks a read whose keys will be tracked. The table of tracked keys shrinks only after the
+/// transaction or script.
 #[cold]
 fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.worker.growth.estimated_bytes += COMMAND_BYTES + args.total_bytes();
@@ -202,8 +235,12 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // Keys that another thread drops from the table wait as invalidations until this request ends.
     let held_bytes = cx.hub.tracking.used_bytes() + cx.session.client.outbox_bytes();
     let is_full = limit_bytes != 0 && held_bytes > limit_bytes;
-    if is_full && cx.worker.growth.estimated_bytes > cx.hub.keyspace.ledger.budget().allowance() as usize {
-        return Err(Error::Fixed("ERR the keys that this request would track exceed maxmemory-clients"));
+    if is_full
+        && cx.worker.growth.estimated_bytes > cx.hub.keyspace.ledger.budget().allowance() as usize
+    {
+        return Err(Error::Fixed(
+            "ERR the keys that this request would track exceed maxmemory-clients",
+        ));
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! PFADD, PFCOUNT, PFMERGE, PFDEBUG and PFSELFTEST: HyperLogLogs, which estimate the number of distinct elements.
+//! PFADD, PFCOUNT, PFMERGE, PFDEBUG and PFSELFTEST: HyperLogLogs, which estimate the number of
+//! distinct elements.
 //!
-//! They are strings in Redis's format ([`hll`]). Clients can write such strings, too, so they are validated
-//! before use. A dense HyperLogLog is changed in place. A sparse one, of at most 3000 bytes by default, is edited
-//! in a copy.
+//! They are strings in Redis's format ([`hll`]). Clients can write such strings, too, so they are
+//! validated before use. A dense HyperLogLog is changed in place. A sparse one, of at most 3000
+//! bytes by default, is edited in a copy.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -82,7 +83,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const NOT_HYPERLOGLOG: Error = Error::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const NOT_HYPERLOGLOG: Error =
+    Error::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Error = Error::Fixed("INVALIDOBJ Corrupted HLL object detected");
 
 fn corrupted(_: CorruptHll) -> Error {
@@ -105,7 +107,10 @@ fn copy_or_empty(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Vec<u8
 fn put(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>, bytes: &[u8]) -> Result<(), Error> {
     let now_ms = cx.now_ms;
     let new = NewString { bytes, raw: true };
-    cx.data.db(key).set_string(key, found, new, ExpiryUpdate::Keep, now_ms).map_err(|_| Error::OutOfMemory)
+    cx.data
+        .db(key)
+        .set_string(key, found, new, ExpiryUpdate::Keep, now_ms)
+        .map_err(|_| Error::OutOfMemory)
 }
 
 fn pfadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -172,9 +177,12 @@ fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let mut registers = Box::new([0; REGISTERS]);
         for bytes in args.from_index(1).iter() {
             let key = cx.data.key(bytes);
-            let Some(found) = get_string(cx, &key)? else { continue };
+            let Some(found) = get_string(cx, &key)? else {
+                continue;
+            };
             encoding(cx, &key, found)?;
-            hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
+            hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found)))
+                .map_err(corrupted)?;
         }
         hll::count_registers(&registers)
     } else {
@@ -201,12 +209,15 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     if db.expansion_bytes(found).is_some() {
         let mut edited = string_bytes(db, Some(found)).to_vec();
         edited[at..][..bytes.len()].copy_from_slice(&bytes);
-        // A read must not make a value grow. Without the cached count, the next one only takes longer.
+        // A read must not make a value grow. Without the cached count, the next one only takes
+        // longer.
         if !db.replace_if_compressible(key, found, &edited, now_ms) {
             return Ok(count);
         }
     } else if !db.write_range(key, found, at, &bytes, now_ms) {
-        let edited = db.edit_string(key, Some(found), now_ms, |string| string.write_at(at, &bytes));
+        let edited = db.edit_string(key, Some(found), now_ms, |string| {
+            string.write_at(at, &bytes)
+        });
         edited.map_err(|_| Error::OutOfMemory)?;
     }
     cx.data.dirty += 1;
@@ -218,9 +229,12 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut dense = false;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        let Some(found) = get_string(cx, &key)? else { continue };
+        let Some(found) = get_string(cx, &key)? else {
+            continue;
+        };
         dense |= encoding(cx, &key, found)? == HllEncoding::Dense;
-        hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
+        hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found)))
+            .map_err(corrupted)?;
     }
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
     let key = cx.data.key(&args[1]);
@@ -229,7 +243,11 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if dense {
         hll::to_dense(&mut bytes).map_err(corrupted)?;
     }
-    for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
+    for (index, value) in registers
+        .iter()
+        .enumerate()
+        .filter(|(_, value)| **value > 0)
+    {
         hll::raise(&mut bytes, index, *value, sparse_max).map_err(corrupted)?;
     }
     hll::invalidate(&mut bytes);
@@ -242,7 +260,8 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[2]);
-    let found = find_string(cx, &key)?.ok_or(Error::Fixed("ERR The specified key does not exist"))?;
+    let found =
+        find_string(cx, &key)?.ok_or(Error::Fixed("ERR The specified key does not exist"))?;
     let present = encoding(cx, &key, found)?;
     let is = |name: &[u8]| args[1].eq_ignore_ascii_case(name);
     if is(b"encoding") {
@@ -251,7 +270,10 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if present != HllEncoding::Sparse {
             return Err(Error::Fixed("ERR HLL encoding is not sparse"));
         }
-        cx.reply.bulk_str(&sparse::decode(&string_bytes(cx.data.db(&key), Some(found))));
+        cx.reply.bulk_str(&sparse::decode(&string_bytes(
+            cx.data.db(&key),
+            Some(found),
+        )));
     } else if is(b"getreg") || is(b"todense") {
         let mut bytes = copy_or_empty(cx, &key, Some(found));
         let converted = hll::to_dense(&mut bytes).map_err(corrupted)?;
@@ -270,14 +292,18 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     } else {
         let name = String::from_utf8_lossy(&args[1]);
-        return Err(Error::err(format_args!("Unknown PFDEBUG subcommand '{name}'")));
+        return Err(Error::err(format_args!(
+            "Unknown PFDEBUG subcommand '{name}'"
+        )));
     }
     Ok(())
 }
 
 fn pfselftest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     if !hll::self_test() {
-        return Err(Error::Fixed("ERR TESTFAILED The estimates of HyperLogLogs are wrong"));
+        return Err(Error::Fixed(
+            "ERR TESTFAILED The estimates of HyperLogLogs are wrong",
+        ));
     }
     cx.reply.ok();
     Ok(())

@@ -1,7 +1,7 @@
 //! Commands on keys of any type: DEL, UNLINK, EXISTS, TOUCH, TYPE, RENAME, RENAMENX, COPY and MOVE.
 //!
-//! DEL and UNLINK are equal: removed values are freed after the locks are released, and large ones in the
-//! background.
+//! DEL and UNLINK are equal: removed values are freed after the locks are released, and large ones
+//! in the background.
 
 use crate::cache::{refresh, rule_effects};
 use crate::core::context::Cx;
@@ -58,7 +58,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         "1.0.0",
         "Returns how many of the given keys exist. A repeated key counts each time.",
     ),
-    counter("touch", touch, "3.2.1", "Updates the last access time of keys and returns how many exist."),
+    counter(
+        "touch",
+        touch,
+        "3.2.1",
+        "Updates the last access time of keys and returns how many exist.",
+    ),
     Spec::new("type", type_of)
         .arity(2)
         .flags(READONLY | FAST)
@@ -102,7 +107,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::TwoSlots(TransferRule::Copy))
         .group(CommandGroup::Generic)
         .since("6.2.0")
-        .complexity("O(N) where N is the size of the value. Long strings are shared, which takes O(1).")
+        .complexity(
+            "O(N) where N is the size of the value. Long strings are shared, which takes O(1).",
+        )
         .summary("Copies the value and the expiration of a key to another key.")
         .args(&[
             Arg::key("source", 0),
@@ -126,16 +133,28 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const RENAME_KEYS: &[KeySpec] =
-    &[KeySpec::at(1).flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(OW | UPDATE)];
-const RENAME_NX_KEYS: &[KeySpec] =
-    &[KeySpec::at(1).flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(OW | INSERT)];
-const COPY_KEYS: &[KeySpec] = &[KeySpec::at(1).flags(RO | ACCESS), KeySpec::at(2).flags(OW | UPDATE)];
+const RENAME_KEYS: &[KeySpec] = &[
+    KeySpec::at(1).flags(RW | ACCESS | DELETE),
+    KeySpec::at(2).flags(OW | UPDATE),
+];
+const RENAME_NX_KEYS: &[KeySpec] = &[
+    KeySpec::at(1).flags(RW | ACCESS | DELETE),
+    KeySpec::at(2).flags(OW | INSERT),
+];
+const COPY_KEYS: &[KeySpec] = &[
+    KeySpec::at(1).flags(RO | ACCESS),
+    KeySpec::at(2).flags(OW | UPDATE),
+];
 const COUNTED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(RO)];
 const COUNTED_TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 const COUNTED_ARGS: &[Arg] = &[Arg::key("key", 0).multiple()];
 
-const fn counter(name: &'static str, handler: Handler, since: &'static str, summary: &'static str) -> Spec {
+const fn counter(
+    name: &'static str,
+    handler: Handler,
+    since: &'static str,
+    summary: &'static str,
+) -> Spec {
     Spec::new(name, handler)
         .arity(-2)
         .flags(READONLY | FAST)
@@ -212,7 +231,8 @@ fn renamenx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Renames `args[1]` to `args[2]`. Returns false if the destination exists and must not be replaced.
+/// Renames `args[1]` to `args[2]`. Returns false if the destination exists and must not be
+/// replaced.
 fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Error> {
     let from = cx.data.key(&args[1]);
     let to = cx.data.key(&args[2]);
@@ -227,23 +247,41 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     if cx.data.find_for_update(&to).is_some() && !replace {
         return Ok(false);
     }
-    // The lookup of `to` may have removed an expired entry, which invalidates earlier results for `from`.
-    let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
+    // The lookup of `to` may have removed an expired entry, which invalidates earlier results for
+    // `from`.
+    let Some(found) = cx.data.find_for_update(&from) else {
+        return Err(Error::NoSuchKey);
+    };
     let db = cx.session.db;
     check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
     cx.record_deletion(&from);
-    let detached = cx.data.db(&from).detach(&from, found, room).ok_or(Error::NoSuchKey)?;
+    let detached = cx
+        .data
+        .db(&from)
+        .detach(&from, found, room)
+        .ok_or(Error::NoSuchKey)?;
     let target = cx.data.find_for_update(&to);
-    cx.data.db(&to).attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
-    cx.data.notify(EventClass::Generic, "rename_from", from.bytes);
+    cx.data
+        .db(&to)
+        .attach(&to, target, detached, cx.now_ms)
+        .map_err(|_| Error::OutOfMemory)?;
+    cx.data
+        .notify(EventClass::Generic, "rename_from", from.bytes);
     cx.data.notify(EventClass::Generic, "rename_to", to.bytes);
     cx.data.dirty += 1;
     Ok(true)
 }
 
-/// Checks that the pinned keys have room for an entry that becomes one of them, and the store for a string that becomes plain.
-fn check_move(cx: &mut Cx<'_>, from: &Key<'_>, found: Found, to_db: usize, to: &[u8]) -> Result<(), Error> {
+/// Checks that the pinned keys have room for an entry that becomes one of them, and the store for a
+/// string that becomes plain.
+fn check_move(
+    cx: &mut Cx<'_>,
+    from: &Key<'_>,
+    found: Found,
+    to_db: usize,
+    to: &[u8],
+) -> Result<(), Error> {
     // Compression may be off by now, or for the new key.
     if let Some(bytes) = cx.data.db(from).expansion_bytes(found) {
         growth::check(cx, to_db, to, bytes)?;
@@ -289,7 +327,10 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if from_db == to_db && from.bytes == to.bytes {
         return Err(Error::SameObject);
     }
-    let source_bytes = cx.data.find(&from).map_or(0, |found| cx.data.db(&from).entry_bytes(found));
+    let source_bytes = cx
+        .data
+        .find(&from)
+        .map_or(0, |found| cx.data.db(&from).entry_bytes(found));
     if source_bytes > growth::room_bytes(cx) {
         growth::evict_for(cx, &to, source_bytes)?;
     }
@@ -303,11 +344,16 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     }
-    // The lookup of `to` may have removed an expired entry, which invalidates earlier results for `from`.
+    // The lookup of `to` may have removed an expired entry, which invalidates earlier results for
+    // `from`.
     //
     // A large value is copied under the lock of its shard, so that the copy is consistent.
-    let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
-    let replaced_bytes = target.map_or(0, |target| cx.data.db_by_number(&to, to_db).entry_bytes(target));
+    let Some(found) = cx.data.find_for_update(&from) else {
+        return Err(Error::NoSuchKey);
+    };
+    let replaced_bytes = target.map_or(0, |target| {
+        cx.data.db_by_number(&to, to_db).entry_bytes(target)
+    });
     // The copy of a compressed string may stay plain.
     let source = cx.data.db(&from);
     let copy_bytes = source.entry_bytes(found) + source.expansion_bytes(found).unwrap_or(0);
@@ -318,8 +364,10 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db_by_number(&to, to_db);
-    db.attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
-    cx.data.notify_in(to_db, EventClass::Generic, "copy_to", to.bytes);
+    db.attach(&to, target, detached, cx.now_ms)
+        .map_err(|_| Error::OutOfMemory)?;
+    cx.data
+        .notify_in(to_db, EventClass::Generic, "copy_to", to.bytes);
     rule_effects::note_target_db(cx, to_db);
     cx.data.dirty += 1;
     cx.reply.integer(1);
@@ -330,7 +378,11 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.is_cluster_client() {
         return Err(Error::Fixed("ERR MOVE is not allowed in cluster mode"));
     }
-    let to_db = existing_database(cx.worker.config(), cx.session, parse_database_number(&args[2])?)?;
+    let to_db = existing_database(
+        cx.worker.config(),
+        cx.session,
+        parse_database_number(&args[2])?,
+    )?;
     if to_db == cx.session.db {
         return Err(Error::SameObject);
     }
@@ -342,21 +394,31 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = cx.data.find_for_update(&key);
     cx.record_deletion(&key);
     let now_ms = cx.data.now_ms();
-    let exists_there = cx.data.db_by_number(&key, to_db).find(&key, now_ms).is_some();
+    let exists_there = cx
+        .data
+        .db_by_number(&key, to_db)
+        .find(&key, now_ms)
+        .is_some();
     let Some(found) = found.filter(|_| !exists_there) else {
         cx.reply.integer(0);
         return Ok(());
     };
     check_move(cx, &key, found, to_db, key.bytes)?;
-    let room = cx.data.db_by_number(&key, to_db).room().map_err(|_| Error::OutOfMemory)?;
+    let room = cx
+        .data
+        .db_by_number(&key, to_db)
+        .room()
+        .map_err(|_| Error::OutOfMemory)?;
     let Some(detached) = cx.data.db(&key).detach(&key, found, room) else {
         cx.reply.integer(0);
         return Ok(());
     };
     let db = cx.data.db_by_number(&key, to_db);
-    db.attach(&key, None, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
+    db.attach(&key, None, detached, cx.now_ms)
+        .map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::Generic, "move_from", key.bytes);
-    cx.data.notify_in(to_db, EventClass::Generic, "move_to", key.bytes);
+    cx.data
+        .notify_in(to_db, EventClass::Generic, "move_to", key.bytes);
     rule_effects::note_target_db(cx, to_db);
     cx.data.dirty += 1;
     cx.reply.integer(1);
@@ -367,12 +429,15 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
     let number = parse_i64(text).ok_or(Error::NotAnInteger)?;
     if i32::try_from(number).is_err() {
-        return Err(Error::Fixed("ERR value is out of range, value must between -2147483648 and 2147483647"));
+        return Err(Error::Fixed(
+            "ERR value is out of range, value must between -2147483648 and 2147483647",
+        ));
     }
     Ok(number)
 }
 
-/// Returns the index of the database that a session names with this number, or an error if there is none.
+/// Returns the index of the database that a session names with this number, or an error if there is
+/// none.
 pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
     match u64::try_from(number) {
         Ok(0) if !session.in_script => Ok(session.default_database(config)),

@@ -1,7 +1,8 @@
 //! OBJECT: how a value is stored, and how often it is used.
 //!
-//! As in Redis, FREQ needs an LFU policy, and IDLETIME any other: clients find out the kind of policy by the error.
-//! The idle time wraps after 18 hours and the frequency ends at 3, which is enough for the eviction policies.
+//! As in Redis, FREQ needs an LFU policy, and IDLETIME any other: clients find out the kind of
+//! policy by the error. The idle time wraps after 18 hours and the frequency ends at 3, which is
+//! enough for the eviction policies.
 
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
@@ -27,7 +28,13 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull),
+    row(
+        "encoding",
+        encoding,
+        "2.2.3",
+        "Returns the internal encoding of a value.",
+        Schema::BulkOrNull,
+    ),
     row(
         "freq",
         freq,
@@ -128,14 +135,26 @@ fn encoding(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn freq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let is_lfu = cx.worker.config().maxmemory_policy.is_lfu();
     let read = |db: &Db, found: Found| Ok(i64::from(db.frequency(found)));
-    reply_number(cx, args, |db, found| if is_lfu { read(db, found) } else { Err(Error::NotLfu) })
+    reply_number(cx, args, |db, found| {
+        if is_lfu {
+            read(db, found)
+        } else {
+            Err(Error::NotLfu)
+        }
+    })
 }
 
 fn idletime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.now_ms;
     let is_lfu = cx.worker.config().maxmemory_policy.is_lfu();
     let read = |db: &Db, found: Found| Ok(db.idle_seconds(found, now_ms) as i64);
-    reply_number(cx, args, |db, found| if is_lfu { Err(Error::IsLfu) } else { read(db, found) })
+    reply_number(cx, args, |db, found| {
+        if is_lfu {
+            Err(Error::IsLfu)
+        } else {
+            read(db, found)
+        }
+    })
 }
 
 fn refcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

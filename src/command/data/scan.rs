@@ -1,26 +1,30 @@
 //! SCAN, KEYS, RANDOMKEY and DBSIZE: commands on the whole keyspace.
 //!
-//! They lock one shard at a time and visit a bounded number of entries under each lock. Within EXEC, all shards
-//! are locked already.
+//! They lock one shard at a time and visit a bounded number of entries under each lock. Within
+//! EXEC, all shards are locked already.
 //!
-//! With MATCH or TYPE, COUNT bounds the keys that a SCAN call returns, and a time slice bounds the keys that it visits.
-//! Frameworks clear a cache with the default COUNT, and would otherwise need a round trip for every ten keys.
+//! With MATCH or TYPE, COUNT bounds the keys that a SCAN call returns, and a time slice bounds the
+//! keys that it visits. Frameworks clear a cache with the default COUNT, and would otherwise need a
+//! round trip for every ten keys.
 //!
-//! A SCAN cursor is a position in an order that depends on the keys alone: the hash slot, then the hash. Every
-//! number is a valid cursor, 0 is the start, and nothing is remembered between two calls.
+//! A SCAN cursor is a position in an order that depends on the keys alone: the hash slot, then the
+//! hash. Every number is a valid cursor, 0 is the start, and nothing is remembered between two
+//! calls.
 //! ```text
 //! bits   content
 //!   14   hash slot
 //!   10   epoch: changes when another process serves the slot; modulo 1024
 //!   29   position in the slot, see `store/index/position.rs`; 0 at its start, and then the epoch is 0 too
 //! ```
-//! These are 53 bits, the most that clients keep which store numbers as doubles. Proxies may add ten of their own.
+//! These are 53 bits, the most that clients keep which store numbers as doubles. Proxies may add
+//! ten of their own.
 //!
-//! The gateway uses the same cursors: it sends each call to the owner of the cursor's slot. Hashes differ between
-//! processes, so a slot whose epoch has changed starts over. Neither a migration nor a restart therefore costs a key.
+//! The gateway uses the same cursors: it sends each call to the owner of the cursor's slot. Hashes
+//! differ between processes, so a slot whose epoch has changed starts over. Neither a migration nor
+//! a restart therefore costs a key.
 //!
-//! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their only shard is locked
-//! for the whole command.
+//! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their
+//! only shard is locked for the whole command.
 
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
@@ -49,7 +53,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("scan", scan)
         .arity(-2)
         .flags(READONLY)
-        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .tips(&[
+            "nondeterministic_output",
+            "request_policy:special",
+            "response_policy:special",
+        ])
         .group(CommandGroup::Generic)
         .since("2.8.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::Scan))
@@ -82,7 +90,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("randomkey", randomkey)
         .arity(1)
         .flags(READONLY)
-        .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+        .tips(&[
+            "request_policy:all_shards",
+            "response_policy:special",
+            "nondeterministic_output",
+        ])
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::RandomKey))
@@ -121,8 +133,9 @@ const _: () = assert!(SLOT_BITS + EPOCH_BITS + POSITION_BITS <= f64::MANTISSA_DI
 /// The slot number at the end of a scan.
 const END: u32 = SLOT_COUNT as u32;
 
-/// First option of a SCAN from a gateway. The call covers the cursor's slot and those that follow it, up to the
-/// first that this node does not own. It fails if this node does not own the cursor's slot.
+/// First option of a SCAN from a gateway. The call covers the cursor's slot and those that follow
+/// it, up to the first that this node does not own. It fails if this node does not own the cursor's
+/// slot.
 pub const OWNED: &[u8] = b"OWNED";
 
 /// A position in the order of SCAN.
@@ -147,8 +160,15 @@ impl KeyspaceCursor {
     /// Returns the position for a number. Every number gives a valid one.
     fn decode(cursor: u64, epoch: u64) -> Self {
         let is_current = (cursor >> POSITION_BITS ^ epoch).is_multiple_of(1 << EPOCH_BITS);
-        let position = if is_current { ScanPosition::from_bits(cursor) } else { ScanPosition::default() };
-        Self { slot: slot_of_cursor(cursor).number().into(), position }
+        let position = if is_current {
+            ScanPosition::from_bits(cursor)
+        } else {
+            ScanPosition::default()
+        };
+        Self {
+            slot: slot_of_cursor(cursor).number().into(),
+            position,
+        }
     }
 }
 
@@ -158,10 +178,15 @@ pub fn slot_of_cursor(cursor: u64) -> Slot {
     Slot::new(number as u16).expect("a remainder of SLOT_COUNT")
 }
 
-/// The table version since which the present process of its owner has a slot; `None` outside a cluster.
+/// The table version since which the present process of its owner has a slot; `None` outside a
+/// cluster.
 fn epoch_of(view: &RoutingView, slot: u32) -> Option<u64> {
     let range = view.table.range_containing(slot as u16)?;
-    Some(range.epoch.max(view.table.members.get(usize::from(range.owner))?.joined_at))
+    Some(
+        range
+            .epoch
+            .max(view.table.members.get(usize::from(range.owner))?.joined_at),
+    )
 }
 
 /// The first slot from `slot` on that this node does not own, or [`END`].
@@ -175,7 +200,8 @@ fn owned_until(view: &RoutingView, slot: u32) -> u32 {
     end.min(END)
 }
 
-/// Collects keys from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns the next position.
+/// Collects keys from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns
+/// the next position.
 fn walk(
     cx: &mut Cx<'_>,
     mut next: KeyspaceCursor,
@@ -183,7 +209,11 @@ fn walk(
     options: &KeyOptions<'_>,
     found: &mut KeyList,
 ) -> Result<KeyspaceCursor, Error> {
-    let wanted_type = if let TypeFilter::One(wanted) = options.type_filter { Some(wanted) } else { None };
+    let wanted_type = if let TypeFilter::One(wanted) = options.type_filter {
+        Some(wanted)
+    } else {
+        None
+    };
     // A transaction or script saves no round trips, and would hold all locks for longer.
     let has_time_slice = options.has_filter() && !cx.data.keeps_locks;
     let end_ns = has_time_slice.then(|| cx.worker.clock.mono_ns() + YIELD_AFTER_NS);
@@ -195,19 +225,27 @@ fn walk(
     let shards = shard_map.database_shards().len();
     let slots = (shards * shard_map.slots_per_shard()) as u32;
     let end = owned_end.unwrap_or(slots);
-    // The first slot of each shard that was not visited. Neighbouring slots lie in different shards.
+    // The first slot of each shard that was not visited. Neighbouring slots lie in different
+    // shards.
     let mut ahead = [END; SHARDS_MAX];
     for slot in (next.slot..slots).take(shards) {
         ahead[slot as usize % shards] = slot;
     }
     while next.slot < end
         && found.ends.len() < options.count
-        && (visited < options.count || end_ns.is_some_and(|end_ns| cx.worker.clock.mono_ns() < end_ns))
+        && (visited < options.count
+            || end_ns.is_some_and(|end_ns| cx.worker.clock.mono_ns() < end_ns))
     {
         let shard = next.slot as usize % shards;
-        let from =
-            ScanCursor { slot: LocalSlot::from_index(next.slot as usize / shards), position: next.position };
-        let counted = if has_time_slice { found.ends.len() } else { visited };
+        let from = ScanCursor {
+            slot: LocalSlot::from_index(next.slot as usize / shards),
+            position: next.position,
+        };
+        let counted = if has_time_slice {
+            found.ends.len()
+        } else {
+            visited
+        };
         let wanted = (options.count - counted).min(ENTRIES_PER_LOCK_MAX);
         let visit = |key: &[u8]| {
             if options.matches(key) {
@@ -215,11 +253,20 @@ fn walk(
             }
         };
         let (step, seen, is_hiding) = cx.data.with_shard(first_shard + shard, |locked| {
-            let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
-            let (step, seen) = db.scanner().scan_slot(from, wanted, now_ms, wanted_type, visit);
-            let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
+            let Some(db) = locked.existing_db_mut(number) else {
+                return (None, 0, false);
+            };
+            let (step, seen) = db
+                .scanner()
+                .scan_slot(from, wanted, now_ms, wanted_type, visit);
+            let owned =
+                LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
             let passed = from.slot..step.map_or(owned, |step| step.slot.min(owned));
-            (step, seen, owned_end.is_some() && db.observers().hides_any(passed))
+            (
+                step,
+                seen,
+                owned_end.is_some() && db.observers().hides_any(passed),
+            )
         });
         if is_hiding {
             // The slot has just changed its owner.
@@ -232,7 +279,10 @@ fn walk(
             position: step.map_or_else(ScanPosition::default, |step| step.position),
         };
     }
-    Ok(KeyspaceCursor { slot: if next.slot < slots { next.slot } else { END }, ..next })
+    Ok(KeyspaceCursor {
+        slot: if next.slot < slots { next.slot } else { END },
+        ..next
+    })
 }
 
 struct KeyOptions<'a> {
@@ -252,7 +302,11 @@ enum TypeFilter {
 
 impl<'a> KeyOptions<'a> {
     fn parse(words: Args<'a>) -> Result<Self, Error> {
-        let mut options = Self { count: COUNT_DEFAULT, pattern: None, type_filter: TypeFilter::Any };
+        let mut options = Self {
+            count: COUNT_DEFAULT,
+            pattern: None,
+            type_filter: TypeFilter::Any,
+        };
         let mut words = Options::new(words);
         while let Some(name) = words.next_name() {
             match name.as_bytes() {
@@ -280,7 +334,9 @@ impl<'a> KeyOptions<'a> {
 
     fn matches(&self, key: &[u8]) -> bool {
         self.type_filter != TypeFilter::Unknown
-            && self.pattern.is_none_or(|pattern| glob::matches(pattern, key, false))
+            && self
+                .pattern
+                .is_none_or(|pattern| glob::matches(pattern, key, false))
     }
 }
 
@@ -292,8 +348,13 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
     let database_slot = cx.data.shard_map().database_slot();
     let own_epoch = cx.hub.process.started_ms / EPOCH_STEP_MS;
-    let epoch =
-        |slot| epoch_of(&view, database_slot.map_or(slot, |slot| slot.number().into())).unwrap_or(own_epoch);
+    let epoch = |slot| {
+        epoch_of(
+            &view,
+            database_slot.map_or(slot, |slot| slot.number().into()),
+        )
+        .unwrap_or(own_epoch)
+    };
     let from = KeyspaceCursor::decode(cursor, epoch(slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));
     if owned_end == Some(from.slot) {
@@ -327,7 +388,8 @@ impl KeyList {
         }
     }
 
-    /// Whether the keys exceed the limit of the reply. That fails anyway, so further keys are left out.
+    /// Whether the keys exceed the limit of the reply. That fails anyway, so further keys are left
+    /// out.
     fn is_too_long(&self) -> bool {
         self.bytes.len() + self.ends.len() * b"$1\r\n\r\n".len() > self.reply_max_bytes
     }
@@ -341,7 +403,9 @@ impl KeyList {
 
     fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let starts = [0].iter().chain(&self.ends);
-        starts.zip(&self.ends).map(|(&start, &end)| &self.bytes[start..end])
+        starts
+            .zip(&self.ends)
+            .map(|(&start, &end)| &self.bytes[start..end])
     }
 
     /// Writes the keys as an array.
@@ -372,7 +436,8 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                     if !all && !glob::matches(pattern, key, false) {
                         return;
                     }
-                    // A list would take the memory of the reply again. It is needed only to leave out slots that have moved.
+                    // A list would take the memory of the reply again. It is needed only to leave
+                    // out slots that have moved.
                     if cover.is_some() {
                         found.push(key);
                     } else {
@@ -380,7 +445,9 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                         count += 1;
                     }
                 };
-                db.scanner().scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
+                db.scanner()
+                    .scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit)
+                    .0
             });
         }
     }
@@ -390,7 +457,11 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let covered = cover.finish(cx);
     // A list that is cut short must still exceed the limit of the reply.
-    let kept = || found.iter().filter(|key| found.is_too_long() || covered.contains(shard_map.slot_of(key)));
+    let kept = || {
+        found
+            .iter()
+            .filter(|key| found.is_too_long() || covered.contains(shard_map.slot_of(key)))
+    };
     cx.reply.array(kept().count());
     for key in kept() {
         cx.reply.bulk(key);
@@ -402,15 +473,25 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let number = cx.session.db;
     let now_ms = cx.now_ms;
     let mut weights = Vec::new();
-    cx.data.for_each_part(|shard, db| weights.push((shard, db.entries() as u64)));
-    // Picks a shard in proportion to its number of keys. The following shards are tried if all its keys have
-    // expired.
-    let first = cx.worker.rng.weighted_index(weights.iter().map(|(_, weight)| *weight));
+    cx.data
+        .for_each_part(|shard, db| weights.push((shard, db.entries() as u64)));
+    // Picks a shard in proportion to its number of keys. The following shards are tried if all its
+    // keys have expired.
+    let first = cx
+        .worker
+        .rng
+        .weighted_index(weights.iter().map(|(_, weight)| *weight));
     let key = (0..weights.len()).find_map(|offset| {
         let (shard, _) = weights[(first + offset) % weights.len()];
         let rng = &mut cx.worker.rng;
         cx.data.with_shard(shard, |shard| {
-            Some(shard.existing_db_mut(number)?.sampler().random_key(rng, now_ms)?.to_vec())
+            Some(
+                shard
+                    .existing_db_mut(number)?
+                    .sampler()
+                    .random_key(rng, now_ms)?
+                    .to_vec(),
+            )
         })
     });
     match key {
@@ -437,13 +518,16 @@ fn count_covered(cx: &mut Cx<'_>, cover: Cover) {
     let mut counts = Vec::new();
     cx.data.for_each_part(|shard, db| {
         for local in shard_map.local_slots() {
-            let slot = shard_map.slot_at(shard, local).filter(|slot| cover.slots.contains(*slot));
+            let slot = shard_map
+                .slot_at(shard, local)
+                .filter(|slot| cover.slots.contains(*slot));
             counts.extend(slot.map(|slot| (slot, db.slot_entries(local))));
         }
     });
     let covered = cover.finish(cx);
     let counts = counts.iter().filter(|(slot, _)| covered.contains(*slot));
-    cx.reply.integer(counts.map(|(_, entries)| *entries as i64).sum());
+    cx.reply
+        .integer(counts.map(|(_, entries)| *entries as i64).sum());
 }
 
 #[cfg(test)]
@@ -462,14 +546,27 @@ mod tests {
             let cursor = KeyspaceCursor { slot, position };
             let bits = cursor.encode(epoch);
             assert_eq!((bits as f64) as u64, bits);
-            // predixy puts the number of the server below the cursor, and phpredis reads signed numbers.
+            // predixy puts the number of the server below the cursor, and phpredis reads signed
+            // numbers.
             assert!(i64::try_from(u128::from(bits) << 10 | 1023).is_ok());
             assert_eq!(KeyspaceCursor::decode(bits, epoch), cursor);
             // A new owner has other hashes, so the slot starts over.
-            let start = KeyspaceCursor { slot, position: ScanPosition::default() };
-            assert_eq!(KeyspaceCursor::decode(bits, epoch.wrapping_add(1 + round % 1023)), start);
+            let start = KeyspaceCursor {
+                slot,
+                position: ScanPosition::default(),
+            };
+            assert_eq!(
+                KeyspaceCursor::decode(bits, epoch.wrapping_add(1 + round % 1023)),
+                start
+            );
         }
-        let at = |slot| KeyspaceCursor { slot, position: ScanPosition::default() }.encode(7);
+        let at = |slot| {
+            KeyspaceCursor {
+                slot,
+                position: ScanPosition::default(),
+            }
+            .encode(7)
+        };
         assert_eq!((at(0), at(END)), (0, 0));
     }
 }

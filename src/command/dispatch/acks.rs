@@ -1,17 +1,18 @@
-//! Acknowledgement of writes: notes where the replication log has them, and which replies wait until the replicas
-//! have them too.
+//! Acknowledgement of writes: notes where the replication log has them, and which replies wait
+//! until the replicas have them too.
 //!
-//! A reply waits for the last change of its slot, even if another client has made it. So a client that failed to
-//! take a lock has not seen a state that a crash can undo.
+//! A reply waits for the last change of its slot, even if another client has made it. So a client
+//! that failed to take a lock has not seen a state that a crash can undo.
 //!
-//! Only a SET that creates its key in database 0 does not wait, so a crash never brings back an old value. Applications keep
-//! queues in the other databases, whose loss is more than a miss.
+//! Only a SET that creates its key in database 0 does not wait, so a crash never brings back an old
+//! value. Applications keep queues in the other databases, whose loss is more than a miss.
 //!
-//! While a replica does not respond, a write that must not run twice waits before it runs. Its client may time out and retry.
+//! While a replica does not respond, a write that must not run twice waits before it runs. Its
+//! client may time out and retry.
 //!
-//! A write is refused before it runs if its slot has fewer replicas than `min-replicas-to-write`. So is one that would
-//! wait and adds data that must not be evicted, if no replica has room for it. A replica that is merely missing refuses
-//! no write, so a failover or a restart causes no errors.
+//! A write is refused before it runs if its slot has fewer replicas than `min-replicas-to-write`.
+//! So is one that would wait and adds data that must not be evicted, if no replica has room for it.
+//! A replica that is merely missing refuses no write, so a failover or a restart causes no errors.
 
 use smallvec::SmallVec;
 
@@ -35,7 +36,8 @@ use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
 use larder_store::write_order::WriteKind;
 
-/// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
+/// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this
+/// one.
 #[inline]
 pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.hub.replication.is_active() {
@@ -70,17 +72,25 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
 }
 
-/// Whether a replica may have an old value in the slot of a SET: one that this SET has replaced, or that was deleted or
-/// evicted just before.
+/// Whether a replica may have an old value in the slot of a SET: one that this SET has replaced, or
+/// that was deleted or evicted just before.
 fn has_old_copy(cx: &mut Cx<'_>) -> bool {
     // Without a slot, the SET belongs to a script, whose reply waits anyway.
     let Some(slot) = cx.slot else { return false };
     let shard_map = cx.hub.keyspace.shard_map();
     let number = shard_map.shard_of(slot);
-    let Some(shard) = cx.data.guard(number) else { return false };
-    let Some(changeset) = shard.last_invalidation(shard_map.slot_in_shard(slot)) else { return false };
+    let Some(shard) = cx.data.guard(number) else {
+        return false;
+    };
+    let Some(changeset) = shard.last_invalidation(shard_map.slot_in_shard(slot)) else {
+        return false;
+    };
     changeset == shard.open_changeset()
-        || !cx.hub.replication.is_applied(WritePosition { slot: Some(slot), shard: number as u8, changeset })
+        || !cx.hub.replication.is_applied(WritePosition {
+            slot: Some(slot),
+            shard: number as u8,
+            changeset,
+        })
 }
 
 /// Whether a request must wait before it runs, because a replica of its slot does not respond.
@@ -101,15 +111,22 @@ pub(crate) fn awaits_replica(
     match &session.transaction {
         Some(transaction) => {
             command.spec.multi == MultiRule::Exec
-                && transaction.queue.iter().any(|(queued, _)| may_write(queued.spec))
+                && transaction
+                    .queue
+                    .iter()
+                    .any(|(queued, _)| may_write(queued.spec))
         }
         // A purge must go on once it has begun, and a second flush or purge causes only misses.
-        None => may_write(command.spec) && command.spec.has_keys() && !(command.spec.is_idempotent)(args),
+        None => {
+            may_write(command.spec)
+                && command.spec.has_keys()
+                && !(command.spec.is_idempotent)(args)
+        }
     }
 }
 
-/// Notes the last changes in the slots of a command. Without keys, as FLUSHALL, it has changed all of them. Returns
-/// whether a write to its keys has missed a detached copy.
+/// Notes the last changes in the slots of a command. Without keys, as FLUSHALL, it has changed all
+/// of them. Returns whether a write to its keys has missed a detached copy.
 fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> bool {
     if !command.spec.has_keys() {
         note_all_slots(cx);
@@ -147,18 +164,28 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     // The handler may have noted its writes and released the lock.
     let Some(changeset) = last_change else { return };
     // A slot without replicas has no log. WAIT must know of the write all the same.
-    let at = WritePosition { slot: Some(slot), shard: number as u8, changeset: changeset.unwrap_or(0) };
-    cx.session.replicated_writes.get_or_insert_default().add(&cx.hub.replication, at);
+    let at = WritePosition {
+        slot: Some(slot),
+        shard: number as u8,
+        changeset: changeset.unwrap_or(0),
+    };
+    cx.session
+        .replicated_writes
+        .get_or_insert_default()
+        .add(&cx.hub.replication, at);
 }
 
-/// Notes the writes of all clients until now, so that the reply waits for them. No lock may be held.
+/// Notes the writes of all clients until now, so that the reply waits for them. No lock may be
+/// held.
 pub(crate) fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
     if !hub.replication.is_active() {
         return;
     }
     for shard in 0..hub.keyspace.shards() {
         let changeset = hub.keyspace.lock(shard).log_position();
-        let Some(at) = hub.replication.position_of_shard(shard, changeset) else { continue };
+        let Some(at) = hub.replication.position_of_shard(shard, changeset) else {
+            continue;
+        };
         writes.get_or_insert_default().add(&hub.replication, at);
     }
 }
@@ -201,15 +228,27 @@ pub(crate) fn check_request(
     args: Args<'_>,
 ) -> Result<(), Error> {
     let is_nested = session.transaction.is_some();
-    let planned = PlannedCommand { spec: command.spec, args, db: session.db, is_nested, allows_oom: false };
+    let planned = PlannedCommand {
+        spec: command.spec,
+        args,
+        db: session.db,
+        is_nested,
+        allows_oom: false,
+    };
     // The EXEC of an aborted transaction has an error of its own.
-    let executed =
-        session.transaction.iter().filter(|open| command.spec.multi == MultiRule::Exec && !open.aborted);
+    let executed = session
+        .transaction
+        .iter()
+        .filter(|open| command.spec.multi == MultiRule::Exec && !open.aborted);
     for (queued, args) in executed.flat_map(|transaction| &transaction.queue) {
         check(
             &worker.hub,
             &mut worker.state,
-            PlannedCommand { spec: queued.spec, args: args.as_args(), ..planned },
+            PlannedCommand {
+                spec: queued.spec,
+                args: args.as_args(),
+                ..planned
+            },
         )?;
     }
     check(&worker.hub, &mut worker.state, planned)
@@ -220,7 +259,11 @@ pub(crate) fn check_request(
 /// # Errors
 /// `NOREPLICAS`, or `OOM` if no replica has room.
 #[cold]
-pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand<'_>) -> Result<(), Error> {
+pub(crate) fn check(
+    hub: &Hub,
+    worker: &mut WorkerState,
+    command: PlannedCommand<'_>,
+) -> Result<(), Error> {
     let PlannedCommand { spec, args, db, .. } = command;
     // The voters replicate function libraries. Without a lease, the slot table may be outdated.
     if !spec.has(WRITE) || spec.group == CommandGroup::Scripting || !worker.has_lease {
@@ -232,7 +275,8 @@ pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand
         WriteAcks::Auto => command.is_nested || db != 0 || spec.acks.waits(args),
         mode => mode == WriteAcks::All,
     };
-    let needs_room = waits && spec.has(DENYOOM) && !command.allows_oom && hub.replication.lacks_room();
+    let needs_room =
+        waits && spec.has(DENYOOM) && !command.allows_oom && hub.replication.lacks_room();
     let view: &RoutingView = worker.routing.current(&hub.cluster.router);
     let replicas = |slot: u16| view.table.in_sync(slot).map(|member| member.id);
     if !spec.has_keys() {
@@ -241,7 +285,11 @@ pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand
         };
         let mut written = view.table.owned_ranges(view.node_id).filter(is_written);
         let is_lacking = written.any(|range| replicas(range.start).count() < required);
-        return if is_lacking { Err(Error::NoReplicas) } else { Ok(()) };
+        return if is_lacking {
+            Err(Error::NoReplicas)
+        } else {
+            Ok(())
+        };
     }
     let mut result = Ok(());
     // A command whose keys are unknown will fail.

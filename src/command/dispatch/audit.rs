@@ -26,17 +26,35 @@ enum Stage {
 #[inline]
 pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
     if command.spec.audit != AuditRule::Never {
-        write(cx, command, args, if has_failed { Stage::Failed } else { Stage::Ran });
+        write(
+            cx,
+            command,
+            args,
+            if has_failed {
+                Stage::Failed
+            } else {
+                Stage::Ran
+            },
+        );
     }
 }
 
-/// Logs a command that waits for its purge or proposal, once. These take effect also if the client leaves before the reply.
+/// Logs a command that waits for its purge or proposal, once. These take effect also if the client
+/// leaves before the reply.
 #[cold]
 pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
     let of_purge = cx.session.purge.as_mut().map(|purge| &mut purge.is_audited);
-    let of_proposal = cx.session.login.proposal.as_mut().map(|proposal| &mut proposal.is_audited);
+    let of_proposal = cx
+        .session
+        .login
+        .proposal
+        .as_mut()
+        .map(|proposal| &mut proposal.is_audited);
     let command = cx.command;
-    if of_purge.or(of_proposal).is_some_and(|is_audited| !replace(is_audited, true)) {
+    if of_purge
+        .or(of_proposal)
+        .is_some_and(|is_audited| !replace(is_audited, true))
+    {
         write(cx, command, args, Stage::Began);
     }
 }
@@ -44,8 +62,10 @@ pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
 #[cold]
 fn write(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, stage: Stage) {
     let rule = command.spec.audit;
-    let may_end_log =
-        rule == AuditRule::Settings && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"audit-log"));
+    let may_end_log = rule == AuditRule::Settings
+        && args
+            .iter()
+            .any(|arg| arg.eq_ignore_ascii_case(b"audit-log"));
     if !cx.worker.config().audit_log && !may_end_log {
         return;
     }
@@ -55,7 +75,11 @@ fn write(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, stage: Stage) {
         Stage::Failed => "failed to run",
     };
     let is_limited = rule == AuditRule::Limited || stage == Stage::Failed;
-    let event = if is_limited { AuditEvent::MinorCommand } else { AuditEvent::Command };
+    let event = if is_limited {
+        AuditEvent::MinorCommand
+    } else {
+        AuditEvent::Command
+    };
     let is_setting = rule == AuditRule::Settings && stage != Stage::Failed;
     let request = if cx.hub.config.load().hide_user_data_from_log && !is_setting {
         command.full_name.replace('|', " ").to_ascii_uppercase()
@@ -74,7 +98,11 @@ fn write(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, stage: Stage) {
 /// A request without its secrets and values. Valid settings are complete.
 fn describe(command: &Command, args: Args<'_>, is_setting: bool) -> String {
     let spec = command.spec;
-    let shown = if is_setting { args.len() } else { AUDIT_ARGS_MAX };
+    let shown = if is_setting {
+        args.len()
+    } else {
+        AUDIT_ARGS_MAX
+    };
     let mut key_positions = Vec::new();
     // A request whose keys cannot be found has failed.
     let _ = keys::for_each_key(spec, args, |at, _| {
@@ -85,7 +113,8 @@ fn describe(command: &Command, args: Args<'_>, is_setting: bool) -> String {
     let may_be_value = |at: usize| spec.has_keys() && at > 0 && !key_positions.contains(&at);
     // The rules of a failed ACL SETUSER may include a password without its prefix.
     let has_valid_rules = is_setting && command.full_name.starts_with("acl|");
-    let is_permission = |arg: &[u8]| has_valid_rules && !matches!(arg, [b'>' | b'<' | b'#' | b'!', ..]);
+    let is_permission =
+        |arg: &[u8]| has_valid_rules && !matches!(arg, [b'>' | b'<' | b'#' | b'!', ..]);
     let word = |(at, arg): (usize, &[u8])| {
         if may_be_value(at) || redact::is_secret(spec, args, at) && !is_permission(arg) {
             redact::REDACTED.to_owned()

@@ -1,8 +1,8 @@
 //! Blocked clients: runs their commands again when a key changes.
 //!
-//! [`wait`](crate::dispatch::wait) describes how a client blocks. The worker that changes one of its
-//! keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so the order equals
-//! Redis's: keys by time of change, then clients by time of arrival.
+//! [`wait`](crate::dispatch::wait) describes how a client blocks. The worker that changes one of
+//! its keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so the
+//! order equals Redis's: keys by time of change, then clients by time of arrival.
 
 use crate::acl;
 use crate::acl::check::AclRequest;
@@ -33,12 +33,14 @@ pub struct ParkedCommand {
 pub fn leave_queues(hub: &Hub, waiter: &Waiter) {
     hub.clients.blocked.remove(waiter);
     for (db, name) in &waiter.keys {
-        hub.keyspace.with_key(*db, name, |db, _| db.observers_mut().remove_blocked_client(name));
+        hub.keyspace.with_key(*db, name, |db, _| {
+            db.observers_mut().remove_blocked_client(name)
+        });
     }
 }
 
-/// Runs the commands of clients that wait for changed keys, including keys that these commands change. No
-/// lock may be held.
+/// Runs the commands of clients that wait for changed keys, including keys that these commands
+/// change. No lock may be held.
 #[cold]
 pub fn serve_blocked_clients(worker: &mut WorkerLocal) {
     // The change may have taken long, as in EXEC, so the served clients need the current time.
@@ -48,7 +50,12 @@ pub fn serve_blocked_clients(worker: &mut WorkerLocal) {
         worker.state.serving_key = Some(key.1.clone());
         for waits_for in WaitKind::ALL {
             let mut after = 0;
-            while let Some(waiter) = worker.hub.clients.blocked.next_waiter(&key, waits_for, after) {
+            while let Some(waiter) = worker
+                .hub
+                .clients
+                .blocked
+                .next_waiter(&key, waits_for, after)
+            {
                 if !serve_blocked_client(worker, &waiter) && waits_for.is_interchangeable() {
                     break;
                 }
@@ -71,7 +78,9 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
         WaitState::Waiting(occupant) => occupant,
         _ => return true,
     };
-    let Some(parked) = occupant.downcast_mut::<ParkedCommand>() else { return true };
+    let Some(parked) = occupant.downcast_mut::<ParkedCommand>() else {
+        return true;
+    };
     parked.session.run_mode = RunMode::Rerun;
     let served = rerun(worker, parked) == CommandOutcome::Done;
     parked.session.run_mode = RunMode::Direct;
@@ -89,10 +98,20 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
 
 /// Runs a parked request again.
 pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOutcome {
-    let ParkedCommand { session, reply, args, command, slot, .. } = parked;
-    if let Err(error) =
-        acl::check::check(&worker.hub, &worker.state, session, AclRequest::top_level(command, args.as_args()))
-    {
+    let ParkedCommand {
+        session,
+        reply,
+        args,
+        command,
+        slot,
+        ..
+    } = parked;
+    if let Err(error) = acl::check::check(
+        &worker.hub,
+        &worker.state,
+        session,
+        AclRequest::top_level(command, args.as_args()),
+    ) {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
         }
@@ -100,7 +119,11 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
         return CommandOutcome::Done;
     }
     let args = args.as_args();
-    let request = AdmittedRequest { command, args: &args, slot: *slot };
+    let request = AdmittedRequest {
+        command,
+        args: &args,
+        slot: *slot,
+    };
     let outcome = run(worker, session, reply, request);
     if outcome != CommandOutcome::Retry {
         session.retrying_since_ms = 0;

@@ -1,5 +1,5 @@
-//! Checks between command lookup and execution. Their order is Redis's and decides which error the client
-//! sees. They change no data except by eviction.
+//! Checks between command lookup and execution. Their order is Redis's and decides which error the
+//! client sees. They change no data except by eviction.
 
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
@@ -31,8 +31,16 @@ pub(crate) fn check(
     args: &Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
     if !acl::check::is_unrestricted(&worker.state, session) {
-        let name = if session.transaction.is_some() { "multi" } else { "toplevel" };
-        let request = AclRequest { command, args: *args, context: DenialContext { name, command } };
+        let name = if session.transaction.is_some() {
+            "multi"
+        } else {
+            "toplevel"
+        };
+        let request = AclRequest {
+            command,
+            args: *args,
+            context: DenialContext { name, command },
+        };
         acl::check::check(&worker.hub, &worker.state, session, request)?;
     }
     if worker.state.is_restricted {
@@ -99,11 +107,16 @@ fn check_memory(
     } else if worker.hub.keyspace.is_full_for(session.db) {
         evict(worker, session.db, command, args, 0)?;
     }
-    worker.hub.process.resident.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
+    worker.hub.process.resident.count_write(
+        &worker.hub.keyspace,
+        &mut worker.state.turnover,
+        bytes,
+    );
     Ok(())
 }
 
-/// Rejects a write of pinned keys that have filled their share, unless compression makes room for it.
+/// Rejects a write of pinned keys that have filled their share, unless compression makes room for
+/// it.
 #[cold]
 fn check_pinned_keys(
     hub: &Hub,
@@ -111,7 +124,8 @@ fn check_pinned_keys(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
-    let Err(error) = rule_effects::reject_pinned_keys(hub, session, session.db, command, args) else {
+    let Err(error) = rule_effects::reject_pinned_keys(hub, session, session.db, command, args)
+    else {
         return Ok(());
     };
     hub.keyspace.require_compression();
@@ -119,10 +133,15 @@ fn check_pinned_keys(
         return Err(AdmitError::Retry);
     }
     hub.keyspace.sweep_for_pinned(args.span_bytes());
-    if hub.keyspace.exceeds_pinned_share(args.span_bytes()) { Err(error.into()) } else { Ok(()) }
+    if hub.keyspace.exceeds_pinned_share(args.span_bytes()) {
+        Err(error.into())
+    } else {
+        Ok(())
+    }
 }
 
-/// Evicts keys for a large request, or rejects it if its elements would take the memory beyond the ceiling.
+/// Evicts keys for a large request, or rejects it if its elements would take the memory beyond the
+/// ceiling.
 #[inline(never)]
 fn make_room_for_large(
     worker: &mut WorkerLocal,
@@ -131,7 +150,11 @@ fn make_room_for_large(
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
     // A refusal would lose a write of the primary.
-    let element_bytes = if session.is_internal() { 0 } else { growth::element_bytes(command, args) };
+    let element_bytes = if session.is_internal() {
+        0
+    } else {
+        growth::element_bytes(command, args)
+    };
     let wanted_bytes = args.span_bytes() + element_bytes;
     evict(worker, session.db, command, args, wanted_bytes)?;
     let keyspace = &worker.hub.keyspace;
@@ -141,12 +164,17 @@ fn make_room_for_large(
     Ok(())
 }
 
-/// Returns whether this node does not serve a database. A gateway still queues the commands of its transactions.
+/// Returns whether this node does not serve a database. A gateway still queues the commands of its
+/// transactions.
 fn is_on_other_node(hub: &Hub, db: usize) -> bool {
-    hub.keyspace.map_of(db).database_slot().is_some_and(|slot| !hub.cluster.router.serves(slot))
+    hub.keyspace
+        .map_of(db)
+        .database_slot()
+        .is_some_and(|slot| !hub.cluster.router.serves(slot))
 }
 
-/// Evicts keys until a command can add `wanted_bytes`. The first such command may have to wait for a dictionary instead.
+/// Evicts keys until a command can add `wanted_bytes`. The first such command may have to wait for
+/// a dictionary instead.
 #[inline(never)]
 fn evict(
     worker: &mut WorkerLocal,
@@ -157,8 +185,13 @@ fn evict(
 ) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
     // The databases 1 to 15 of a node leave the last eighth to other keys.
-    let is_bounded = db != 0 && keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
-    let spared_bytes = if is_bounded { keyspace.ledger.budget().last_eighth() as usize } else { 0 };
+    let is_bounded =
+        db != 0 && keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
+    let spared_bytes = if is_bounded {
+        keyspace.ledger.budget().last_eighth() as usize
+    } else {
+        0
+    };
     if keyspace.awaits_training(wanted_bytes + spared_bytes) {
         return Err(AdmitError::Retry);
     }
@@ -168,20 +201,34 @@ fn evict(
     };
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     if threshold_ms == 0 {
-        return keyspace.reclaimer(shard).before_write(wanted_bytes).map_err(|_| Error::OutOfMemory.into());
+        return keyspace
+            .reclaimer(shard)
+            .before_write(wanted_bytes)
+            .map_err(|_| Error::OutOfMemory.into());
     }
     let began_ns = worker.state.clock.mono_ns();
-    let outcome = keyspace.reclaimer(shard).before_write(wanted_bytes).map_err(|_| Error::OutOfMemory.into());
+    let outcome = keyspace
+        .reclaimer(shard)
+        .before_write(wanted_bytes)
+        .map_err(|_| Error::OutOfMemory.into());
     let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
-    worker.hub.stats.latency.record("eviction-cycle", threshold_ms, took_ns, worker.state.now_ms);
+    worker
+        .hub
+        .stats
+        .latency
+        .record("eviction-cycle", threshold_ms, took_ns, worker.state.now_ms);
     outcome
 }
 
-/// While a script exceeds its time limit, rejects commands without keys, so that operators notice and can
-/// kill it. Commands in a transaction are rejected too. Other commands run unless the script has locked their
-/// shards. In a cluster, only scripts in the session's database count.
+/// While a script exceeds its time limit, rejects commands without keys, so that operators notice
+/// and can kill it. Commands in a transaction are rejected too. Other commands run unless the
+/// script has locked their shards. In a cluster, only scripts in the session's database count.
 #[cold]
-fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command) -> Result<(), Error> {
+fn check_busy_script(
+    worker: &WorkerLocal,
+    session: &Session,
+    command: &Command,
+) -> Result<(), Error> {
     // Another node's gateway sends these commands when it connects.
     let is_link = session.link().is_some() && command.spec.group == CommandGroup::Connection;
     if command.spec.has(ALLOW_BUSY) || is_link {
@@ -191,7 +238,12 @@ fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command)
         return Ok(());
     }
     let shard_map = worker.hub.keyspace.map_of(session.db);
-    worker.hub.scripting.running.busy_error_in(shard_map).map_or(Ok(()), Err)
+    worker
+        .hub
+        .scripting
+        .running
+        .busy_error_in(shard_map)
+        .map_or(Ok(()), Err)
 }
 
 /// Rejects commands of RESP2 subscribers, who cannot tell other replies from messages.

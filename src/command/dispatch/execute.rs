@@ -1,6 +1,8 @@
-//! Entry point for requests: looks up the command, checks it, and queues it inside MULTI or [runs](run) it.
+//! Entry point for requests: looks up the command, checks it, and queues it inside MULTI or
+//! [runs](run) it.
 //!
-//! Synchronous. On return, the reply is in `reply`, and the session says whether to close the connection.
+//! Synchronous. On return, the reply is in `reply`, and the session says whether to close the
+//! connection.
 
 pub use crate::dispatch::run::CommandOutcome;
 
@@ -33,8 +35,8 @@ pub fn execute(
     execute_inline(worker, session, reply, &args)
 }
 
-/// As [`execute`], without a call; for the loop over a connection's requests. On this path the arguments are passed by
-/// reference, because each step would copy them otherwise.
+/// As [`execute`], without a call; for the loop over a connection's requests. On this path the
+/// arguments are passed by reference, because each step would copy them otherwise.
 #[inline(always)]
 pub fn execute_inline(
     worker: &mut WorkerLocal,
@@ -42,7 +44,8 @@ pub fn execute_inline(
     reply: &mut Reply,
     args: &Args<'_>,
 ) -> CommandOutcome {
-    let suppressed_from = (session.reply_mode != ReplyMode::On).then(|| begin_suppression(session, reply));
+    let suppressed_from =
+        (session.reply_mode != ReplyMode::On).then(|| begin_suppression(session, reply));
     let outcome = dispatch(worker, session, reply, args);
     if let Some(mark) = suppressed_from.filter(|_| outcome == CommandOutcome::Done) {
         end_suppression(session, reply, mark);
@@ -69,8 +72,8 @@ fn begin_suppression(session: &mut Session, reply: &Reply) -> OutputMark {
 /// Drops the reply that begins at `mark`, unless its request has turned replies on.
 #[cold]
 fn end_suppression(session: &mut Session, reply: &mut Reply, mark: OutputMark) {
-    // CLIENT REPLY ON is always answered, and so is RESET if replies were off. All other replies are dropped,
-    // including that to a second CLIENT REPLY SKIP.
+    // CLIENT REPLY ON is always answered, and so is RESET if replies were off. All other replies
+    // are dropped, including that to a second CLIENT REPLY SKIP.
     match session.reply_mode {
         ReplyMode::On => {}
         ReplyMode::Skip => {
@@ -84,8 +87,8 @@ fn end_suppression(session: &mut Session, reply: &mut Reply, mark: OutputMark) {
     }
 }
 
-/// Writes messages queued for the client, including those that its own command has caused. They follow the
-/// command's reply.
+/// Writes messages queued for the client, including those that its own command has caused. They
+/// follow the command's reply.
 #[inline]
 fn deliver_queued(session: &Session, reply: &mut Reply, outcome: CommandOutcome) {
     if session.client.outbox_bytes() != 0 {
@@ -100,11 +103,15 @@ fn write_outbox(session: &Session, reply: &mut Reply, outcome: CommandOutcome) {
     }
 }
 
-/// Ends the effect of CLIENT CACHING after one command other than CLIENT, or after one transaction. A blocked command
-/// reads again later, so its connection does this at the end of the wait.
+/// Ends the effect of CLIENT CACHING after one command other than CLIENT, or after one transaction.
+/// A blocked command reads again later, so its connection does this at the end of the wait.
 #[cold]
 fn end_caching_override(session: &mut Session, args: Args<'_>, outcome: CommandOutcome) {
-    let keeps_caching = || registry::table().find(&args[0]).is_some_and(|command| command.spec.keeps_caching);
+    let keeps_caching = || {
+        registry::table()
+            .find(&args[0])
+            .is_some_and(|command| command.spec.keeps_caching)
+    };
     if outcome == CommandOutcome::Done && session.transaction.is_none() && !keeps_caching() {
         session.caching.has_override = false;
     }
@@ -135,7 +142,14 @@ fn dispatch(
         Ok(command) => command,
         // A known command with a wrong number of arguments counts as rejected.
         Err(error) => {
-            reject(worker, session, reply, registry::table().resolve_name(*args).ok(), *args, error);
+            reject(
+                worker,
+                session,
+                reply,
+                registry::table().resolve_name(*args).ok(),
+                *args,
+                error,
+            );
             return CommandOutcome::Done;
         }
     };
@@ -149,13 +163,27 @@ fn dispatch(
         }
     };
     if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
-        match queue(session, command, *args, worker.state.config().client_query_buffer_limit) {
+        match queue(
+            session,
+            command,
+            *args,
+            worker.state.config().client_query_buffer_limit,
+        ) {
             Ok(()) => reply.simple("QUEUED"),
             Err(error) => reject(worker, session, reply, Some(command), *args, error),
         }
         return CommandOutcome::Done;
     }
-    let outcome = run(worker, session, reply, AdmittedRequest { command, args, slot });
+    let outcome = run(
+        worker,
+        session,
+        reply,
+        AdmittedRequest {
+            command,
+            args,
+            slot,
+        },
+    );
     if !worker.state.ready_keys.is_empty() {
         let pending_wait = worker.state.pending_wait.take();
         blocking::serve_blocked_clients(worker);
@@ -163,7 +191,10 @@ fn dispatch(
     }
     if matches!(outcome, CommandOutcome::Blocked | CommandOutcome::Offload) {
         worker.state.waiting_command = Some((command, slot));
-        session.client.blocked_bytes.store(args.total_bytes(), Ordering::Relaxed);
+        session
+            .client
+            .blocked_bytes
+            .store(args.total_bytes(), Ordering::Relaxed);
     }
     outcome
 }
@@ -179,15 +210,26 @@ fn queue(
     /// Memory of a queued command beside its arguments, and of an argument beside its bytes.
     const COMMAND_BYTES: usize = 96;
     const ARG_BYTES: usize = 8;
-    let Session { transaction: Some(transaction), client, .. } = session else { return Ok(()) };
+    let Session {
+        transaction: Some(transaction),
+        client,
+        ..
+    } = session
+    else {
+        return Ok(());
+    };
     let added_bytes = COMMAND_BYTES + args.len() * ARG_BYTES + args.total_bytes();
     let bytes = client.queued_bytes.load(Ordering::Relaxed) + added_bytes;
     if bytes as u64 > max_bytes {
-        return Err(Error::Fixed("ERR the transaction exceeds client-query-buffer-limit"));
+        return Err(Error::Fixed(
+            "ERR the transaction exceeds client-query-buffer-limit",
+        ));
     }
     transaction.queue.push((command, args.to_owned()));
     client.queued_bytes.store(bytes, Ordering::Relaxed);
-    client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
+    client
+        .queued_commands
+        .store(transaction.queue.len() as i32, Ordering::Relaxed);
     Ok(())
 }
 

@@ -1,9 +1,9 @@
 //! Invalidation messages of client-side caching.
 //!
-//! `hub::tracking` stores which client has read which key. Reads and changes are recorded under the shard
-//! locks ([`record_reads`], [`collect_invalidations`]). Messages are sent after the reply is written and the
-//! locks are released ([`send_invalidations`]). A client's own messages thus follow its reply, or that of
-//! EXEC.
+//! `hub::tracking` stores which client has read which key. Reads and changes are recorded under the
+//! shard locks ([`record_reads`], [`collect_invalidations`]). Messages are sent after the reply is
+//! written and the locks are released ([`send_invalidations`]). A client's own messages thus follow
+//! its reply, or that of EXEC.
 
 use crate::core::context::Cx;
 use crate::core::keys;
@@ -14,41 +14,58 @@ use larder_config::Config;
 use larder_hub::tracking::DeliveryContext;
 use larder_resp::args::Args;
 
-/// Records the keys that a read-only command has read, for a client that tracks keys in default mode.
+/// Records the keys that a read-only command has read, for a client that tracks keys in default
+/// mode.
 ///
-/// The caller must hold the locks of their shards. Scripts do not count, but the commands that they run do.
+/// The caller must hold the locks of their shards. Scripts do not count, but the commands that they
+/// run do.
 pub(crate) fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if !cx.session.caching.applies() || command.spec.group == CommandGroup::Scripting {
         return;
     }
     // Keys that expired during the command count as changed before it.
     collect_invalidations(cx);
-    let Cx { hub, session, data, .. } = cx;
+    let Cx {
+        hub, session, data, ..
+    } = cx;
     // A command whose keys are unknown has read none.
     let _ = keys::for_each_key(command.spec, args, |at, _| {
         let Some(bytes) = args.get(at) else { return };
-        hub.tracking.record_read(session.caching.tracking_id, &data.key(bytes));
+        hub.tracking
+            .record_read(session.caching.tracking_id, &data.key(bytes));
     });
 }
 
 /// Collects the changes in the locked shards, if any client tracks keys.
 pub(crate) fn collect_invalidations(cx: &mut Cx<'_>) {
-    let Cx { hub, worker, data, .. } = cx;
+    let Cx {
+        hub, worker, data, ..
+    } = cx;
     let modified = &mut worker.modified_keys_buffer;
     let invalid = &mut worker.invalidations;
     data.for_each_locked(|number, shard| hub.tracking.collect(number, shard, modified, invalid));
 }
 
-/// Sends invalidations of keys that the command or the server has changed, or that a full table has dropped.
+/// Sends invalidations of keys that the command or the server has changed, or that a full table has
+/// dropped.
 ///
-/// Call it without locks if possible. The client's own invalidations follow its reply, unless replies are off
-/// or `is_answered` is false, which means that the reply comes later.
+/// Call it without locks if possible. The client's own invalidations follow its reply, unless
+/// replies are off or `is_answered` is false, which means that the reply comes later.
 pub(crate) fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
-    let Cx { hub, worker, session, reply, now_ms, .. } = cx;
+    let Cx {
+        hub,
+        worker,
+        session,
+        reply,
+        now_ms,
+        ..
+    } = cx;
     if hub.keyspace.has_modified_keys() {
-        hub.tracking.collect_pending(&hub.keyspace, &mut worker.invalidations);
+        hub.tracking
+            .collect_pending(&hub.keyspace, &mut worker.invalidations);
     }
-    hub.tracking.enforce_limit(max_keys(worker.config()), &mut worker.invalidations);
+    hub.tracking
+        .enforce_limit(max_keys(worker.config()), &mut worker.invalidations);
     if worker.invalidations.is_empty() {
         return;
     }
@@ -62,7 +79,11 @@ pub(crate) fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
         now_ms: *now_ms,
         current_client: own,
     };
-    hub.tracking.send_invalidations(&mut worker.invalidations, Some(session.client.id), &mut delivery);
+    hub.tracking.send_invalidations(
+        &mut worker.invalidations,
+        Some(session.client.id),
+        &mut delivery,
+    );
 }
 
 /// Returns the maximum number of tracked keys, or 0 for no limit.

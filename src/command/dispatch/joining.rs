@@ -1,8 +1,9 @@
 //! Holds commands back between the start of a cluster node and its first lease.
 //!
-//! The node may not know the cluster's users yet, or only outdated ones. So a client that the cluster has locked out may
-//! be able to log in. It can ask for the node's state, as probes and `larder cluster status` do, and recover a cluster
-//! without a quorum. It cannot change the node, and learns no keys, messages or commands of others.
+//! The node may not know the cluster's users yet, or only outdated ones. So a client that the
+//! cluster has locked out may be able to log in. It can ask for the node's state, as probes and
+//! `larder cluster status` do, and recover a cluster without a quorum. It cannot change the node,
+//! and learns no keys, messages or commands of others.
 
 use crate::cluster::gateway::hold_for_this_node;
 use crate::core::context::WorkerLocal;
@@ -16,7 +17,8 @@ use larder_hub::mailboxes::persistence::Restriction;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
-/// Longest wait of a command without data for the first lease. In a healthy cluster, clients see no error.
+/// Longest wait of a command without data for the first lease. In a healthy cluster, clients see no
+/// error.
 const WAIT_MAX_MS: u64 = 3_000;
 
 const NOT_JOINED: Error = Error::Fixed(
@@ -35,7 +37,8 @@ pub(crate) fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
-    // If the node has joined during this batch, the permissions were checked against the earlier users.
+    // If the node has joined during this batch, the permissions were checked against the earlier
+    // users.
     let has_current_users = !worker.hub.persistence.has(Restriction::Joining)
         && worker.state.users_version == worker.hub.security.users.version();
     // Another node's gateway has checked its clients, and only this machine reaches `admin-port`.
@@ -44,7 +47,10 @@ pub(crate) fn check(
         return Ok(());
     }
     let spec = command.spec;
-    if !matches!(route::data_scope(worker, session, command, args), Ok(DataScope::Nothing)) {
+    if !matches!(
+        route::data_scope(worker, session, command, args),
+        Ok(DataScope::Nothing)
+    ) {
         // This node serves no data without a lease, but the gateway would forward the command.
         if !session.via_gateway() {
             return Ok(());
@@ -52,10 +58,15 @@ pub(crate) fn check(
         hold_for_this_node(&worker.hub, &worker.state, session)?;
         return Err(AdmitError::Retry);
     }
-    let has_effects = spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
+    let has_effects =
+        spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
     if !has_effects || spec.runs_while_joining {
         return Ok(());
     }
     let may_wait = session.note_retry(worker.state.mono_ms()) < WAIT_MAX_MS;
-    Err(if may_wait { AdmitError::Retry } else { NOT_JOINED.into() })
+    Err(if may_wait {
+        AdmitError::Retry
+    } else {
+        NOT_JOINED.into()
+    })
 }

@@ -1,7 +1,8 @@
 //! The databases that a configuration for Redis asks for, beyond those that Larder has.
 //!
-//! Many clients ignore a failed SELECT, and would then use and flush the keys of another application. So a connection has no
-//! database after such a SELECT. Closing it is not enough, because a client may connect again and go on in database 0.
+//! Many clients ignore a failed SELECT, and would then use and flush the keys of another
+//! application. So a connection has no database after such a SELECT. Closing it is not enough,
+//! because a client may connect again and go on in database 0.
 
 use crate::core::registry::Command;
 use crate::core::session::Session;
@@ -13,7 +14,8 @@ use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
-/// Rejects the SELECT of such a database before it runs or is queued, and then all commands that may need a database.
+/// Rejects the SELECT of such a database before it runs or is queued, and then all commands that
+/// may need a database.
 ///
 /// # Errors
 /// The command is rejected.
@@ -34,7 +36,10 @@ pub(crate) fn check(
         )));
     }
     if session.lacks_database
-        && !matches!(command.spec.group, CommandGroup::Connection | CommandGroup::Transactions)
+        && !matches!(
+            command.spec.group,
+            CommandGroup::Connection | CommandGroup::Transactions
+        )
     {
         return Err(Error::err(format_args!(
             "no database is selected, because SELECT has failed: select one from 0 to {LAST}"

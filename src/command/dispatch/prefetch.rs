@@ -1,9 +1,11 @@
-//! Hashes keys ahead of their command, and loads their index buckets and entries into the CPU cache.
+//! Hashes keys ahead of their command, and loads their index buckets and entries into the CPU
+//! cache.
 //!
-//! A pipeline or a command with many keys then waits for memory once, not once per key. The command takes over the hash
-//! and the probable entry, so it repeats none of that work.
+//! A pipeline or a command with many keys then waits for memory once, not once per key. The command
+//! takes over the hash and the probable entry, so it repeats none of that work.
 //!
-//! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
+//! Keys are identified by their address, so the input must stay unchanged until
+//! [`Lookahead::clear`].
 
 use crate::core::hot_keys::HotKeys;
 use larder_base::slot::Slot;
@@ -17,7 +19,8 @@ const MEMBER_AT: usize = 2;
 /// Keys of one command that are prefetched. More would not stay in the cache until their turn.
 const COMMAND_KEYS_MAX: usize = 16 * PREFETCHED_KEYS_MAX;
 
-/// The data that requests access. Pipelines usually repeat commands, so that of the last one is a good guess.
+/// The data that requests access. Pipelines usually repeat commands, so that of the last one is a
+/// good guess.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// The first argument is the only key.
@@ -75,7 +78,9 @@ impl Lookahead {
             Access::ScriptKey => args.get(3),
             Access::SeveralKeys => None,
         };
-        let Some(key) = key else { return PrefetchTarget::NONE };
+        let Some(key) = key else {
+            return PrefetchTarget::NONE;
+        };
         let mut target = self.hash(keyspace, db, key);
         if self.access == Access::Key(PrefetchDepth::Member) {
             target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
@@ -129,11 +134,15 @@ impl Lookahead {
     /// The slot of the running request's key, if it was prefetched.
     #[inline]
     pub fn slot(&self, db: usize, bytes: &[u8]) -> Option<Slot> {
-        let target = self.request_keys.get(self.request).filter(|target| target.is_for(db, bytes))?;
+        let target = self
+            .request_keys
+            .get(self.request)
+            .filter(|target| target.is_for(db, bytes))?;
         Some(target.key(bytes).slot)
     }
 
-    /// The only key of the running command, which is hashed now unless it was prefetched, and the worker's hot keys.
+    /// The only key of the running command, which is hashed now unless it was prefetched, and the
+    /// worker's hot keys.
     #[inline(always)]
     pub(crate) fn only_key(
         &mut self,
@@ -141,7 +150,11 @@ impl Lookahead {
         db: usize,
         bytes: &[u8],
     ) -> (&mut PrefetchTarget, &HotKeys) {
-        if self.request_keys.get(self.request).is_some_and(|target| target.is_for(db, bytes)) {
+        if self
+            .request_keys
+            .get(self.request)
+            .is_some_and(|target| target.is_for(db, bytes))
+        {
             return (&mut self.request_keys[self.request], &self.hot_keys);
         }
         self.hash_own_key(keyspace, db, bytes);
@@ -161,9 +174,15 @@ impl Lookahead {
         self.has_hot_key = false;
     }
 
-    /// Hashes the next key of the command into `command_keys`, if it fits. Returns the shard of the key.
+    /// Hashes the next key of the command into `command_keys`, if it fits. Returns the shard of the
+    /// key.
     #[inline(always)]
-    pub(crate) fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
+    pub(crate) fn add_command_key(
+        &mut self,
+        keyspace: &Keyspace,
+        db: usize,
+        bytes: &[u8],
+    ) -> usize {
         let target = self.hash(keyspace, db, bytes);
         if self.command_keys.len() < COMMAND_KEYS_MAX {
             self.command_keys.push(target);

@@ -11,7 +11,8 @@ pub(crate) const REDACTED: &str = "(redacted)";
 
 /// Returns whether the argument at `at` is secret.
 pub fn is_secret(spec: &Spec, args: Args<'_>, at: usize) -> bool {
-    spec.secret_args.is_some_and(|is_secret| is_secret(args, at))
+    spec.secret_args
+        .is_some_and(|is_secret| is_secret(args, at))
 }
 
 /// AUTH: username and password.
@@ -34,7 +35,8 @@ pub(crate) fn migrate(args: Args<'_>, at: usize) -> bool {
     is_preceded_by(args, at, b"auth", 1..=1, 6) || is_preceded_by(args, at, b"auth2", 1..=2, 6)
 }
 
-/// CONFIG SET: the values of secret parameters, and of unknown ones, which may be misspelled secret ones.
+/// CONFIG SET: the values of secret parameters, and of unknown ones, which may be misspelled secret
+/// ones.
 pub(crate) fn config_set(args: Args<'_>, at: usize) -> bool {
     if at < 3 || at.is_multiple_of(2) {
         return false;
@@ -43,7 +45,8 @@ pub(crate) fn config_set(args: Args<'_>, at: usize) -> bool {
     param::find(&name).is_none_or(|param| param.secret)
 }
 
-/// Returns whether `word` is one of the arguments `distances` before `at`, but not before position `first`.
+/// Returns whether `word` is one of the arguments `distances` before `at`, but not before position
+/// `first`.
 fn is_preceded_by(
     args: Args<'_>,
     at: usize,
@@ -53,6 +56,8 @@ fn is_preceded_by(
 ) -> bool {
     distances.into_iter().any(|distance| {
         let word_at = at.checked_sub(distance).filter(|word_at| *word_at >= first);
-        word_at.and_then(|word_at| args.get(word_at)).is_some_and(|arg| arg.eq_ignore_ascii_case(word))
+        word_at
+            .and_then(|word_at| args.get(word_at))
+            .is_some_and(|arg| arg.eq_ignore_ascii_case(word))
     })
 }

@@ -1,5 +1,5 @@
-//! Checks while a snapshot is loaded or saved, and while the server replicates a Redis. They run before any lock is
-//! taken.
+//! Checks while a snapshot is loaded or saved, and while the server replicates a Redis. They run
+//! before any lock is taken.
 
 use crate::core::context::WorkerLocal;
 use crate::core::keys;
@@ -32,9 +32,14 @@ pub(crate) fn check(
     let hub = &*worker.hub;
     let db = session.db;
     let is_exec = command.spec.multi == MultiRule::Exec;
-    let queue =
-        session.transaction.as_ref().filter(|_| is_exec).map_or(&[][..], |transaction| &transaction.queue);
-    let queued = queue.iter().map(|(command, args)| (command.spec, args.as_args()));
+    let queue = session
+        .transaction
+        .as_ref()
+        .filter(|_| is_exec)
+        .map_or(&[][..], |transaction| &transaction.queue);
+    let queued = queue
+        .iter()
+        .map(|(command, args)| (command.spec, args.as_args()));
     // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
     let is_held = session.via_gateway() && hub.persistence.has(Restriction::Joining);
     let mut must_wait = false;
@@ -60,25 +65,36 @@ pub(crate) fn check(
 /// # Errors
 /// READONLY.
 pub(crate) fn check_writable(hub: &Hub, spec: &Spec) -> Result<(), Error> {
-    if spec.has(WRITE) && hub.persistence.has(Restriction::ReadOnly) { Err(Error::ReadOnly) } else { Ok(()) }
+    if spec.has(WRITE) && hub.persistence.has(Restriction::ReadOnly) {
+        Err(Error::ReadOnly)
+    } else {
+        Ok(())
+    }
 }
 
-/// While loading, admits only commands whose keys are all known and loaded. A missing key of a slot that is not
-/// complete may still come.
+/// While loading, admits only commands whose keys are all known and loaded. A missing key of a slot
+/// that is not complete may still come.
 fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
     let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
     if !uses_data || !hub.persistence.has(Restriction::Loading) {
         return Ok(());
     }
-    // Other nodes serve this node's slots by now. CLUSTERDOWN makes clients fetch the slot map, and LOADING does not.
+    // Other nodes serve this node's slots by now. CLUSTERDOWN makes clients fetch the slot map, and
+    // LOADING does not.
     if hub.cluster.is_enabled() {
         return Err(Error::ClusterDown);
     }
-    let has_hidden_keys =
-        spec.script.is_some() || spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
+    let has_hidden_keys = spec.script.is_some()
+        || spec
+            .hidden_keys
+            .is_some_and(|has_hidden_keys| has_hidden_keys(args));
     // MOVE and COPY also look at other databases, so only a read may rely on the key alone.
-    let exists =
-        |key: &Key<'_>| hub.keyspace.lock(key.shard).existing_db(db).is_some_and(|db| db.peek(key).is_some());
+    let exists = |key: &Key<'_>| {
+        hub.keyspace
+            .lock(key.shard)
+            .existing_db(db)
+            .is_some_and(|db| db.peek(key).is_some())
+    };
     let is_missing =
         |key: &Key<'_>| !(hub.persistence.is_loaded(key.slot) || spec.has(READONLY) && exists(key));
     if !spec.has_keys() || has_hidden_keys || any_key(hub, db, spec, args, is_missing) {
@@ -89,16 +105,30 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
 
 /// Whether the command writes a key that the running snapshot should save first.
 fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool {
-    let Some(open) = hub.keyspace.open_slot().filter(|_| spec.has(WRITE) || spec.script.is_some()) else {
+    let Some(open) = hub
+        .keyspace
+        .open_slot()
+        .filter(|_| spec.has(WRITE) || spec.script.is_some())
+    else {
         return false;
     };
     any_key(hub, db, spec, args, |key| {
         key.slot == open
-            && hub.keyspace.lock(key.shard).existing_db_mut(db).is_some_and(|db| db.delays_write(key))
+            && hub
+                .keyspace
+                .lock(key.shard)
+                .existing_db_mut(db)
+                .is_some_and(|db| db.delays_write(key))
     })
 }
 
-fn any_key(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>, is_meant: impl Fn(&Key<'_>) -> bool) -> bool {
+fn any_key(
+    hub: &Hub,
+    db: usize,
+    spec: &Spec,
+    args: Args<'_>,
+    is_meant: impl Fn(&Key<'_>) -> bool,
+) -> bool {
     let mut is_found = false;
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, _| {

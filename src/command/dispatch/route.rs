@@ -1,10 +1,11 @@
-//! Decides whether this node may run a command: its keys or shard channels share a slot, the node serves that
-//! slot, and its lease is valid.
+//! Decides whether this node may run a command: its keys or shard channels share a slot, the node
+//! serves that slot, and its lease is valid.
 //!
-//! In a database from 1 to 15, all keys share the database's slot, and so do the commands on all of its keys.
+//! In a database from 1 to 15, all keys share the database's slot, and so do the commands on all of
+//! its keys.
 //!
-//! The check runs twice. The first one rejects most requests before any lock is taken. The second one runs
-//! under the locks, because a slot may have moved in between (see
+//! The check runs twice. The first one rejects most requests before any lock is taken. The second
+//! one runs under the locks, because a slot may have moved in between (see
 //! [`SlotRouter`](larder_cluster::routing::SlotRouter)). Outside a cluster neither runs.
 
 use crate::core::context::{WorkerLocal, WorkerState};
@@ -30,7 +31,8 @@ pub enum AdmitError {
     Rejected(Error),
     /// The slot is paused, so the command must be retried.
     Retry,
-    /// The gateway must run the command on other nodes: on the owner of a slot, if all its keys share one.
+    /// The gateway must run the command on other nodes: on the owner of a slot, if all its keys
+    /// share one.
     Remote(Option<Slot>),
 }
 
@@ -53,7 +55,9 @@ pub fn admit(
     }
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
-        Ok(DataScope::Node) if covers_cluster(session, command) => return Err(AdmitError::Remote(None)),
+        Ok(DataScope::Node) if covers_cluster(session, command) => {
+            return Err(AdmitError::Remote(None));
+        }
         Ok(DataScope::Node) => None,
         Ok(DataScope::Slot(slot)) => Some(slot),
         Err(error) => return Err(error.into()),
@@ -63,17 +67,26 @@ pub fn admit(
     {
         return Err(error.into());
     }
-    let has_lease = worker.state.has_lasting_lease || worker.state.has_lease && session.link().is_none();
+    let has_lease =
+        worker.state.has_lasting_lease || worker.state.has_lease && session.link().is_none();
     // A node that has stopped for good serves no slot, but knows the new owners.
     if !has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
         if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
-            return Err(not_served_here(&worker.hub, &mut worker.state, session, slot));
+            return Err(not_served_here(
+                &worker.hub,
+                &mut worker.state,
+                session,
+                slot,
+            ));
         }
         record_refusal(session, slot);
         return Err(Error::ClusterDown.into());
     }
     worker.state.touched_data = true;
-    if slot.is_none() && changes_all_keys(command) && worker.hub.cluster.router.is_ownership_changing() {
+    if slot.is_none()
+        && changes_all_keys(command)
+        && worker.hub.cluster.router.is_ownership_changing()
+    {
         return Err(retry_or_reject(&worker.hub, session));
     }
     match slot {
@@ -81,13 +94,19 @@ pub fn admit(
             if !worker.hub.cluster.router.serves(slot)
                 && !reads_replica(&worker.hub, session, command, slot) =>
         {
-            Err(not_served_here(&worker.hub, &mut worker.state, session, slot))
+            Err(not_served_here(
+                &worker.hub,
+                &mut worker.state,
+                session,
+                slot,
+            ))
         }
         _ => Ok(slot),
     }
 }
 
-/// Admits a command that accesses no data. A node that has left its cluster sends publications to a member.
+/// Admits a command that accesses no data. A node that has left its cluster sends publications to a
+/// member.
 pub(crate) fn admit_without_data(
     worker: &mut WorkerLocal,
     session: &mut Session,
@@ -101,16 +120,28 @@ pub(crate) fn admit_without_data(
     let must_leave = match &session.transaction {
         None => publishes(command),
         Some(transaction) if session.via_gateway() && command.spec.multi == MultiRule::Exec => {
-            transaction.queue.iter().any(|(command, _)| publishes(command))
+            transaction
+                .queue
+                .iter()
+                .any(|(command, _)| publishes(command))
         }
         Some(_) => false,
     };
     if !must_leave {
         return Ok(None);
     }
-    // Cluster clients choose the node by the channel. The gateway takes one node for all, which keeps their order.
-    let slot = args.get(1).filter(|_| !session.via_gateway()).map_or(Slot::FIRST, slot_of);
-    Err(not_served_here(&worker.hub, &mut worker.state, session, slot))
+    // Cluster clients choose the node by the channel. The gateway takes one node for all, which
+    // keeps their order.
+    let slot = args
+        .get(1)
+        .filter(|_| !session.via_gateway())
+        .map_or(Slot::FIRST, slot_of);
+    Err(not_served_here(
+        &worker.hub,
+        &mut worker.state,
+        session,
+        slot,
+    ))
 }
 
 /// Returns whether this node sends a client's command to the owners of all slots.
@@ -122,8 +153,9 @@ fn covers_cluster(session: &Session, command: &Command) -> bool {
         && !session.subscriber_only()
 }
 
-/// Returns whether a command may read from this node's copy of a slot that another node serves. After READONLY,
-/// the client accepts outdated values. A gateway checks itself whether it may use the answer.
+/// Returns whether a command may read from this node's copy of a slot that another node serves.
+/// After READONLY, the client accepts outdated values. A gateway checks itself whether it may use
+/// the answer.
 ///
 /// Transactions run at the primary. So do commands whose client caches the keys.
 #[cold]
@@ -136,8 +168,9 @@ pub(crate) fn reads_replica(hub: &Hub, session: &Session, command: &Command, slo
         && hub.cluster.router.has_copy(slot)
 }
 
-/// Returns whether a replica can answer a command. Scripts need the primary. So do commands that wait for changes,
-/// PFCOUNT, which caches its result in the value, and commands without keys, which do not see a copy.
+/// Returns whether a replica can answer a command. Scripts need the primary. So do commands that
+/// wait for changes, PFCOUNT, which caches its result in the value, and commands without keys,
+/// which do not see a copy.
 pub fn may_read_copy(spec: &Spec) -> bool {
     spec.has(READONLY)
         && spec.has_keys()
@@ -146,8 +179,8 @@ pub fn may_read_copy(spec: &Spec) -> bool {
         && spec.group != CommandGroup::Scripting
 }
 
-/// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read
-/// this error.
+/// On a link from another node's gateway, later requests to the slot are rejected until the gateway
+/// has read this error.
 pub(crate) fn record_refusal(session: &mut Session, slot: Option<Slot>) {
     if let (Some(link), Some(slot)) = (session.link_mut(), slot) {
         link.record_refusal(slot);
@@ -169,7 +202,12 @@ pub(crate) fn not_served_here(
     reason
 }
 
-fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session, slot: Slot) -> AdmitError {
+fn not_served_reason(
+    hub: &Hub,
+    worker: &mut WorkerState,
+    session: &mut Session,
+    slot: Slot,
+) -> AdmitError {
     let router = &hub.cluster.router;
     match router.locate(worker.routing.current(router), slot) {
         SlotLocation::Remote(_) if session.via_gateway() => AdmitError::Remote(Some(slot)),
@@ -205,14 +243,14 @@ pub(crate) fn changes_all_keys(command: &Command) -> bool {
         && spec.gateway != GatewayRule::WholeCluster
 }
 
-/// Returns whether a command of a transaction or script in database `db` changes all keys of several slots, and so
-/// must wait as for [`changes_all_keys`].
+/// Returns whether a command of a transaction or script in database `db` changes all keys of
+/// several slots, and so must wait as for [`changes_all_keys`].
 pub(crate) fn changes_all_slots(command: &Command, db: usize) -> bool {
     changes_all_keys(command) && (db == 0 || !command.spec.whole_database)
 }
 
-/// Retries a command, or rejects it after the longest pause. `execute` resets the start of the pause after
-/// the reply.
+/// Retries a command, or rejects it after the longest pause. `execute` resets the start of the
+/// pause after the reply.
 #[cold]
 pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
     let counters = &hub.cluster.counters;
@@ -228,14 +266,19 @@ pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
 /// The gateway's error for a command on keys of all nodes within a `script` or `transaction`.
 pub(crate) fn needs_one_node(command: &Command, within: &str) -> Error {
     let name = command.full_name.to_ascii_uppercase();
-    let way_out = if command.spec.whole_database { "use" } else { "use FLUSHDB in" };
+    let way_out = if command.spec.whole_database {
+        "use"
+    } else {
+        "use FLUSHDB in"
+    };
     Error::err(format_args!(
         "{name} is not allowed in a {within} through the gateway: it concerns the keys of all nodes. Send it outside \
          the {within}, or {way_out} a database from 1 to 15"
     ))
 }
 
-/// Returns whether an error tells the client to redirect or retry. EXEC returns such errors unchanged.
+/// Returns whether an error tells the client to redirect or retry. EXEC returns such errors
+/// unchanged.
 pub(crate) fn is_redirect(error: &Error) -> bool {
     matches!(
         error,
@@ -251,8 +294,8 @@ pub(crate) fn is_redirect(error: &Error) -> bool {
     )
 }
 
-/// Writes the error of a request. A link gets a [`Refusal`] instead, if the error is one. Do not use it for commands
-/// within a transaction or script, which has run in part.
+/// Writes the error of a request. A link gets a [`Refusal`] instead, if the error is one. Do not
+/// use it for commands within a transaction or script, which has run in part.
 #[cold]
 pub(crate) fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Error) {
     match session.link().and_then(|_| Refusal::of(hub, error)) {
@@ -288,12 +331,17 @@ pub(crate) fn data_scope(
     if only_key != 0 {
         let bytes = args.get(only_key).unwrap_or_default();
         return Ok(DataScope::Slot(
-            worker.lookahead.slot(session.db, bytes).unwrap_or_else(|| slot_of(bytes)),
+            worker
+                .lookahead
+                .slot(session.db, bytes)
+                .unwrap_or_else(|| slot_of(bytes)),
         ));
     }
     let mut slots = TouchedSlots::default();
     if spec.multi == MultiRule::Exec {
-        let Some(transaction) = &session.transaction else { return Ok(DataScope::Nothing) };
+        let Some(transaction) = &session.transaction else {
+            return Ok(DataScope::Nothing);
+        };
         for (command, args) in &transaction.queue {
             slots.visit(command.spec, args.as_args());
         }
@@ -301,21 +349,31 @@ pub(crate) fn data_scope(
         slots.visit(spec, args);
     }
     match slots {
-        TouchedSlots { is_cross_slot: true, .. } => Err(Error::CrossSlot),
-        TouchedSlots { first: Some(slot), .. } => Ok(DataScope::Slot(slot)),
-        TouchedSlots { touches_data: true, .. } => Ok(DataScope::Node),
+        TouchedSlots {
+            is_cross_slot: true,
+            ..
+        } => Err(Error::CrossSlot),
+        TouchedSlots {
+            first: Some(slot), ..
+        } => Ok(DataScope::Slot(slot)),
+        TouchedSlots {
+            touches_data: true, ..
+        } => Ok(DataScope::Node),
         _ => Ok(DataScope::Nothing),
     }
 }
 
-/// Returns the slot of the session's database, if the command or its transaction uses that database. In a transaction,
-/// shard channels count as its keys, and commands such as INFO concern its node.
+/// Returns the slot of the session's database, if the command or its transaction uses that
+/// database. In a transaction, shard channels count as its keys, and commands such as INFO concern
+/// its node.
 fn database_slot(session: &Session, spec: &Spec) -> Option<Slot> {
-    let needs_slot = |spec: &Spec| spec.uses_database() || spec.has_routing_args() || spec.follows_database;
+    let needs_slot =
+        |spec: &Spec| spec.uses_database() || spec.has_routing_args() || spec.follows_database;
     let is_used = match &session.transaction {
-        Some(transaction) if spec.multi == MultiRule::Exec => {
-            transaction.queue.iter().any(|(command, _)| needs_slot(command.spec))
-        }
+        Some(transaction) if spec.multi == MultiRule::Exec => transaction
+            .queue
+            .iter()
+            .any(|(command, _)| needs_slot(command.spec)),
         Some(_) => needs_slot(spec),
         None => spec.uses_database(),
     };

@@ -1,5 +1,5 @@
-//! Runs a command that has passed all checks: locks, handler, statistics. EXEC and scripts run their commands
-//! here, too.
+//! Runs a command that has passed all checks: locks, handler, statistics. EXEC and scripts run
+//! their commands here, too.
 
 use std::sync::atomic::Ordering;
 
@@ -30,13 +30,14 @@ pub enum CommandOutcome {
     Done,
     /// The command changed nothing and must be retried, because its slot is paused.
     Retry,
-    /// The client is blocked, and `WorkerState::pending_wait` describes the wait. The reply follows later.
+    /// The client is blocked, and `WorkerState::pending_wait` describes the wait. The reply follows
+    /// later.
     Blocked,
-    /// The command changed nothing and must run on the thread for long scripts. CLIENT REPLY SKIP has already
-    /// taken effect.
+    /// The command changed nothing and must run on the thread for long scripts. CLIENT REPLY SKIP
+    /// has already taken effect.
     Offload,
-    /// The command changed nothing and must run on other nodes, through the gateway: on the owner of a slot, if all
-    /// its keys share one. The caller must end CLIENT REPLY SKIP.
+    /// The command changed nothing and must run on other nodes, through the gateway: on the owner
+    /// of a slot, if all its keys share one. The caller must end CLIENT REPLY SKIP.
     Remote(Option<Slot>),
 }
 
@@ -56,8 +57,17 @@ pub fn run(
     reply: &mut Reply,
     request: AdmittedRequest<'_>,
 ) -> CommandOutcome {
-    let AdmittedRequest { command, args, slot } = request;
-    let WorkerLocal { hub, state, rules, lookahead } = worker;
+    let AdmittedRequest {
+        command,
+        args,
+        slot,
+    } = request;
+    let WorkerLocal {
+        hub,
+        state,
+        rules,
+        lookahead,
+    } = worker;
     let started_ns = state.last_end_ns;
     let now_ms = state.now_ms;
     let mut cx = Cx {
@@ -87,7 +97,8 @@ pub fn run(
             .and_then(|()| write_order::check_late(&mut cx, command.spec, args))
     };
     let start = cx.reply.mark();
-    cx.reply.set_is_read(command.spec.has(READONLY) && command.spec.script.is_none());
+    cx.reply
+        .set_is_read(command.spec.has(READONLY) && command.spec.script.is_none());
     let mut result = match admitted {
         Ok(()) => call(&mut cx, command, args),
         Err(error) => Err(error),
@@ -97,7 +108,8 @@ pub fn run(
     }
     cx.reply.set_is_read(false);
     // Another key has a wrong type, but none has data, so the client stays blocked.
-    let is_wrong_type = cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
+    let is_wrong_type =
+        cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
     write_order::evict_late_fills(&mut cx);
     locks::unlock(&mut cx);
@@ -106,7 +118,12 @@ pub fn run(
         wake_waiters(&mut cx);
     }
     // The reads of a command that has to wait count too, as they do for rules and prefixes.
-    record_key_stats(&cx.worker.stats, cx.data.hits.get(), cx.data.misses.get(), cx.data.dirty);
+    record_key_stats(
+        &cx.worker.stats,
+        cx.data.hits.get(),
+        cx.data.misses.get(),
+        cx.data.dirty,
+    );
     if cx.must_retry {
         audit::record_beginning(&mut cx, *args);
         return CommandOutcome::Retry;
@@ -117,7 +134,10 @@ pub fn run(
     if stays_blocked || cx.pending_wait.is_some() {
         feed_monitors(&mut cx, command, args);
         cx.worker.pending_wait = cx.pending_wait.take();
-        cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
+        cx.session
+            .client
+            .last_command
+            .store(command.id as u32, Ordering::Relaxed);
         if cx.hub.tracking.any() {
             invalidation::send_invalidations(&mut cx, false);
         }
@@ -134,8 +154,8 @@ pub fn run(
     CommandOutcome::Done
 }
 
-/// Retries commands that a script's shard reservation had blocked. No shard may be locked, because a retried
-/// command locks shards while it holds its own wait state.
+/// Retries commands that a script's shard reservation had blocked. No shard may be locked, because
+/// a retried command locks shards while it holds its own wait state.
 #[cold]
 fn wake_waiters(cx: &mut Cx<'_>) {
     let released = cx.worker.released_shards.take().unwrap_or_default();
@@ -145,7 +165,8 @@ fn wake_waiters(cx: &mut Cx<'_>) {
     }
 }
 
-/// Adds a command's reads and changes to the worker's counters. Most commands change only one counter.
+/// Adds a command's reads and changes to the worker's counters. Most commands change only one
+/// counter.
 #[inline]
 fn record_key_stats(stats: &WorkerStats, hits: u64, misses: u64, changed: u64) {
     if hits > 0 {
@@ -177,8 +198,8 @@ pub(crate) fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<
     cx.command = outer;
 }
 
-/// Keeps a read from removing expired entries, if CLIENT PAUSE forbids changes or an import may still need them. A
-/// write replaces such an entry. The commands of the import itself find it.
+/// Keeps a read from removing expired entries, if CLIENT PAUSE forbids changes or an import may
+/// still need them. A write replaces such an entry. The commands of the import itself find it.
 #[inline]
 fn restrict_expiry(cx: &mut Cx<'_>) {
     let is_importing = cx.worker.is_restricted && cx.hub.persistence.has(Restriction::Importing);
@@ -232,13 +253,20 @@ fn call_write(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Re
     }
 }
 
-/// Sends a command to MONITOR clients although its flags exclude it. Scripts use it, so that they appear
-/// before the commands that they call.
+/// Sends a command to MONITOR clients although its flags exclude it. Scripts use it, so that they
+/// appear before the commands that they call.
 #[inline]
 pub(crate) fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
     if cx.hub.clients.has_monitors() {
         let limit = monitor_limit(cx.worker.config());
-        monitor::feed(cx.hub, cx.session, cx.command.spec, args, limit, cx.worker.clock.wall_us());
+        monitor::feed(
+            cx.hub,
+            cx.session,
+            cx.command.spec,
+            args,
+            limit,
+            cx.worker.clock.wall_us(),
+        );
     }
 }
 
@@ -246,17 +274,34 @@ pub(crate) fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
 #[cold]
 pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
     let limit = monitor_limit(worker.state.config());
-    let queued = session.transaction.iter().flat_map(|transaction| &transaction.queue);
-    let request = registry::table().resolve(args).ok().map(|command| (command, args));
-    for (command, args) in queued.map(|(command, args)| (*command, args.as_args())).chain(request) {
+    let queued = session
+        .transaction
+        .iter()
+        .flat_map(|transaction| &transaction.queue);
+    let request = registry::table()
+        .resolve(args)
+        .ok()
+        .map(|command| (command, args));
+    for (command, args) in queued
+        .map(|(command, args)| (*command, args.as_args()))
+        .chain(request)
+    {
         if !command.spec.has(ADMIN) {
-            monitor::feed(&worker.hub, session, command.spec, args, limit, worker.state.clock.wall_us());
+            monitor::feed(
+                &worker.hub,
+                session,
+                command.spec,
+                args,
+                limit,
+                worker.state.clock.wall_us(),
+            );
         }
     }
 }
 
-/// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it when it arrived. They
-/// do not see the commands of an internal session, or the parts of a request that the gateway runs in place.
+/// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it
+/// when it arrived. They do not see the commands of an internal session, or the parts of a request
+/// that the gateway runs in place.
 #[inline(always)]
 fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.hub.clients.has_monitors() {
@@ -273,13 +318,26 @@ fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         && (cx.session.link().is_none() || !cx.session.client.has(flag::GATEWAY))
     {
         let limit = monitor_limit(cx.worker.config());
-        monitor::feed(cx.hub, cx.session, cx.command.spec, args, limit, cx.worker.clock.wall_us());
+        monitor::feed(
+            cx.hub,
+            cx.session,
+            cx.command.spec,
+            args,
+            limit,
+            cx.worker.clock.wall_us(),
+        );
     }
 }
 
 /// Feeds monitors, and updates statistics, SLOWLOG and LATENCY.
 #[inline(always)]
-fn finish(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>, started_ns: u64, has_failed: bool) {
+fn finish(
+    cx: &mut Cx<'_>,
+    command: &'static Command,
+    args: &Args<'_>,
+    started_ns: u64,
+    has_failed: bool,
+) {
     feed_monitors(cx, command, args);
     audit::record(cx, command, *args, has_failed);
     let ended_ns = cx.worker.clock.mono_ns();
@@ -293,7 +351,10 @@ fn finish(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>, started_n
             row.fail();
         }
     }
-    cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
+    cx.session
+        .client
+        .last_command
+        .store(command.id as u32, Ordering::Relaxed);
     slowlog::record(cx, command, *args, took_ns);
     latency::record(cx, command, took_ns);
 }

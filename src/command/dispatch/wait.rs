@@ -1,11 +1,11 @@
 //! How a handler blocks its client, as BLPOP does.
 //!
-//! A handler that finds no data calls [`block_client`]. The client joins the queues of its keys, and its
-//! connection parks the session and the request. `dispatch::blocking` runs the request again when one of the
-//! keys changes.
+//! A handler that finds no data calls [`block_client`]. The client joins the queues of its keys,
+//! and its connection parks the session and the request. `dispatch::blocking` runs the request
+//! again when one of the keys changes.
 //!
-//! A parked request must not depend on its time of arrival, as `$` of XREAD does. Its handler passes a
-//! rewritten request to [`block_client`].
+//! A parked request must not depend on its time of arrival, as `$` of XREAD does. Its handler
+//! passes a rewritten request to [`block_client`].
 
 use std::sync::Arc;
 
@@ -74,14 +74,27 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
     // A retried command keeps its position in the queues and its deadline.
     let (ticket, deadline_ms) = match cx.session.queue_ticket.take() {
         Some((ticket, deadline_ms)) => (Some(ticket), deadline_ms),
-        None => (None, wait.timeout_ms.map(|timeout_ms| cx.now_ms.saturating_add(timeout_ms))),
+        None => (
+            None,
+            wait.timeout_ms
+                .map(|timeout_ms| cx.now_ms.saturating_add(timeout_ms)),
+        ),
     };
-    // A client whose command runs again is still in its queues. A primary sends no command that blocks, and if one does
-    // all the same, nothing could resume it.
+    // A client whose command runs again is still in its queues. A primary sends no command that
+    // blocks, and if one does all the same, nothing could resume it.
     let skips_queues = cx.session.run_mode == RunMode::Rerun || cx.session.is_internal();
-    let waiter = if skips_queues { None } else { Some(join_queues(cx, wait.keys, ticket)) };
-    cx.pending_wait =
-        Some(PendingWait { waiter, deadline_ms, on_timeout: wait.on_timeout, args: wait.args, fill: None });
+    let waiter = if skips_queues {
+        None
+    } else {
+        Some(join_queues(cx, wait.keys, ticket))
+    };
+    cx.pending_wait = Some(PendingWait {
+        waiter,
+        deadline_ms,
+        on_timeout: wait.on_timeout,
+        args: wait.args,
+        fill: None,
+    });
     Ok(())
 }
 
@@ -92,13 +105,13 @@ pub(crate) enum FillOutcome {
     Unawaited,
     /// The client is blocked. The handler must return without a reply.
     Blocked,
-    /// The gateway waits, and repeats the read. The handler writes the reply for the case that the gateway stops
-    /// waiting, and must change nothing.
+    /// The gateway waits, and repeats the read. The handler writes the reply for the case that the
+    /// gateway stops waiting, and must change nothing.
     Provisional,
 }
 
-/// Makes a read wait for up to `timeout_ms`, until another client has filled one of the keys. A handler calls it before
-/// it writes a reply.
+/// Makes a read wait for up to `timeout_ms`, until another client has filled one of the keys. A
+/// handler calls it before it writes a reply.
 ///
 /// # Errors
 /// As [`block_client`].
@@ -117,20 +130,35 @@ pub(crate) fn wait_for_fill(
             cx.reply.raw(PROVISIONAL);
             return Ok(FillOutcome::Provisional);
         }
-        // The next request of a gateway's client does not arrive here, so it could not end the wait.
+        // The next request of a gateway's client does not arrive here, so it could not end the
+        // wait.
         if link.is_shared || fill.ends_at_input {
             return Ok(FillOutcome::Unawaited);
         }
     }
-    let first_deadline_ms = cx.session.queue_ticket.and_then(|(_, deadline_ms)| deadline_ms);
+    let first_deadline_ms = cx
+        .session
+        .queue_ticket
+        .and_then(|(_, deadline_ms)| deadline_ms);
     let deadline_ms = first_deadline_ms.unwrap_or(cx.now_ms + timeout_ms);
     if deadline_ms <= cx.now_ms {
         return Ok(FillOutcome::Unawaited);
     }
     let on_timeout = TimeoutReply::Null;
-    block_client(cx, WaitRequest { keys, timeout_ms: Some(timeout_ms), on_timeout, args: None })?;
+    block_client(
+        cx,
+        WaitRequest {
+            keys,
+            timeout_ms: Some(timeout_ms),
+            on_timeout,
+            args: None,
+        },
+    )?;
     if let Some(wait) = &mut cx.pending_wait {
-        wait.fill = Some(FillWait { recheck_ms: fill.recheck_ms.min(deadline_ms), ..fill });
+        wait.fill = Some(FillWait {
+            recheck_ms: fill.recheck_ms.min(deadline_ms),
+            ..fill
+        });
     }
     Ok(FillOutcome::Blocked)
 }
@@ -138,8 +166,11 @@ pub(crate) fn wait_for_fill(
 /// Returns whether the running request has already waited, here or at a gateway.
 #[inline]
 pub(crate) fn has_waited(cx: &Cx<'_>) -> bool {
-    let is_repeated =
-        cx.session.link().and_then(|link| link.client).is_some_and(|client| client.is_repeating);
+    let is_repeated = cx
+        .session
+        .link()
+        .and_then(|link| link.client)
+        .is_some_and(|client| client.is_repeating);
     is_repeated || cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some()
 }
 
@@ -155,19 +186,29 @@ fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Wai
         cx.data.db(&key).observers_mut().add_blocked_client(name);
         keys.push((db, name.into()));
     }
-    cx.hub.clients.blocked.register(&cx.session.client, waits_for, keys, cx.data.locked_shards(), ticket)
+    cx.hub.clients.blocked.register(
+        &cx.session.client,
+        waits_for,
+        keys,
+        cx.data.locked_shards(),
+        ticket,
+    )
 }
 
-/// Returns the data that a command waits for. Without the flag `BLOCKING`, a command waits only under GUARD.
+/// Returns the data that a command waits for. Without the flag `BLOCKING`, a command waits only
+/// under GUARD.
 fn wait_kind(command: &Command) -> WaitKind {
-    command.spec.blocking.map_or(WaitKind::Fill, |rule| rule.waits_for)
+    command
+        .spec
+        .blocking
+        .map_or(WaitKind::Fill, |rule| rule.waits_for)
 }
 
-/// Returns whether a key has the type that the command waits for. If so, the client gets the WRONGTYPE error
-/// of another key; otherwise it stays blocked.
+/// Returns whether a key has the type that the command waits for. If so, the client gets the
+/// WRONGTYPE error of another key; otherwise it stays blocked.
 ///
-/// Lists and sorted sets disappear when empty, so any key counts. Streams can be empty, so only the changed
-/// key counts.
+/// Lists and sorted sets disappear when empty, so any key counts. Streams can be empty, so only the
+/// changed key counts.
 pub(crate) fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
     let command = cx.command;
     let changed = cx.worker.serving_key.clone();

@@ -108,11 +108,13 @@ fn count(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
     cx.reply.array(2 * names.len());
     for name in names.iter() {
         cx.reply.bulk(name);
-        cx.reply.integer(cx.hub.pubsub.subscribers(kind, name) as i64);
+        cx.reply
+            .integer(cx.hub.pubsub.subscribers(kind, name) as i64);
     }
 }
 
 fn numpat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.reply.integer(cx.hub.pubsub.len(SubscriptionKind::Pattern) as i64);
+    cx.reply
+        .integer(cx.hub.pubsub.len(SubscriptionKind::Pattern) as i64);
     Ok(())
 }

@@ -4,8 +4,9 @@
 //! - `subscribe`: SUBSCRIBE, UNSUBSCRIBE and their variants.
 //! - `inspect`: PUBSUB.
 //!
-//! `hub::pubsub` delivers messages to the clients' outboxes, which the connections' tasks write out.
-//! [`deliver_queued`] writes an outbox earlier where the order matters: before the reply to UNSUBSCRIBE.
+//! `hub::pubsub` delivers messages to the clients' outboxes, which the connections' tasks write
+//! out. [`deliver_queued`] writes an outbox earlier where the order matters: before the reply to
+//! UNSUBSCRIBE.
 
 pub(crate) mod inspect;
 pub(crate) mod publish;
@@ -26,8 +27,12 @@ const DEPARTED: Error = Error::Fixed(
 /// Ends all subscriptions of a session without a reply.
 pub(crate) fn unsubscribe_all(hub: &Hub, session: &mut Session) {
     let client = Arc::clone(&session.client);
-    session.subscriptions.unsubscribe_up_to(hub, &client, usize::MAX);
-    client.subscribed_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
+    session
+        .subscriptions
+        .unsubscribe_up_to(hub, &client, usize::MAX);
+    client
+        .subscribed_bytes
+        .store(0, std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Returns the buffer for push messages, which CLIENT REPLY does not suppress.

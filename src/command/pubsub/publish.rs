@@ -19,7 +19,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::PubSub)
         .since("2.0.0")
         .gateway(GatewayRule::AnyNode)
-        .complexity("O(N+M), N the number of subscribers, M the number of patterns with a matching prefix.")
+        .complexity(
+            "O(N+M), N the number of subscribers, M the number of patterns with a matching prefix.",
+        )
         .summary("Publishes a message to a channel.")
         .args(&[Arg::string("channel"), Arg::string("message")])
         .reply(Schema::Integer)
@@ -46,18 +48,30 @@ fn publish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(DEPARTED);
     }
     let limits = cx.worker.config().client_output_buffer_limit;
-    let receivers = cx.hub.pubsub.publish(&args[1], &args[2], &limits, cx.now_ms);
+    let receivers = cx
+        .hub
+        .pubsub
+        .publish(&args[1], &args[2], &limits, cx.now_ms);
     cx.hub.pubsub.forward.publish(&args[1], &args[2]);
-    cx.hub.persistence.replica_feed.publish("PUBLISH", &args[1], &args[2]);
+    cx.hub
+        .persistence
+        .replica_feed
+        .publish("PUBLISH", &args[1], &args[2]);
     cx.reply.integer(receivers as i64);
     Ok(())
 }
 
 fn spublish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let limits = cx.worker.config().client_output_buffer_limit;
-    let receivers = cx.hub.pubsub.publish_shard(&args[1], &args[2], &limits, cx.now_ms);
+    let receivers = cx
+        .hub
+        .pubsub
+        .publish_shard(&args[1], &args[2], &limits, cx.now_ms);
     cx.hub.pubsub.forward.publish_shard(&args[1], &args[2]);
-    cx.hub.persistence.replica_feed.publish("SPUBLISH", &args[1], &args[2]);
+    cx.hub
+        .persistence
+        .replica_feed
+        .publish("SPUBLISH", &args[1], &args[2]);
     cx.reply.integer(receivers as i64);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! SUBSCRIBE, UNSUBSCRIBE and their variants. Each channel or pattern gets a push message as its reply.
+//! SUBSCRIBE, UNSUBSCRIBE and their variants. Each channel or pattern gets a push message as its
+//! reply.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -71,7 +72,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-/// Subscriptions of a client without a password, and the bytes of their names. All events of a Sentinel fit.
+/// Subscriptions of a client without a password, and the bytes of their names. All events of a
+/// Sentinel fit.
 const ANONYMOUS_SUBSCRIPTIONS_MAX: usize = 64;
 const ANONYMOUS_NAMES_MAX_BYTES: usize = 2048;
 
@@ -81,7 +83,11 @@ const SUBSCRIBED: Schema = Schema::Push(&[Schema::Bulk, Schema::Bulk, Schema::In
 const UNSUBSCRIBED: Schema = Schema::Push(&[Schema::Bulk, Schema::BulkOrNull, Schema::Integer]);
 
 const fn row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {
-    Spec::new(name, handler).arity(arity).flags(FLAGS).group(CommandGroup::PubSub).since(since)
+    Spec::new(name, handler)
+        .arity(arity)
+        .flags(FLAGS)
+        .group(CommandGroup::PubSub)
+        .since(since)
 }
 
 /// Bounds the subscriptions of a client that uses the Sentinel port without a password.
@@ -91,10 +97,16 @@ fn check_anonymous(cx: &Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let client = &cx.session.client;
     let names = args.from_index(1);
-    let count: u32 = client.subscriptions.iter().map(|count| count.load(Ordering::Relaxed)).sum();
-    let bytes =
-        client.subscribed_bytes.load(Ordering::Relaxed) + names.iter().map(<[u8]>::len).sum::<usize>();
-    if count as usize + names.len() <= ANONYMOUS_SUBSCRIPTIONS_MAX && bytes <= ANONYMOUS_NAMES_MAX_BYTES {
+    let count: u32 = client
+        .subscriptions
+        .iter()
+        .map(|count| count.load(Ordering::Relaxed))
+        .sum();
+    let bytes = client.subscribed_bytes.load(Ordering::Relaxed)
+        + names.iter().map(<[u8]>::len).sum::<usize>();
+    if count as usize + names.len() <= ANONYMOUS_SUBSCRIPTIONS_MAX
+        && bytes <= ANONYMOUS_NAMES_MAX_BYTES
+    {
         return Ok(());
     }
     Err(Error::err(format_args!(
@@ -119,7 +131,9 @@ fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn ssubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // Redis allows the other two within MULTI only for compatibility.
     if cx.data.keeps_locks {
-        return Err(Error::Fixed("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
+        return Err(Error::Fixed(
+            "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+        ));
     }
     subscribe_to(cx, args, SubscriptionKind::Shard)
 }
@@ -141,15 +155,20 @@ fn sunsubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), Error> {
     let pubsub = cx.hub.subscriptions_of(&cx.session.client);
-    // Many clients ignore the error when they subscribe again after a disconnect, so the connection closes, too.
+    // Many clients ignore the error when they subscribe again after a disconnect, so the connection
+    // closes, too.
     if pubsub.close_if_departed(&cx.session.client) {
         return Err(DEPARTED);
     }
-    // The other nodes must send their keyspace events before the reply says so. A transaction cannot wait for that.
+    // The other nodes must send their keyspace events before the reply says so. A transaction
+    // cannot wait for that.
     if cx.session.via_gateway()
         && !cx.data.keeps_locks
         && pubsub.forward.has_peers()
-        && args.from_index(1).iter().any(|name| pubsub.may_match_events(kind, name))
+        && args
+            .from_index(1)
+            .iter()
+            .any(|name| pubsub.may_match_events(kind, name))
         && !pubsub.event_demand.request(cx.hub.clock.mono_ns())
     {
         cx.must_retry = true;
@@ -165,7 +184,10 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
             hub.subscriptions_of(client).subscribe(kind, name, client)
         });
         if cx.session.subscriptions.insert(kind, name) {
-            cx.session.client.subscribed_bytes.fetch_add(name.len(), Ordering::Relaxed);
+            cx.session
+                .client
+                .subscribed_bytes
+                .fetch_add(name.len(), Ordering::Relaxed);
         }
         confirm(cx, word, Some(name), kind);
     }
@@ -174,8 +196,8 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
     Ok(())
 }
 
-/// Starts or ends a subscription. If that may turn keyspace events on or off, it locks all shards. A
-/// transaction then reserves its own shards, and publishes its changes so far.
+/// Starts or ends a subscription. If that may turn keyspace events on or off, it locks all shards.
+/// A transaction then reserves its own shards, and publishes its changes so far.
 fn change_subscription(
     cx: &mut Cx<'_>,
     kind: SubscriptionKind,
@@ -202,7 +224,10 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
         for name in args.from_index(1).iter() {
             end_subscription(cx, kind, name);
             if cx.session.subscriptions.remove(kind, name) {
-                cx.session.client.subscribed_bytes.fetch_sub(name.len(), Ordering::Relaxed);
+                cx.session
+                    .client
+                    .subscribed_bytes
+                    .fetch_sub(name.len(), Ordering::Relaxed);
             }
             confirm(cx, word, Some(name), kind);
         }
@@ -210,7 +235,10 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
     }
     let mut ended = false;
     for name in cx.session.subscriptions.take(kind) {
-        cx.session.client.subscribed_bytes.fetch_sub(name.len(), Ordering::Relaxed);
+        cx.session
+            .client
+            .subscribed_bytes
+            .fetch_sub(name.len(), Ordering::Relaxed);
         if end_subscription(cx, kind, &name) {
             confirm(cx, word, Some(&name), kind);
             ended = true;
@@ -226,18 +254,23 @@ fn end_subscription(cx: &mut Cx<'_>, kind: SubscriptionKind, name: &[u8]) -> boo
     let was_there = change_subscription(cx, kind, name, |hub, client| {
         hub.subscriptions_of(client).unsubscribe(kind, name, client)
     });
-    // Messages precede the confirmation that the subscription has ended. Within EXEC a client would take them
-    // for replies.
+    // Messages precede the confirmation that the subscription has ended. Within EXEC a client would
+    // take them for replies.
     if was_there && !cx.data.keeps_locks {
         deliver_queued(cx.session, cx.reply);
     }
     was_there
 }
 
-/// Confirms a subscription or its end, with the number of remaining subscriptions. Shard channels are counted
-/// separately.
+/// Confirms a subscription or its end, with the number of remaining subscriptions. Shard channels
+/// are counted separately.
 fn confirm(cx: &mut Cx<'_>, word: &str, name: Option<&[u8]>, kind: SubscriptionKind) {
-    let counts = cx.session.client.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed));
+    let counts = cx
+        .session
+        .client
+        .subscriptions
+        .each_ref()
+        .map(|count| count.load(Ordering::Relaxed));
     let [channels, patterns, shards] = counts.map(i64::from);
     let out = push_reply(cx.session, cx.reply);
     out.push(3);
@@ -246,5 +279,9 @@ fn confirm(cx: &mut Cx<'_>, word: &str, name: Option<&[u8]>, kind: SubscriptionK
         Some(name) => out.bulk(name),
         None => out.null(),
     }
-    out.integer(if kind == SubscriptionKind::Shard { shards } else { channels + patterns });
+    out.integer(if kind == SubscriptionKind::Shard {
+        shards
+    } else {
+        channels + patterns
+    });
 }

@@ -1,4 +1,5 @@
-//! The errors of a script's commands that do not reach its client. Redis counts them like any other error.
+//! The errors of a script's commands that do not reach its client. Redis counts them like any other
+//! error.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! EVAL, EVALSHA, EVAL_RO and EVALSHA_RO.
 //!
-//! The key specs name the keys, so a script starts with their shards locked. It holds these locks until it
-//! ends, as EXEC does, and all its commands see the same time.
+//! The key specs name the keys, so a script starts with their shards locked. It holds these locks
+//! until it ends, as EXEC does, and all its commands see the same time.
 
 use crate::core::context::{Cx, WorkerState};
 use crate::core::spec::arg::Arg;
@@ -142,8 +142,8 @@ fn evalsha_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     run(cx, args, true, true)
 }
 
-/// Splits the arguments behind `numkeys` (at index `at`) into keys and arguments; `bad` is the error for a
-/// malformed number.
+/// Splits the arguments behind `numkeys` (at index `at`) into keys and arguments; `bad` is the
+/// error for a malformed number.
 ///
 /// # Errors
 /// `numkeys` is not an integer, negative, or larger than the number of arguments.
@@ -156,9 +156,12 @@ pub(crate) fn parse_keys_and_argv(
     let count = parse_i64(&args[at]).ok_or(bad)?;
     let rest = args.from_index(at + 1);
     if count > rest.len() as i64 {
-        return Err(Error::Fixed("ERR Number of keys can't be greater than number of args"));
+        return Err(Error::Fixed(
+            "ERR Number of keys can't be greater than number of args",
+        ));
     }
-    let count = usize::try_from(count).map_err(|_| Error::Fixed("ERR Number of keys can't be negative"))?;
+    let count =
+        usize::try_from(count).map_err(|_| Error::Fixed("ERR Number of keys can't be negative"))?;
     Ok((rest.up_to(count), rest.from_index(count)))
 }
 
@@ -170,14 +173,20 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
     result
 }
 
-/// Shows MONITOR clients a script that did not start, unless it will be retried. [`ScriptRun::start`] shows the others.
+/// Shows MONITOR clients a script that did not start, unless it will be retried.
+/// [`ScriptRun::start`] shows the others.
 pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.must_retry {
         run::feed_monitors_always(cx, args);
     }
 }
 
-fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
+fn find_and_run(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    by_digest: bool,
+    read_only: bool,
+) -> Result<(), Error> {
     if by_digest && args[1].len() != 40 {
         return Err(Error::NoScript);
     }
@@ -194,9 +203,12 @@ fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: boo
     })
 }
 
-/// Calls `run` with the worker's script cache, and reports the cache's memory afterwards. Scripts cannot run
-/// scripts, so the cache is always there to be taken out.
-pub(crate) fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut ScriptCache) -> T) -> T {
+/// Calls `run` with the worker's script cache, and reports the cache's memory afterwards. Scripts
+/// cannot run scripts, so the cache is always there to be taken out.
+pub(crate) fn with_cache<T>(
+    cx: &mut Cx<'_>,
+    run: impl FnOnce(&mut Cx<'_>, &mut ScriptCache) -> T,
+) -> T {
     let mut cache = take_cache(cx.worker);
     let outcome = run(cx, &mut cache);
     cache.report_memory(cx.hub);
@@ -205,14 +217,23 @@ pub(crate) fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut 
 }
 
 fn take_cache(worker: &mut WorkerState) -> Box<ScriptCache> {
-    worker.script_cache.take().and_then(|cache| cache.downcast().ok()).unwrap_or_default()
+    worker
+        .script_cache
+        .take()
+        .and_then(|cache| cache.downcast().ok())
+        .unwrap_or_default()
 }
 
 /// Caches a script as EVAL does, without running it.
 pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
     let mut cache = take_cache(worker);
     // The node that runs an invalid script reports the error.
-    drop(cache.by_body(hub, body, worker.config().lua_limit_bytes() as usize, worker.last_end_ns));
+    drop(cache.by_body(
+        hub,
+        body,
+        worker.config().lua_limit_bytes() as usize,
+        worker.last_end_ns,
+    ));
     cache.report_memory(hub);
     worker.script_cache = Some(cache);
 }
@@ -228,19 +249,34 @@ fn run_compiled(
 ) -> Result<(), Error> {
     let reply = cache.reply.take().unwrap_or_default();
     let (engine, code) = cache.code(script)?;
-    let script_run = ScriptRun::start(cx, ScriptKind::Script, &script.name, args, permissions.read_only)?;
-    let input = RunInput { name: &script.name, keys, argv };
-    let reply = run_on_engine(cx, engine, script_run, permissions, reply, |engine, host| {
-        engine.run(host, &code, input)
-    });
+    let script_run = ScriptRun::start(
+        cx,
+        ScriptKind::Script,
+        &script.name,
+        args,
+        permissions.read_only,
+    )?;
+    let input = RunInput {
+        name: &script.name,
+        keys,
+        argv,
+    };
+    let reply = run_on_engine(
+        cx,
+        engine,
+        script_run,
+        permissions,
+        reply,
+        |engine, host| engine.run(host, &code, input),
+    );
     cache.reply = Some(reply);
     Ok(())
 }
 
 /// Runs a script or function, writes its reply, and returns the buffer for its commands' replies.
 ///
-/// Locked shards stay locked until the script ends. Changes that the script made to the session (SELECT) are
-/// undone.
+/// Locked shards stay locked until the script ends. Changes that the script made to the session
+/// (SELECT) are undone.
 pub(crate) fn run_on_engine<'p>(
     cx: &mut Cx<'_>,
     engine: &mut Engine,
@@ -319,10 +355,14 @@ pub(crate) fn permissions(
     if !is_compat {
         // A database from 1 to 15 is whole on one node.
         if flags.has(ScriptFlags::NO_CLUSTER) && cx.worker.is_cluster_member && cx.session.db == 0 {
-            return Err(Error::Fixed("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+            return Err(Error::Fixed(
+                "ERR Can not run script on cluster, 'no-cluster' flag is set.",
+            ));
         }
         if read_only && !no_writes {
-            return Err(Error::Fixed("ERR Can not execute a script with write flag using *_ro command."));
+            return Err(Error::Fixed(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
         }
         if out_of_memory && !allow_oom && !no_writes {
             return Err(Error::OutOfMemory);
@@ -337,7 +377,8 @@ pub(crate) fn permissions(
     })
 }
 
-/// Whether memory is over `maxmemory` and nothing can be evicted. Releases the shard locks while it evicts.
+/// Whether memory is over `maxmemory` and nothing can be evicted. Releases the shard locks while it
+/// evicts.
 fn is_out_of_memory(cx: &mut Cx<'_>) -> Result<bool, Error> {
     let hub = cx.hub;
     if !hub.keyspace.is_full_for(cx.session.db) {

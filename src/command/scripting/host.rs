@@ -1,8 +1,8 @@
-//! The server as a running script sees it. Commands take the usual execution path, under the script's own
-//! shard locks, and write to a reply buffer of their own.
+//! The server as a running script sees it. Commands take the usual execution path, under the
+//! script's own shard locks, and write to a reply buffer of their own.
 //!
-//! Commands that a script may not run are refused here, in Redis's order and wording, before they touch any
-//! data. Such a refusal is an error reply like any other.
+//! Commands that a script may not run are refused here, in Redis's order and wording, before they
+//! touch any data. Such a refusal is an error reply like any other.
 
 use std::sync::atomic::Ordering;
 
@@ -30,17 +30,20 @@ use larder_resp::reply::{Proto, Reply};
 use larder_script::host::{Host, ScriptAbort, ScriptLogLevel};
 
 const UNKNOWN: Error = Error::Fixed("ERR Unknown Redis command called from script");
-const WRONG_ARITY: Error = Error::Fixed("ERR Wrong number of args calling Redis command from script");
+const WRONG_ARITY: Error =
+    Error::Fixed("ERR Wrong number of args calling Redis command from script");
 const READ_ONLY: Error = Error::Fixed("ERR Write commands are not allowed from read-only scripts.");
 const LONG_REPLY: Error =
     Error::Fixed("ERR The reply to a command of the script is too long: raise lua-memory-limit");
-const NOT_LOCAL: Error = Error::Fixed("ERR Script attempted to access a non local key in a cluster node");
+const NOT_LOCAL: Error =
+    Error::Fixed("ERR Script attempted to access a non local key in a cluster node");
 const CROSS_SLOT: Error =
     Error::Fixed("ERR Script attempted to access keys that do not hash to the same slot");
 const CLUSTER_DOWN: Error =
     Error::Fixed("ERR Script attempted to execute a command while the cluster is down");
-const SLOTS_MIGRATING: Error =
-    Error::Fixed("ERR Script attempted to change all keys while slots are migrating: retry the script");
+const SLOTS_MIGRATING: Error = Error::Fixed(
+    "ERR Script attempted to change all keys while slots are migrating: retry the script",
+);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL.";
 const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL.";
@@ -67,8 +70,8 @@ pub(crate) struct ScriptHost<'h, 'a, 'p> {
     script_run: ScriptRun<'p>,
     permissions: ScriptPermissions,
     reply: Box<Reply>,
-    /// Slots whose keys the script has used, ascending. A migration of such a slot waits until the script
-    /// ends, so ownership is checked once per slot.
+    /// Slots whose keys the script has used, ascending. A migration of such a slot waits until the
+    /// script ends, so ownership is checked once per slot.
     entered_slots: SmallVec<[Slot; 4]>,
     has_written: bool,
     /// `cx.reply` and `reply` are swapped, because a command is running.
@@ -80,7 +83,8 @@ pub(crate) struct ScriptHost<'h, 'a, 'p> {
 }
 
 impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
-    /// A host over the context of EVAL or FCALL. `reply` must be empty; [`Self::finish`] returns it.
+    /// A host over the context of EVAL or FCALL. `reply` must be empty; [`Self::finish`] returns
+    /// it.
     pub(crate) fn new(
         cx: &'h mut Cx<'a>,
         script_run: ScriptRun<'p>,
@@ -111,13 +115,22 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
     /// Ends the run. Returns the reply buffer and the reason for an early stop.
     pub(crate) fn finish(mut self) -> (Box<Reply>, Option<run_control::ScriptStopReason>) {
-        // A command panicked while the buffers were swapped, and left part of a reply in the script's buffer.
+        // A command panicked while the buffers were swapped, and left part of a reply in the
+        // script's buffer.
         if self.has_swapped_replies {
             self.swap_replies();
             // The interpreter caught the panic, so the shard locks are still held.
-            self.cx.data.for_each_locked(|_, shard| shard.clear_after_panic());
+            self.cx
+                .data
+                .for_each_locked(|_, shard| shard.clear_after_panic());
         }
-        let Self { cx, script_run, mut reply, stopped, .. } = self;
+        let Self {
+            cx,
+            script_run,
+            mut reply,
+            stopped,
+            ..
+        } = self;
         cx.session.in_script = false;
         script_run.finish(cx);
         reply.advance(reply.pending_bytes());
@@ -144,14 +157,15 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Ok(());
         }
         let writes = command.spec.has(WRITE) || command.spec.has(MAY_REPLICATE);
-        let changes_all =
-            self.cx.worker.is_cluster_member && route::changes_all_slots(command, self.cx.session.db);
+        let changes_all = self.cx.worker.is_cluster_member
+            && route::changes_all_slots(command, self.cx.session.db);
         self.script_run.before_command(self.cx);
         let mut outcome = self.lock_command_shards(command, args);
         if changes_all && let Ok(None) = outcome {
             outcome = self.check_slots_stable();
         }
-        // Only with all locks held: a script that fails to get them has changed nothing and can restart.
+        // Only with all locks held: a script that fails to get them has changed nothing and can
+        // restart.
         if writes && let Ok(None) = outcome {
             outcome = self.script_run.mark_write().map(|()| None);
             self.has_written |= command.spec.has(WRITE);
@@ -175,12 +189,32 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if !spec.accepts(args.len()) || spec.handler.is_none() {
             return Err(WRONG_ARITY);
         }
-        if spec.has(NOSCRIPT) && !self.cx.hub.scripting.cache.allow_all_commands.load(Ordering::Relaxed) {
+        if spec.has(NOSCRIPT)
+            && !self
+                .cx
+                .hub
+                .scripting
+                .cache
+                .allow_all_commands
+                .load(Ordering::Relaxed)
+        {
             return Err(Error::NotFromScript);
         }
-        let context = DenialContext { name: "lua", command: self.cx.command };
-        let request = AclRequest { command, args, context };
-        let Cx { hub, worker, session, .. } = &mut *self.cx;
+        let context = DenialContext {
+            name: "lua",
+            command: self.cx.command,
+        };
+        let request = AclRequest {
+            command,
+            args,
+            context,
+        };
+        let Cx {
+            hub,
+            worker,
+            session,
+            ..
+        } = &mut *self.cx;
         let allowed = acl::check::check(hub, worker, session, request)
             .and_then(|()| acl::check::check_script_user(hub, worker, session, request));
         allowed.map_err(|error| {
@@ -202,11 +236,18 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 acks::check(
                     self.cx.hub,
                     self.cx.worker,
-                    PlannedCommand { spec, args, db, is_nested: true, allows_oom },
+                    PlannedCommand {
+                        spec,
+                        args,
+                        db,
+                        is_nested: true,
+                        allows_oom,
+                    },
                 )?;
             }
         }
-        // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the memory without end.
+        // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the
+        // memory without end.
         let is_first_write = spec.has(WRITE) && !self.has_written;
         if is_first_write
             && self.permissions.out_of_memory
@@ -214,12 +255,18 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         {
             return Err(Error::OutOfMemory);
         }
-        // A script that has begun to write runs to its end, unless its own writes are too large (`data::growth`).
+        // A script that has begun to write runs to its end, unless its own writes are too large
+        // (`data::growth`).
         if spec.has(DENYOOM) && !self.permissions.allow_oom && !self.has_written {
             if self.permissions.out_of_memory {
                 return Err(Error::OutOfMemory);
             }
-            if self.cx.hub.keyspace.exceeds_pinned_share(args.total_bytes()) {
+            if self
+                .cx
+                .hub
+                .keyspace
+                .exceeds_pinned_share(args.total_bytes())
+            {
                 rule_effects::reject_pinned_keys(
                     self.cx.hub,
                     self.cx.session,
@@ -239,19 +286,25 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         self.cx.worker.touched_data = true;
         let is_spread = self.cx.session.db == 0;
         let serves_gateway = self.cx.session.serves_gateway();
-        // The client takes the gateway for one server, and would not notice that most keys were left out.
+        // The client takes the gateway for one server, and would not notice that most keys were
+        // left out.
         if serves_gateway && spec.covers_database() && (is_spread || !spec.whole_database) {
             return Err(route::needs_one_node(command, "script"));
         }
         if !spec.has_keys() {
             return Ok(());
         }
-        self.check_slot(command, args)
-            .map_err(|error| if serves_gateway && is_spread { error.with_hash_tag_hint() } else { error })
+        self.check_slot(command, args).map_err(|error| {
+            if serves_gateway && is_spread {
+                error.with_hash_tag_hint()
+            } else {
+                error
+            }
+        })
     }
 
-    /// In a cluster, checks that this node serves the command's keys, and that they belong to the script's
-    /// slot.
+    /// In a cluster, checks that this node serves the command's keys, and that they belong to the
+    /// script's slot.
     fn check_slot(&mut self, command: &Command, args: Args<'_>) -> Result<(), Error> {
         let mut first = None;
         let mut differ = false;
@@ -270,8 +323,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         Ok(())
     }
 
-    /// Locks the command's shards, including undeclared ones. Returns an error if the command cannot run even
-    /// so.
+    /// Locks the command's shards, including undeclared ones. Returns an error if the command
+    /// cannot run even so.
     fn lock_command_shards(
         &mut self,
         command: &Command,
@@ -286,14 +339,16 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         Ok((!is_served).then_some(NOT_LOCAL))
     }
 
-    /// Before a command that changes all keys, with all shards locked: restarts the script if slots are
-    /// changing owners. Returns an error for a script that cannot restart.
+    /// Before a command that changes all keys, with all shards locked: restarts the script if slots
+    /// are changing owners. Returns an error for a script that cannot restart.
     fn check_slots_stable(&mut self) -> Result<Option<Error>, run_control::ScriptStopReason> {
         if self.cx.hub.cluster.router.is_ownership_changing() {
             if !self.script_run.may_restart() {
                 return Ok(Some(SLOTS_MIGRATING));
             }
-            if let route::AdmitError::Rejected(error) = route::retry_or_reject(self.cx.hub, self.cx.session) {
+            if let route::AdmitError::Rejected(error) =
+                route::retry_or_reject(self.cx.hub, self.cx.session)
+            {
                 return Ok(Some(error));
             }
             self.cx.must_retry = true;
@@ -302,13 +357,16 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         Ok(None)
     }
 
-    /// Checks under the locks whether this node serves the command's slots, and records them as used.
+    /// Checks under the locks whether this node serves the command's slots, and records them as
+    /// used.
     fn enter_slots(&mut self, command: &Command, args: Args<'_>) -> bool {
         let mut slots = SmallVec::<[Slot; 4]>::new();
         let db = self.cx.session.db;
         slots.extend(Slot::of_database(db).filter(|_| command.spec.whole_database));
         // The handler refuses malformed commands.
-        let _ = keys::for_each_key(command.spec, args, |at, _| slots.push(slot_in(db, &args[at])));
+        let _ = keys::for_each_key(command.spec, args, |at, _| {
+            slots.push(slot_in(db, &args[at]))
+        });
         for slot in slots {
             if !self.is_slot_accessible(slot) {
                 return false;
@@ -320,9 +378,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         true
     }
 
-    /// Whether the script may use a slot's keys: this node serves the slot, or the script used it before a
-    /// migration paused it. After a slot has moved to another node, a script that used it cannot use it again, even
-    /// if the slot returns.
+    /// Whether the script may use a slot's keys: this node serves the slot, or the script used it
+    /// before a migration paused it. After a slot has moved to another node, a script that used it
+    /// cannot use it again, even if the slot returns.
     fn is_slot_accessible(&self, slot: Slot) -> bool {
         let router = &self.cx.hub.cluster.router;
         let has_entered = || self.entered_slots.binary_search(&slot).is_ok();
@@ -331,24 +389,39 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         is_local && !(self.script_run.has_lost(slot, router) && has_entered())
     }
 
-    /// Whether the node holds its lease. The batch's check suffices until the script releases its locks
-    /// between commands; after that every command checks again.
+    /// Whether the node holds its lease. The batch's check suffices until the script releases its
+    /// locks between commands; after that every command checks again.
     fn is_leased(&self) -> bool {
         if self.cx.data.reserved_shards().is_empty() {
             return self.cx.worker.has_lease;
         }
-        self.cx.hub.cluster.router.is_leased(self.cx.worker.clock.boot_ns())
+        self.cx
+            .hub
+            .cluster
+            .router
+            .is_leased(self.cx.worker.clock.boot_ns())
     }
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {
         self.stopped.get_or_insert(stop);
-        let error = if self.permissions.is_function { FUNCTION_KILLED } else { KILLED };
-        ScriptAbort { error: error.into() }
+        let error = if self.permissions.is_function {
+            FUNCTION_KILLED
+        } else {
+            KILLED
+        };
+        ScriptAbort {
+            error: error.into(),
+        }
     }
 }
 
 impl Host for ScriptHost<'_, '_, '_> {
-    fn call(&mut self, args: Args<'_>, into: &mut Vec<u8>, max_bytes: usize) -> Result<(), ScriptAbort> {
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        into: &mut Vec<u8>,
+        max_bytes: usize,
+    ) -> Result<(), ScriptAbort> {
         self.reply.set_limit(max_bytes);
         if let Err(stop) = self.run(args) {
             return Err(self.abort(stop));
@@ -388,7 +461,12 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn may_call(&mut self, args: Args<'_>) -> Option<bool> {
         let command = registry::table().resolve_name(args).ok()?;
-        Some(acl::check::is_allowed(self.cx.hub, self.cx.session, command, args))
+        Some(acl::check::is_allowed(
+            self.cx.hub,
+            self.cx.session,
+            command,
+            args,
+        ))
     }
 
     fn entropy(&mut self) -> u32 {
@@ -396,10 +474,12 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 }
 
-/// Logs a line of `redis.log`. `source` says whether a `script` or a loading `library` wrote it. Line ends are
-/// escaped, so that no text can pass for another log line.
+/// Logs a line of `redis.log`. `source` says whether a `script` or a loading `library` wrote it.
+/// Line ends are escaped, so that no text can pass for another log line.
 pub(crate) fn log_line(source: &str, level: ScriptLogLevel, message: &[u8]) {
-    let message = String::from_utf8_lossy(message).replace('\r', "\\r").replace('\n', "\\n");
+    let message = String::from_utf8_lossy(message)
+        .replace('\r', "\\r")
+        .replace('\n', "\\n");
     match level {
         ScriptLogLevel::Debug | ScriptLogLevel::Verbose => debug!("{source}: {message}"),
         ScriptLogLevel::Notice => info!("{source}: {message}"),

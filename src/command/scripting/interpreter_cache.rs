@@ -1,5 +1,5 @@
-//! A worker's interpreter for scripts, and the scripts compiled on it. A script whose body is cached runs
-//! without computing its SHA1 or taking a lock.
+//! A worker's interpreter for scripts, and the scripts compiled on it. A script whose body is
+//! cached runs without computing its SHA1 or taking a lock.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -51,8 +51,8 @@ pub(crate) struct ScriptCache {
 }
 
 impl ScriptCache {
-    /// The interpreter, created if there is none, if it is tainted, or if SCRIPT FLUSH ran since its
-    /// creation.
+    /// The interpreter, created if there is none, if it is tainted, or if SCRIPT FLUSH ran since
+    /// its creation.
     ///
     /// # Errors
     /// Out of memory.
@@ -66,22 +66,28 @@ impl ScriptCache {
         }
         if self.engine.is_none() {
             let version = hub.config.load().redis_version;
-            let engine =
-                Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| add_version(api, version))
-                    .map_err(failure_to_error)?;
+            let engine = Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| {
+                add_version(api, version)
+            })
+            .map_err(failure_to_error)?;
             self.engine = Some(engine);
         }
-        let Some(engine) = &mut self.engine else { return Err(Error::OutOfMemory) };
+        let Some(engine) = &mut self.engine else {
+            return Err(Error::OutOfMemory);
+        };
         engine.set_limit(limit_bytes);
         Ok(engine)
     }
 
-    /// The interpreter and the code of a script that it has compiled. Unlike [`Self::engine`], this never replaces
-    /// the interpreter.
+    /// The interpreter and the code of a script that it has compiled. Unlike [`Self::engine`], this
+    /// never replaces the interpreter.
     ///
     /// # Errors
     /// The interpreter lacks the script; each look-up of a script has checked that it does not.
-    pub(crate) fn code(&mut self, script: &CompiledScript) -> Result<(&mut Engine, CompiledCode), Error> {
+    pub(crate) fn code(
+        &mut self,
+        script: &CompiledScript,
+    ) -> Result<(&mut Engine, CompiledCode), Error> {
         let engine = self.engine.as_mut().ok_or(Error::NoScript)?;
         let code = engine.scripts.get(script.number).ok_or(Error::NoScript)?;
         Ok((engine, code))
@@ -95,7 +101,8 @@ impl ScriptCache {
         self.report_memory(hub);
     }
 
-    /// Compiles the script with this source, unless it is cached. EVALSHA can run the script from then on.
+    /// Compiles the script with this source, unless it is cached. EVALSHA can run the script from
+    /// then on.
     ///
     /// # Errors
     /// The source does not compile, or its shebang line is invalid.
@@ -117,8 +124,12 @@ impl ScriptCache {
         }
         let compiled = self.compile(hub, body, limit_bytes, || {
             // Without room, the script stays until the next one arrives.
-            hub.scripting.cache.make_room(body.len(), hub.config.load().shared_limit_bytes());
-            hub.scripting.cache.insert(Script::new(sha1_hex(body), body), false, now_ns)
+            hub.scripting
+                .cache
+                .make_room(body.len(), hub.config.load().shared_limit_bytes());
+            hub.scripting
+                .cache
+                .insert(Script::new(sha1_hex(body), body), false, now_ns)
         })?;
         self.by_body.insert(hash, Rc::clone(&compiled));
         Ok(compiled)
@@ -161,17 +172,22 @@ impl ScriptCache {
     ) -> Result<ScriptDigest, Error> {
         let cache = &hub.scripting.cache;
         let max_bytes = hub.config.load().shared_limit_bytes();
-        if cache.find(&sha1_hex(body)).is_none_or(|script| !script.is_loaded())
+        if cache
+            .find(&sha1_hex(body))
+            .is_none_or(|script| !script.is_loaded())
             && !cache.make_room(body.len(), max_bytes)
         {
             return Err(CACHE_FULL);
         }
         let digest = self.by_body(hub, body, limit_bytes, now_ns)?.script.digest;
-        hub.scripting.cache.insert(Script::new(digest, body), true, now_ns);
+        hub.scripting
+            .cache
+            .insert(Script::new(digest, body), true, now_ns);
         Ok(digest)
     }
 
-    /// Compiles a script. `script` returns its entry in the shared cache, and is called only if it compiles.
+    /// Compiles a script. `script` returns its entry in the shared cache, and is called only if it
+    /// compiles.
     fn compile(
         &mut self,
         hub: &Hub,
@@ -183,18 +199,30 @@ impl ScriptCache {
             self.clear(hub);
         }
         if body.len() >= LONG_SCRIPT_BYTES {
-            self.by_body.retain(|_, compiled| !compiled.script.is_removed());
-            self.by_digest.retain(|_, compiled| !compiled.script.is_removed());
+            self.by_body
+                .retain(|_, compiled| !compiled.script.is_removed());
+            self.by_digest
+                .retain(|_, compiled| !compiled.script.is_removed());
         }
         let (flags, at) = flags::parse_shebang(body)?;
         let number = self
             .engine(hub, limit_bytes)?
             .compile_to_keep(&body[at..])
-            .map_err(|error| Error::err(format_args!("Error compiling script (new function): {error}")))?;
+            .map_err(|error| {
+                Error::err(format_args!(
+                    "Error compiling script (new function): {error}"
+                ))
+            })?;
         let script = script();
         let name = Box::from(script.name());
-        let compiled = Rc::new(CompiledScript { script, name, flags, number });
-        self.by_digest.insert(compiled.script.digest, Rc::clone(&compiled));
+        let compiled = Rc::new(CompiledScript {
+            script,
+            name,
+            flags,
+            number,
+        });
+        self.by_digest
+            .insert(compiled.script.digest, Rc::clone(&compiled));
         Ok(compiled)
     }
 
@@ -214,7 +242,8 @@ pub(crate) struct ReportedMemory {
 }
 
 impl ReportedMemory {
-    /// Returns the change that must be reported now. Changes below 32 KiB wait, unless the interpreter is gone.
+    /// Returns the change that must be reported now. Changes below 32 KiB wait, unless the
+    /// interpreter is gone.
     pub(crate) fn update(&mut self, used_bytes: usize) -> Option<i64> {
         let change = used_bytes as i64 - self.bytes;
         let must_report = change.abs() >= REPORT_STEP_BYTES || used_bytes == 0 && change != 0;
@@ -226,7 +255,8 @@ impl ReportedMemory {
     }
 }
 
-/// Parses a SHA1 in hexadecimal, in either case of letters. Checks only the length: other texts name no script.
+/// Parses a SHA1 in hexadecimal, in either case of letters. Checks only the length: other texts
+/// name no script.
 pub(crate) fn parse_digest(text: &[u8]) -> Option<ScriptDigest> {
     let digest = ScriptDigest::try_from(text).ok()?;
     Some(digest.map(|byte| byte.to_ascii_lowercase()))

@@ -34,14 +34,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Sets the debug mode of server-side Lua scripts. Only NO is supported.")
         .args(&[Arg::one_of(
             "mode",
-            &[Arg::flag("yes", "YES"), Arg::flag("sync", "SYNC"), Arg::flag("no", "NO")],
+            &[
+                Arg::flag("yes", "YES"),
+                Arg::flag("sync", "SYNC"),
+                Arg::flag("no", "NO"),
+            ],
         )])
         .reply(Schema::Ok)
         .finish(),
     Spec::new("exists", exists)
         .arity(-3)
         .flags(NOSCRIPT)
-        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
+        .tips(&[
+            "request_policy:all_shards",
+            "response_policy:agg_logical_and",
+        ])
         .group(CommandGroup::Scripting)
         .since("2.6.0")
         .gateway(GatewayRule::ThisNode)
@@ -83,10 +90,16 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .complexity("O(N) where N is the number of scripts in the cache.")
         .summary("Removes all server-side Lua scripts from the script cache.")
-        .history(&[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")])
-        .args(&[Arg::one_of("async", &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")])
-            .since("6.2.0")
-            .optional()])
+        .history(&[(
+            "6.2.0",
+            "Added the `ASYNC` and `SYNC` flushing mode modifiers.",
+        )])
+        .args(&[Arg::one_of(
+            "async",
+            &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")],
+        )
+        .since("6.2.0")
+        .optional()])
         .reply(Schema::Ok)
         .finish(),
     help_row("5.0.0", CommandGroup::Scripting, category::SCRIPTING),
@@ -99,7 +112,9 @@ fn debug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if is("yes") || is("sync") {
-        return Err(Error::Fixed("ERR SCRIPT DEBUG is not supported: debug the script on a Redis server"));
+        return Err(Error::Fixed(
+            "ERR SCRIPT DEBUG is not supported: debug the script on a Redis server",
+        ));
     }
     Err(Error::Fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
 }
@@ -108,8 +123,8 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let digests = args.from_index(2);
     cx.reply.array(digests.len());
     for digest in digests.iter() {
-        let is_known =
-            parse_digest(digest).is_some_and(|digest| cx.hub.scripting.cache.find(&digest).is_some());
+        let is_known = parse_digest(digest)
+            .is_some_and(|digest| cx.hub.scripting.cache.find(&digest).is_some());
         cx.reply.integer(i64::from(is_known));
     }
     Ok(())
@@ -118,7 +133,9 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
     let now_ns = cx.worker.last_end_ns;
-    let digest = with_cache(cx, |cx, cache| cache.load(cx.hub, &args[2], limit_bytes, now_ns))?;
+    let digest = with_cache(cx, |cx, cache| {
+        cache.load(cx.hub, &args[2], limit_bytes, now_ns)
+    })?;
     cx.reply.bulk(&digest);
     Ok(())
 }
@@ -132,7 +149,11 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match args.len() {
         2 => {}
         3 if is(2, "async") || is(2, "sync") => {}
-        _ => return Err(Error::Fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        _ => {
+            return Err(Error::Fixed(
+                "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+            ));
+        }
     }
     // Freeing at most a few hundred small scripts is quick, so SYNC and ASYNC do the same.
     drop(cx.hub.scripting.cache.flush());
@@ -143,7 +164,10 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Drops the interpreter of this thread and its compiled scripts.
 pub fn clear_interpreter(hub: &Hub, worker: &mut WorkerState) {
-    let cache = worker.script_cache.as_mut().and_then(|cache| cache.downcast_mut::<ScriptCache>());
+    let cache = worker
+        .script_cache
+        .as_mut()
+        .and_then(|cache| cache.downcast_mut::<ScriptCache>());
     if let Some(cache) = cache {
         cache.clear(hub);
     }

@@ -1,31 +1,36 @@
 //! Shard locks and time limits of a running script.
 //!
-//! A script starts in place, with its shards locked, and with the [script lock](larder_hub::scripting::script_lock) unless it is
-//! read-only. After 1 ms it reserves its shards instead, and locks them only while one of its commands runs. After
-//! 5 ms a script that has not written restarts on the thread for long scripts, so that it does not block a worker.
-//! There every script has the script lock. One that cannot restart keeps its thread. After `busy-reply-threshold` another
-//! thread replaces it for all other clients (`server::replacement`).
+//! A script starts in place, with its shards locked, and with the
+//! [script lock](larder_hub::scripting::script_lock) unless it is read-only. After 1 ms it reserves
+//! its shards instead, and locks them only while one of its commands runs. After 5 ms a script that
+//! has not written restarts on the thread for long scripts, so that it does not block a worker.
+//! There every script has the script lock. One that cannot restart keeps its thread. After
+//! `busy-reply-threshold` another thread replaces it for all other clients (`server::replacement`).
 //!
-//! The replacement cannot take the place of the restart. It fails the gateway requests of other clients that wait for
-//! other nodes, and costs a thread and an interpreter. So it is too harsh after 5 ms, and after 5 seconds it comes too late.
+//! The replacement cannot take the place of the restart. It fails the gateway requests of other
+//! clients that wait for other nodes, and costs a thread and an interpreter. So it is too harsh
+//! after 5 ms, and after 5 seconds it comes too late.
 //!
-//! As in Redis, no time limit stops a script. SCRIPT KILL stops it at its next checkpoint, unless it has written.
+//! As in Redis, no time limit stops a script. SCRIPT KILL stops it at its next checkpoint, unless
+//! it has written.
 //!
 //! The caller [starts](ScriptRun::start) a run and calls:
 //! - [`ScriptRun::checkpoint`] every few hundred instructions;
 //! - [`ScriptRun::before_command`] and [`ScriptRun::after_command`] around each command;
-//! - [`ScriptRun::lock_undeclared`] for each shard that a command needs and the script has not locked;
+//! - [`ScriptRun::lock_undeclared`] for each shard that a command needs and the script has not
+//!   locked;
 //! - [`ScriptRun::mark_write`] before a command that writes, once all its shards are locked;
 //! - [`ScriptRun::finish`] at the end, whatever the outcome.
 //!
-//! A script only ever adds shards until it ends (two-phase locking). Other clients therefore see all of its
-//! writes or none, although they do not wait for it.
+//! A script only ever adds shards until it ends (two-phase locking). Other clients therefore see
+//! all of its writes or none, although they do not wait for it.
 //!
-//! A script may use keys that it did not declare. If the shard's lock is free, the script takes it at once.
-//! Otherwise it reserves its shards, releases all locks, and takes them again in ascending order. So no
-//! thread waits for a lock while it holds a higher-numbered one. If the shard is reserved, the holder of the script lock
-//! waits, and any other script restarts on the thread for long scripts. That wait is short, because a script without
-//! the script lock waits for no reservation and ends or restarts within 5 ms.
+//! A script may use keys that it did not declare. If the shard's lock is free, the script takes it
+//! at once. Otherwise it reserves its shards, releases all locks, and takes them again in ascending
+//! order. So no thread waits for a lock while it holds a higher-numbered one. If the shard is
+//! reserved, the holder of the script lock waits, and any other script restarts on the thread for
+//! long scripts. That wait is short, because a script without the script lock waits for no
+//! reservation and ends or restarts within 5 ms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,15 +49,15 @@ use larder_store::shard_set::ShardSet;
 
 /// Longest time that a script holds its shards' locks before it reserves the shards instead.
 const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
-/// Longest time on a worker for a script that has not written; it then restarts on the thread for long
-/// scripts.
+/// Longest time on a worker for a script that has not written; it then restarts on the thread for
+/// long scripts.
 const WORKER_TIME_MAX_NS: u64 = 5_000_000;
-/// Checkpoints, or the time if that passes sooner, between two checks of the limits. A short script reaches neither, so it
-/// does not restart only because its thread was preempted.
+/// Checkpoints, or the time if that passes sooner, between two checks of the limits. A short script
+/// reaches neither, so it does not restart only because its thread was preempted.
 const CHECKPOINTS_PER_CHECK: u32 = 50;
 const CHECK_INTERVAL_MAX_NS: u64 = 50_000_000;
-/// Age from which a shutdown stops a script that has not written. Others have until `shutdown-timeout` to complete their
-/// writes.
+/// Age from which a shutdown stops a script that has not written. Others have until
+/// `shutdown-timeout` to complete their writes.
 const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
 /// Pause between two attempts to lock a reserved shard.
 const LOCK_RETRY_DELAY: Duration = Duration::from_micros(100);
@@ -64,8 +69,8 @@ const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 pub(crate) enum ScriptStopReason {
     /// SCRIPT KILL, FUNCTION KILL, or a shutdown.
     Killed,
-    /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the thread for
-    /// long scripts if `Cx::must_offload` is. Its partial reply is dropped.
+    /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the
+    /// thread for long scripts if `Cx::must_offload` is. Its partial reply is dropped.
     Restart,
 }
 
@@ -84,18 +89,21 @@ pub(crate) struct ScriptRun<'a> {
     has_written: bool,
     /// Earlier commands of the transaction may have written.
     is_in_transaction: bool,
-    /// Number of the routing view, and version of its slot table, when the script first released its locks.
+    /// Number of the routing view, and version of its slot table, when the script first released
+    /// its locks.
     released_at: Option<(u64, u64)>,
     /// Elapsed time at which other threads next get the clients that wait for this one.
     next_release_ns: u64,
     /// The script may stop and start again on the thread for long scripts.
     is_restartable: bool,
-    /// `None` for a read-only script that can restart, and in a transaction, which has the script lock itself.
+    /// `None` for a read-only script that can restart, and in a transaction, which has the script
+    /// lock itself.
     script_lock: Option<ScriptLockGuard<'a>>,
 }
 
 impl<'a> ScriptRun<'a> {
-    /// Starts a run under the locks of the declared keys. `name` is the function's name or the script's SHA1.
+    /// Starts a run under the locks of the declared keys. `name` is the function's name or the
+    /// script's SHA1.
     ///
     /// # Errors
     /// As [`locks::take_script_lock`].
@@ -107,13 +115,19 @@ impl<'a> ScriptRun<'a> {
         is_read_only: bool,
     ) -> Result<Self, Error> {
         let is_in_transaction = cx.data.keeps_locks;
-        // EXEC holds its locks before the script starts, and cannot restart. Only a connection can hand its request to
-        // the thread for long scripts, and it does so once.
-        let is_restartable =
-            !is_in_transaction && cx.session.run_mode == RunMode::Direct && !cx.session.is_internal();
+        // EXEC holds its locks before the script starts, and cannot restart. Only a connection can
+        // hand its request to the thread for long scripts, and it does so once.
+        let is_restartable = !is_in_transaction
+            && cx.session.run_mode == RunMode::Direct
+            && !cx.session.is_internal();
         let needs_script_lock = !(is_in_transaction || is_read_only && is_restartable);
-        let script_lock = if needs_script_lock { Some(locks::take_script_lock(cx)?) } else { None };
-        // MONITOR shows the script once it has the script lock, and before the commands that it runs.
+        let script_lock = if needs_script_lock {
+            Some(locks::take_script_lock(cx)?)
+        } else {
+            None
+        };
+        // MONITOR shows the script once it has the script lock, and before the commands that it
+        // runs.
         run::feed_monitors_always(cx, args);
         // The previous command read the clock when it ended.
         let mut script_run = Self {
@@ -131,7 +145,8 @@ impl<'a> ScriptRun<'a> {
             is_restartable,
             script_lock,
         };
-        // A restarted script is known to be long, and its first check may be far. SCRIPT KILL must find it from the start.
+        // A restarted script is known to be long, and its first check may be far. SCRIPT KILL must
+        // find it from the start.
         if cx.session.run_mode == RunMode::Offloaded {
             script_run.register(cx);
         }
@@ -177,7 +192,9 @@ impl<'a> ScriptRun<'a> {
         if threshold_ms != 0 && elapsed_ns / 1_000_000 >= threshold_ms {
             cx.hub.scripting.running.mark_over_threshold(&run);
         }
-        if elapsed_ns >= self.next_release_ns && elapsed_ns / 1_000_000 >= cx.worker.client_hold_max_ms() {
+        if elapsed_ns >= self.next_release_ns
+            && elapsed_ns / 1_000_000 >= cx.worker.client_hold_max_ms()
+        {
             self.next_release_ns = elapsed_ns + RELEASE_INTERVAL_NS;
             cx.worker.release_clients();
         }
@@ -189,14 +206,22 @@ impl<'a> ScriptRun<'a> {
         cx.data.relock_reserved();
     }
 
-    /// Records a write: from now on the script can neither restart nor be killed. Call right before the
-    /// command, with all its shards locked.
+    /// Records a write: from now on the script can neither restart nor be killed. Call right before
+    /// the command, with all its shards locked.
     ///
     /// # Errors
     /// The script was killed.
     pub(crate) fn mark_write(&mut self) -> Result<(), ScriptStopReason> {
-        debug_assert!(self.has_script_lock(), "only the holder of the script lock writes");
-        if !self.has_written && self.registration.as_ref().is_some_and(|run| !run.mark_write()) {
+        debug_assert!(
+            self.has_script_lock(),
+            "only the holder of the script lock writes"
+        );
+        if !self.has_written
+            && self
+                .registration
+                .as_ref()
+                .is_some_and(|run| !run.mark_write())
+        {
             return Err(ScriptStopReason::Killed);
         }
         self.has_written = true;
@@ -214,7 +239,11 @@ impl<'a> ScriptRun<'a> {
     ///
     /// # Errors
     /// The script was killed, or must restart.
-    pub(crate) fn lock_undeclared(&mut self, cx: &mut Cx<'_>, shard: usize) -> Result<(), ScriptStopReason> {
+    pub(crate) fn lock_undeclared(
+        &mut self,
+        cx: &mut Cx<'_>,
+        shard: usize,
+    ) -> Result<(), ScriptStopReason> {
         if cx.data.reserved_shards().is_empty() && cx.data.try_lock_shard(shard) {
             return Ok(());
         }
@@ -225,9 +254,13 @@ impl<'a> ScriptRun<'a> {
         self.release_locks(cx);
         let keyspace = &cx.hub.keyspace;
         loop {
-            cx.data.lock_shards(cx.data.reserved_shards() | ShardSet::of(shard));
+            cx.data
+                .lock_shards(cx.data.reserved_shards() | ShardSet::of(shard));
             if !keyspace.is_reserved(shard) {
-                cx.hub.scripting.running.reserve(keyspace, &run, ShardSet::of(shard));
+                cx.hub
+                    .scripting
+                    .running
+                    .reserve(keyspace, &run, ShardSet::of(shard));
                 cx.data.reserve_shards(ShardSet::of(shard));
                 return Ok(());
             }
@@ -241,21 +274,29 @@ impl<'a> ScriptRun<'a> {
         }
     }
 
-    /// Whether this node has lost a slot since the script used it. The slot may be back, with changes by others.
+    /// Whether this node has lost a slot since the script used it. The slot may be back, with
+    /// changes by others.
     pub(crate) fn has_lost(&self, slot: Slot, router: &SlotRouter) -> bool {
         self.released_at.is_some_and(|(view, version)| {
-            let epoch = || router.view().table.range_containing(slot.number()).map(|range| range.epoch);
+            let epoch = || {
+                router
+                    .view()
+                    .table
+                    .range_containing(slot.number())
+                    .map(|range| range.epoch)
+            };
             router.view_version() != view && epoch() > Some(version)
         })
     }
 
-    /// Whether the script can restart: it has changed nothing, and a restart would run nothing else again.
+    /// Whether the script can restart: it has changed nothing, and a restart would run nothing else
+    /// again.
     pub(crate) fn may_restart(&self) -> bool {
         self.is_restartable && !self.has_written
     }
 
-    /// Ends the run, its script lock and its reservations. The shards are locked until the caller unlocks them, so other
-    /// clients see the script's writes as a whole.
+    /// Ends the run, its script lock and its reservations. The shards are locked until the caller
+    /// unlocks them, so other clients see the script's writes as a whole.
     pub(crate) fn finish(self, cx: &mut Cx<'_>) {
         let Some(run) = self.registration else { return };
         cx.data.relock_reserved();
@@ -284,7 +325,10 @@ impl<'a> ScriptRun<'a> {
             let run = Arc::clone(self.register(cx));
             let router = &cx.hub.cluster.router;
             self.released_at = Some((router.view_version(), router.view().table.version));
-            cx.hub.scripting.running.reserve(&cx.hub.keyspace, &run, shards);
+            cx.hub
+                .scripting
+                .running
+                .reserve(&cx.hub.keyspace, &run, shards);
             cx.data.reserve_shards(shards);
         }
         locks::unlock(cx);
@@ -293,8 +337,10 @@ impl<'a> ScriptRun<'a> {
 
 /// Marks a script that has changed nothing for a new start on the thread for long scripts.
 fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
-    // The request is retried instead while the gateway owes the client earlier replies, or the thread's queue is full.
-    cx.must_retry = cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload();
+    // The request is retried instead while the gateway owes the client earlier replies, or the
+    // thread's queue is full.
+    cx.must_retry =
+        cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload();
     cx.must_offload = !cx.must_retry;
     ScriptStopReason::Restart
 }
@@ -306,8 +352,10 @@ fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
 pub(crate) fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
     let running = &cx.hub.scripting.running;
     let outcome = running.kill(kind);
-    // A script is not registered between its stop on a worker and its start on the thread for long scripts.
-    cx.must_retry = outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks;
+    // A script is not registered between its stop on a worker and its start on the thread for long
+    // scripts.
+    cx.must_retry =
+        outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks;
     outcome?;
     cx.reply.ok();
     Ok(())

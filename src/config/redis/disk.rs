@@ -1,4 +1,5 @@
-//! The disk as Redis's settings describe it: its defaults for snapshots, `save ""`, and `appendonly yes`.
+//! The disk as Redis's settings describe it: its defaults for snapshots, `save ""`, and
+//! `appendonly yes`.
 
 use std::path::Path;
 
@@ -22,8 +23,9 @@ pub struct AppendOnly {
     pub file: String,
 }
 
-/// Sets `dir`, `save` and `save-on-shutdown` as Redis would, where `explicit` does not name them. A cluster node gets no
-/// `dir` that it has not asked for, because a node with one keeps its slots when it stops.
+/// Sets `dir`, `save` and `save-on-shutdown` as Redis would, where `explicit` does not name them. A
+/// cluster node gets no `dir` that it has not asked for, because a node with one keeps its slots
+/// when it stops.
 pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_append_only: bool) {
     let is_set = |name: &str| explicit.contains(&name);
     let is_single_redis = dialect == Dialect::Redis && !config.is_clustered();
@@ -45,7 +47,8 @@ pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_app
     }
 }
 
-/// Adds the snapshots that take the place of the append-only file. A cluster node would never load them.
+/// Adds the snapshots that take the place of the append-only file. A cluster node would never load
+/// them.
 pub(crate) fn replace_append_only(config: &mut Config) {
     let point = (APPEND_ONLY_SECONDS, 1);
     if !config.is_clustered() && !config.save.0.contains(&point) {
@@ -59,7 +62,9 @@ fn move_paths_into_dir(config: &mut Config) {
         let path = param.print(config);
         if !path.is_empty() {
             let joined = Path::new(&config.dir).join(path);
-            param.assign(config, &joined.to_string_lossy()).expect("a path may be any text");
+            param
+                .assign(config, &joined.to_string_lossy())
+                .expect("a path may be any text");
         }
     }
 }
@@ -69,7 +74,8 @@ impl AppendOnly {
     pub(crate) fn warning(&self, config: &Config) -> Option<String> {
         let place = self.request.as_ref()?;
         let instead = if config.is_clustered() {
-            "a node saves a snapshot when it stops, and replicas protect its keys against a crash".to_owned()
+            "a node saves a snapshot when it stops, and replicas protect its keys against a crash"
+                .to_owned()
         } else {
             format!(
                 "the server saves a snapshot every {APPEND_ONLY_SECONDS} s and when it stops, so a crash loses the \

@@ -1,5 +1,6 @@
-//! Settings that were written for Redis or Valkey. People keep their command lines, files and compose files, so the
-//! server takes each parameter, ignores it with a note, or refuses it with the alternative.
+//! Settings that were written for Redis or Valkey. People keep their command lines, files and
+//! compose files, so the server takes each parameter, ignores it with a note, or refuses it with
+//! the alternative.
 //!
 //! A parameter is never ignored if that would open the server, or change what reaches the disk.
 //!
@@ -20,7 +21,8 @@ use std::path::Path;
 use crate::choices::Compression;
 use crate::sources::{Setting, Source};
 
-/// The server for which the settings were written. It decides the defaults for the network, the disk and compression.
+/// The server for which the settings were written. It decides the defaults for the network, the
+/// disk and compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]
@@ -30,8 +32,8 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// The default of `compression`. The disk of a Redis is sized for a snapshot of about `maxmemory`, and that of a
-    /// server with compressed values is several times larger.
+    /// The default of `compression`. The disk of a Redis is sized for a snapshot of about
+    /// `maxmemory`, and that of a server with compressed values is several times larger.
     pub(crate) fn default_compression(self) -> Compression {
         match self {
             Self::Larder => Compression::Auto,
@@ -40,7 +42,8 @@ impl Dialect {
     }
 }
 
-/// `Redis` or `Valkey`, if a word of the command line names its server, with or without a directory.
+/// `Redis` or `Valkey`, if a word of the command line names its server, with or without a
+/// directory.
 pub fn product_of(word: impl AsRef<Path>) -> Option<&'static str> {
     match word.as_ref().file_name()?.to_str()? {
         "redis-server" => Some("Redis"),
@@ -54,10 +57,14 @@ pub fn is_server_program(word: impl AsRef<Path>) -> bool {
     product_of(word).is_some()
 }
 
-/// Redis's defaults for the network, which all of `settings` override. Redis listens on all addresses, under the guard of
-/// `protected-mode`. It has no HTTP port, and Larder's default for that is the port of redis_exporter.
+/// Redis's defaults for the network, which all of `settings` override. Redis listens on all
+/// addresses, under the guard of `protected-mode`. It has no HTTP port, and Larder's default for
+/// that is the port of redis_exporter.
 pub(super) fn network_defaults(settings: &[Setting]) -> Vec<Setting> {
-    let default = |name, text| Setting { source: Source::Default, ..Setting::flag(name, text) };
+    let default = |name, text| Setting {
+        source: Source::Default,
+        ..Setting::flag(name, text)
+    };
     let asks_for_http =
         |setting: &Setting| setting.source > Source::Default && setting.is_named("metrics-bind");
     let mut defaults = vec![default("bind", "* -::*")];

@@ -1,12 +1,14 @@
-//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a start and in CONFIG SET.
+//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a
+//! start and in CONFIG SET.
 //!
-//! A name with a final `*` stands for all names with this beginning. A test compares the lists with both servers.
+//! A name with a final `*` stands for all names with this beginning. A test compares the lists with
+//! both servers.
 
 use crate::param;
 use larder_base::limits::DATABASES_MAX;
 
-/// Parameters that tune what Larder does not have, or does in another way. No client and no operator notices their
-/// absence. A parameter for TLS or for privacy never belongs here.
+/// Parameters that tune what Larder does not have, or does in another way. No client and no
+/// operator notices their absence. A parameter for TLS or for privacy never belongs here.
 const WITHOUT_EFFECT: &[&str] = &[
     "active-defrag-*",
     "always-show-logo",
@@ -100,10 +102,15 @@ const fn lacking(
     harmless: &'static [&'static str],
     why: &'static str,
 ) -> Lacking {
-    Lacking { names, harmless, why }
+    Lacking {
+        names,
+        harmless,
+        why,
+    }
 }
 
-const SESSIONS_RESUME: &str = "clients can always resume recent TLS sessions; turn that off in the clients";
+const SESSIONS_RESUME: &str =
+    "clients can always resume recent TLS sessions; turn that off in the clients";
 
 /// The server starts without these features, and warns.
 const WARNED: &[Lacking] = &[
@@ -112,30 +119,71 @@ const WARNED: &[Lacking] = &[
         &["1"],
         "the server chooses its threads by cores and memory; `threads` sets their number",
     ),
-    lacking(&["pidfile"], &[""], "the server writes no such file; take its process id from its supervisor"),
-    lacking(&["syslog-enabled"], &["no"], "the log goes to the standard output, or to `logfile`"),
-    lacking(&["oom-score-adj"], &["no"], "set the score in the supervisor, as with systemd's OOMScoreAdjust"),
+    lacking(
+        &["pidfile"],
+        &[""],
+        "the server writes no such file; take its process id from its supervisor",
+    ),
+    lacking(
+        &["syslog-enabled"],
+        &["no"],
+        "the log goes to the standard output, or to `logfile`",
+    ),
+    lacking(
+        &["oom-score-adj"],
+        &["no"],
+        "set the score in the supervisor, as with systemd's OOMScoreAdjust",
+    ),
     lacking(
         &["stop-writes-on-bgsave-error"],
         &["no"],
         "writes go on after a failed snapshot; `larder status` shows one",
     ),
-    lacking(&["tls-auto-reload-interval"], &["0"], "changed certificates are always loaded within a second"),
-    lacking(&["tls-dh-params-file"], &[""], "keys are always exchanged by ECDHE; remove the parameter"),
-    lacking(&["tls-prefer-server-ciphers"], &["no"], "the client chooses among AES-GCM and ChaCha20"),
+    lacking(
+        &["tls-auto-reload-interval"],
+        &["0"],
+        "changed certificates are always loaded within a second",
+    ),
+    lacking(
+        &["tls-dh-params-file"],
+        &[""],
+        "keys are always exchanged by ECDHE; remove the parameter",
+    ),
+    lacking(
+        &["tls-prefer-server-ciphers"],
+        &["no"],
+        "the client chooses among AES-GCM and ChaCha20",
+    ),
     lacking(&["tls-session-caching"], &["yes"], SESSIONS_RESUME),
     lacking(&["tls-session-cache-size"], &["20480"], SESSIONS_RESUME),
     lacking(&["tls-session-cache-timeout"], &["300"], SESSIONS_RESUME),
-    lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses ordinary TCP"),
-    lacking(&["cluster-announce-human-nodename"], &[""], "`node-name` names a node"),
+    lacking(
+        &["mptcp", "repl-mptcp"],
+        &["no"],
+        "the server uses ordinary TCP",
+    ),
+    lacking(
+        &["cluster-announce-human-nodename"],
+        &[""],
+        "`node-name` names a node",
+    ),
     lacking(
         &["cluster-preferred-endpoint-type"],
         &["ip"],
         "`cluster-announce-ip` sets the address for clients",
     ),
-    lacking(&["replica-read-only", "slave-read-only"], &["yes"], "a replica never accepts writes"),
     lacking(
-        &["server-cpulist", "bio-cpulist", "bgsave-cpulist", "aof-rewrite-cpulist"],
+        &["replica-read-only", "slave-read-only"],
+        &["yes"],
+        "a replica never accepts writes",
+    ),
+    lacking(
+        &[
+            "server-cpulist",
+            "bio-cpulist",
+            "bgsave-cpulist",
+            "aof-rewrite-cpulist",
+        ],
         &[""],
         "choose the cores with taskset, or with systemd's CPUAffinity",
     ),
@@ -153,18 +201,62 @@ const WARNED: &[Lacking] = &[
 
 /// The server does not start without these features.
 const REFUSED: &[Lacking] = &[
-    lacking(&["include"], &[], "only a redis.conf can include files; copy the parameters of that file"),
-    lacking(&["loadmodule"], &[], "there are no modules; keep a Redis for the data that needs one"),
-    lacking(&["sentinel"], &[], "a cluster fails over without Sentinel; its clients can use `sentinel-port`"),
-    lacking(&["daemonize"], &["no"], "the server runs in the foreground; start it by systemd, or with `&`"),
+    lacking(
+        &["include"],
+        &[],
+        "only a redis.conf can include files; copy the parameters of that file",
+    ),
+    lacking(
+        &["loadmodule"],
+        &[],
+        "there are no modules; keep a Redis for the data that needs one",
+    ),
+    lacking(
+        &["sentinel"],
+        &[],
+        "a cluster fails over without Sentinel; its clients can use `sentinel-port`",
+    ),
+    lacking(
+        &["daemonize"],
+        &["no"],
+        "the server runs in the foreground; start it by systemd, or with `&`",
+    ),
     lacking(&["rdma-port"], &["0"], "there is no RDMA; use `port`"),
-    lacking(&["import-mode"], &["no"], "keys would expire and be evicted; copy them with `larder import`"),
-    lacking(&["unixsocketgroup"], &[""], "give the socket's directory that group and the setgid bit"),
-    lacking(&["bind-source-addr"], &[""], "the routing table chooses the source address; set it there"),
-    lacking(&["socket-mark-id"], &["0"], "sockets have no mark; let the firewall match the server's user"),
-    lacking(&["cluster-announce-tls-port"], &["0"], "with `tls-cluster`, set `cluster-announce-port`"),
-    lacking(&["cluster-announce-client-*"], &["", "0"], "use `cluster-external-port` for such clients"),
-    lacking(&["shutdown-on-sigint"], &["default"], "SIGINT acts as SIGTERM does; set `save-on-shutdown`"),
+    lacking(
+        &["import-mode"],
+        &["no"],
+        "keys would expire and be evicted; copy them with `larder import`",
+    ),
+    lacking(
+        &["unixsocketgroup"],
+        &[""],
+        "give the socket's directory that group and the setgid bit",
+    ),
+    lacking(
+        &["bind-source-addr"],
+        &[""],
+        "the routing table chooses the source address; set it there",
+    ),
+    lacking(
+        &["socket-mark-id"],
+        &["0"],
+        "sockets have no mark; let the firewall match the server's user",
+    ),
+    lacking(
+        &["cluster-announce-tls-port"],
+        &["0"],
+        "with `tls-cluster`, set `cluster-announce-port`",
+    ),
+    lacking(
+        &["cluster-announce-client-*"],
+        &["", "0"],
+        "use `cluster-external-port` for such clients",
+    ),
+    lacking(
+        &["shutdown-on-sigint"],
+        &["default"],
+        "SIGINT acts as SIGTERM does; set `save-on-shutdown`",
+    ),
     lacking(
         &["rename-command"],
         &[],
@@ -218,27 +310,51 @@ fn is_among(names: &[&str], name: &str) -> bool {
     })
 }
 
-/// Whether a known parameter takes exactly one value. Further words would swallow a file or a password.
+/// Whether a known parameter takes exactly one value. Further words would swallow a file or a
+/// password.
 pub fn takes_one_value(name: &str) -> bool {
     /// Those that Larder lacks, and that take several.
-    const LISTS: &[&str] =
-        &["loadmodule", "oom-score-adj-values", "rdma-bind", "rename-command", "sentinel", "shutdown-on-*"];
+    const LISTS: &[&str] = &[
+        "loadmodule",
+        "oom-score-adj-values",
+        "rdma-bind",
+        "rename-command",
+        "sentinel",
+        "shutdown-on-*",
+    ];
     match param::find(name) {
         Some(param) => !param.many,
-        None => effect(name, "") != Effect::Unchanged && !is_among(LISTS, &name.to_ascii_lowercase()),
+        None => {
+            effect(name, "") != Effect::Unchanged && !is_among(LISTS, &name.to_ascii_lowercase())
+        }
     }
 }
 
 /// The effect of giving the parameter `name` the value `text`.
 pub fn effect(name: &str, text: &str) -> Effect {
     // Redis has a few old names with underscores, such as `server_cpulist`.
-    let name = name.to_ascii_lowercase().replace("_cpulist", "-cpulist").replace("aof_", "aof-");
-    let is_harmless = |row: &Lacking| row.harmless.iter().any(|value| value.eq_ignore_ascii_case(text));
+    let name = name
+        .to_ascii_lowercase()
+        .replace("_cpulist", "-cpulist")
+        .replace("aof_", "aof-");
+    let is_harmless = |row: &Lacking| {
+        row.harmless
+            .iter()
+            .any(|value| value.eq_ignore_ascii_case(text))
+    };
     if let Some(row) = REFUSED.iter().find(|row| is_among(row.names, &name)) {
-        return if is_harmless(row) { Effect::None } else { Effect::Refused(row.why) };
+        return if is_harmless(row) {
+            Effect::None
+        } else {
+            Effect::Refused(row.why)
+        };
     }
     if let Some(row) = WARNED.iter().find(|row| is_among(row.names, &name)) {
-        return if is_harmless(row) { Effect::None } else { Effect::Ignored(row.why) };
+        return if is_harmless(row) {
+            Effect::None
+        } else {
+            Effect::Ignored(row.why)
+        };
     }
     if let Some(effect) = effect_of_value(&name, text) {
         return effect;
@@ -254,8 +370,20 @@ pub fn effect(name: &str, text: &str) -> Effect {
 fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
     let lower = text.to_ascii_lowercase();
     let has_word = |word: &str| lower.split_whitespace().any(|own| own == word);
-    let same = |name, text: &str| Some(Effect::Replaced { name, text: text.to_owned(), caveat: None });
-    let similar = |name, text: String, caveat| Some(Effect::Replaced { name, text, caveat: Some(caveat) });
+    let same = |name, text: &str| {
+        Some(Effect::Replaced {
+            name,
+            text: text.to_owned(),
+            caveat: None,
+        })
+    };
+    let similar = |name, text: String, caveat| {
+        Some(Effect::Replaced {
+            name,
+            text,
+            caveat: Some(caveat),
+        })
+    };
     match name {
         "commandlog-execution-slower-than" => same("slowlog-log-slower-than", text),
         "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),
@@ -267,20 +395,34 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
             "after SELECT of a higher database, a client gets only errors",
         ),
         "log-format" if lower == "legacy" => same("logformat", "text"),
-        "log-format" if lower == "logfmt" => similar("logformat", "text".into(), "the log is text or JSON"),
-        "shutdown-on-sigterm" if has_word("nosave") => {
-            similar("save-on-shutdown", "no".into(), "that applies to SIGINT and SHUTDOWN, too")
+        "log-format" if lower == "logfmt" => {
+            similar("logformat", "text".into(), "the log is text or JSON")
         }
-        "shutdown-on-sigterm" if has_word("save") => {
-            similar("save-on-shutdown", "yes".into(), "that applies to SIGINT and SHUTDOWN, too")
-        }
+        "shutdown-on-sigterm" if has_word("nosave") => similar(
+            "save-on-shutdown",
+            "no".into(),
+            "that applies to SIGINT and SHUTDOWN, too",
+        ),
+        "shutdown-on-sigterm" if has_word("save") => similar(
+            "save-on-shutdown",
+            "yes".into(),
+            "that applies to SIGINT and SHUTDOWN, too",
+        ),
         "shutdown-on-sigterm" => Some(Effect::None),
-        "maxmemory-policy" if matches!(lower.as_str(), "allkeys-lrm" | "volatile-lrm") => {
-            similar("maxmemory-policy", lower.replace("lrm", "lru"), "reads protect a key from eviction, too")
-        }
-        "notify-keyspace-events" if text.contains(|class| LACKING_EVENT_CLASSES.contains(class)) => {
+        "maxmemory-policy" if matches!(lower.as_str(), "allkeys-lrm" | "volatile-lrm") => similar(
+            "maxmemory-policy",
+            lower.replace("lrm", "lru"),
+            "reads protect a key from eviction, too",
+        ),
+        "notify-keyspace-events"
+            if text.contains(|class| LACKING_EVENT_CLASSES.contains(class)) =>
+        {
             let known = text.replace(|class| LACKING_EVENT_CLASSES.contains(class), "");
-            similar("notify-keyspace-events", known, "events of the classes `ocaSTIV` are not published")
+            similar(
+                "notify-keyspace-events",
+                known,
+                "events of the classes `ocaSTIV` are not published",
+            )
         }
         _ => None,
     }
@@ -304,7 +446,10 @@ mod tests {
     fn only_a_value_that_asks_for_the_feature_matters() {
         assert_eq!(effect("TLS-ciphers", ""), Effect::None);
         assert!(matches!(effect("tls-ciphers", "HIGH"), Effect::Refused(_)));
-        assert!(matches!(effect("aof_rewrite_cpulist", "1"), Effect::Ignored(_)));
+        assert!(matches!(
+            effect("aof_rewrite_cpulist", "1"),
+            Effect::Ignored(_)
+        ));
         assert_eq!(effect("maxmemry", "1"), Effect::Unchanged);
     }
 }

@@ -8,7 +8,10 @@ use crate::sources::{Setting, Source};
 /// The parameters for the password, each with the variables that stand for it.
 const HONOURED: [(&str, [&str; 2]); 2] = [
     ("requirepass", ["REDIS_PASSWORD", "VALKEY_PASSWORD"]),
-    ("requirepass-file", ["REDIS_PASSWORD_FILE", "VALKEY_PASSWORD_FILE"]),
+    (
+        "requirepass-file",
+        ["REDIS_PASSWORD_FILE", "VALKEY_PASSWORD_FILE"],
+    ),
 ];
 /// Variables with further flags, and with the file of the users. Larder does not honour these.
 const WITH_FLAGS: [&str; 3] = ["REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_EXTRA_FLAGS"];
@@ -35,7 +38,10 @@ fn honoured_variables() -> impl Iterator<Item = &'static str> {
 impl PasswordVariables {
     /// Whether the variable is one of these.
     pub fn knows(variable: &str) -> bool {
-        let mut known = honoured_variables().chain(WITH_FLAGS).chain(WITH_ACL_FILE).chain([ALLOW_EMPTY]);
+        let mut known = honoured_variables()
+            .chain(WITH_FLAGS)
+            .chain(WITH_ACL_FILE)
+            .chain([ALLOW_EMPTY]);
         known.any(|name| name == variable)
     }
 
@@ -45,11 +51,15 @@ impl PasswordVariables {
 
     /// The value of a variable, unless it is missing or empty.
     fn value(&self, variable: &str) -> Option<&str> {
-        self.0.get(variable).map(String::as_str).filter(|text| !text.is_empty())
+        self.0
+            .get(variable)
+            .map(String::as_str)
+            .filter(|text| !text.is_empty())
     }
 
-    /// The settings that the variables add to the `others`. There are none if those have a password, because Redis's own
-    /// image ignores the variables, and its clients use that password.
+    /// The settings that the variables add to the `others`. There are none if those have a
+    /// password, because Redis's own image ignores the variables, and its clients use that
+    /// password.
     ///
     /// # Errors
     /// Redis's variable and Valkey's differ.
@@ -70,12 +80,17 @@ impl PasswordVariables {
                 (None, None) => continue,
             };
             let origin = variable.to_owned();
-            settings.push(Setting { origin, source: Source::Environment, ..Setting::flag(name, text) });
+            settings.push(Setting {
+                origin,
+                source: Source::Environment,
+                ..Setting::flag(name, text)
+            });
         }
         Ok(settings)
     }
 
-    /// The reason why the server must not be open, if a variable that sets no parameter asks for a password.
+    /// The reason why the server must not be open, if a variable that sets no parameter asks for a
+    /// password.
     pub fn objection(&self) -> Option<String> {
         let protects = |flags: &str| PROTECTING_FLAGS.iter().any(|flag| flags.contains(flag));
         let has_flag = |variable: &&str| self.value(variable).is_some_and(protects);
@@ -85,7 +100,10 @@ impl PasswordVariables {
                  command line"
             ));
         }
-        if let Some(variable) = WITH_ACL_FILE.into_iter().find(|variable| self.value(variable).is_some()) {
+        if let Some(variable) = WITH_ACL_FILE
+            .into_iter()
+            .find(|variable| self.value(variable).is_some())
+        {
             return Some(format!(
                 "{variable}: Larder does not read this variable, so it would need no password; write LARDER_ACLFILE"
             ));
@@ -99,11 +117,16 @@ impl PasswordVariables {
 
     fn allows_empty(&self) -> Option<bool> {
         let text = self.value(ALLOW_EMPTY)?;
-        Some(["yes", "true", "1"].iter().any(|word| word.eq_ignore_ascii_case(text)))
+        Some(
+            ["yes", "true", "1"]
+                .iter()
+                .any(|word| word.eq_ignore_ascii_case(text)),
+        )
     }
 
-    /// The warning for an open server that honours the variables, if one is empty. That is no error, because compose files
-    /// for Redis's own image have such a variable for an optional password.
+    /// The warning for an open server that honours the variables, if one is empty. That is no
+    /// error, because compose files for Redis's own image have such a variable for an optional
+    /// password.
     pub fn warning_if_empty(&self) -> Option<String> {
         let variable = honoured_variables().find(|variable| self.0.contains_key(*variable))?;
         self.allows_empty().is_none().then(|| {

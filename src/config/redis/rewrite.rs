@@ -1,5 +1,5 @@
-//! CONFIG REWRITE of a `redis.conf`. It replaces only the lines of some parameters, so the file keeps its comments and
-//! the settings that Larder ignores, and Redis can still read it.
+//! CONFIG REWRITE of a `redis.conf`. It replaces only the lines of some parameters, so the file
+//! keeps its comments and the settings that Larder ignores, and Redis can still read it.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -21,16 +21,26 @@ pub(crate) struct Replacement {
 ///
 /// # Errors
 /// Those of the system. The file is unchanged.
-pub(crate) fn rewrite(path: &Path, old: &[u8], replacements: &[Replacement]) -> Result<(), SettingError> {
-    let mut lines: Vec<Vec<u8>> = old.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
+pub(crate) fn rewrite(
+    path: &Path,
+    old: &[u8],
+    replacements: &[Replacement],
+) -> Result<(), SettingError> {
+    let mut lines: Vec<Vec<u8>> = old
+        .split_inclusive(|byte| *byte == b'\n')
+        .map(<[u8]>::to_vec)
+        .collect();
     if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
         last.push(b'\n');
     }
     for replacement in replacements {
         replace(&mut lines, replacement);
     }
-    let has_secrets = replacements.iter().any(|new| new.param.secret && !new.values.concat().is_empty());
-    file::replace(path, lines.concat(), has_secrets).map_err(|error| SettingError(error.to_string()))
+    let has_secrets = replacements
+        .iter()
+        .any(|new| new.param.secret && !new.values.concat().is_empty());
+    file::replace(path, lines.concat(), has_secrets)
+        .map_err(|error| SettingError(error.to_string()))
 }
 
 /// Puts the new lines in the place of the last old one, and removes the others.
@@ -44,7 +54,10 @@ fn replace(lines: &mut Vec<Vec<u8>>, replacement: &Replacement) {
         new.insert(0, line_of(param, ""));
     }
     // An included file would override the lines before it.
-    let last_old = lines.iter().rposition(is_old).filter(|at| Some(*at) > last_include);
+    let last_old = lines
+        .iter()
+        .rposition(is_old)
+        .filter(|at| Some(*at) > last_include);
     let rest = lines.split_off(last_old.map_or(lines.len(), |at| at + 1));
     lines.retain(|line| !is_old(line));
     lines.extend(new.into_iter().chain(rest));
@@ -53,7 +66,10 @@ fn replace(lines: &mut Vec<Vec<u8>>, replacement: &Replacement) {
 /// The name of the parameter that a line sets. For a comment it is no valid name.
 fn name_in(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line).replace(['"', '\''], "");
-    let (name, text) = line.trim().split_once(char::is_whitespace).unwrap_or((line.trim(), ""));
+    let (name, text) = line
+        .trim()
+        .split_once(char::is_whitespace)
+        .unwrap_or((line.trim(), ""));
     match effect(name, text.trim()) {
         Effect::Replaced { name, .. } => name.to_owned(),
         _ => name.to_ascii_lowercase(),
@@ -61,8 +77,11 @@ fn name_in(line: &[u8]) -> String {
 }
 
 fn line_of(param: &Param, value: &str) -> Vec<u8> {
-    let words: Vec<String> =
-        if param.many { value.split(' ').map(quoted).collect() } else { vec![quoted(value)] };
+    let words: Vec<String> = if param.many {
+        value.split(' ').map(quoted).collect()
+    } else {
+        vec![quoted(value)]
+    };
     format!("{} {}\n", param.name, words.join(" ")).into_bytes()
 }
 
@@ -87,6 +106,9 @@ fn quoted(word: &str) -> String {
 impl Replacement {
     /// The lines of the parameter `name`, which must exist.
     pub(crate) fn of(name: &str, values: Vec<String>) -> Self {
-        Self { param: param::find(name).expect("a parameter of Larder"), values }
+        Self {
+            param: param::find(name).expect("a parameter of Larder"),
+            values,
+        }
     }
 }

@@ -9,9 +9,16 @@ impl Value for RedisVersion {
     fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let numbers: Vec<Option<u8>> = text.split('.').map(|number| number.parse().ok()).collect();
         let [Some(major), Some(minor), Some(patch)] = numbers[..] else {
-            return Err(InvalidValue(format!("argument must be {}", Self::expects(kind))));
+            return Err(InvalidValue(format!(
+                "argument must be {}",
+                Self::expects(kind)
+            )));
         };
-        *self = Self { major, minor, patch };
+        *self = Self {
+            major,
+            minor,
+            patch,
+        };
         Ok(())
     }
 

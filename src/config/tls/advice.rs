@@ -20,8 +20,8 @@ pub(super) fn of_key_file(bytes: &[u8]) -> &'static str {
 pub(super) const NO_CERTIFICATE: &str = "the file has no certificate in PEM format; convert DER with \
     `openssl x509 -inform der -in FILE -out cert.pem`, or PKCS#12 with `openssl pkcs12 -in FILE -noenc -out both.pem`";
 
-/// The cause of a failed handshake with its cure, if the other side's certificate or name is of a kind that rustls
-/// does not take.
+/// The cause of a failed handshake with its cure, if the other side's certificate or name is of a
+/// kind that rustls does not take.
 pub fn of_handshake(error: &Error) -> Option<&'static str> {
     Some(match error {
         Error::InvalidCertificate(
@@ -33,17 +33,19 @@ pub fn of_handshake(error: &Error) -> Option<&'static str> {
              an RSA, P-256, P-384 or Ed25519 key"
         }
         // rustls has no variants for these errors of webpki.
-        Error::InvalidCertificate(CertificateError::Other(cause)) => match cause.to_string().as_str() {
-            "UnsupportedCertVersion" => {
-                "its certificate has X.509 version 1; sign it again with \
+        Error::InvalidCertificate(CertificateError::Other(cause)) => {
+            match cause.to_string().as_str() {
+                "UnsupportedCertVersion" => {
+                    "its certificate has X.509 version 1; sign it again with \
                  `openssl x509 -req -extfile <(echo basicConstraints=CA:FALSE)`"
-            }
-            "CaUsedAsEndEntity" => {
-                "its certificate is that of a CA; add it to tls-ca-cert-file, or make one with \
+                }
+                "CaUsedAsEndEntity" => {
+                    "its certificate is that of a CA; add it to tls-ca-cert-file, or make one with \
                  `openssl req -addext basicConstraints=CA:FALSE`"
+                }
+                _ => return None,
             }
-            _ => return None,
-        },
+        }
         Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }) => {
             "its certificate is not for this use; issue one with \
              `openssl req -addext extendedKeyUsage=serverAuth,clientAuth`"

@@ -11,8 +11,9 @@ use super::check_dates;
 
 /// Accepts a certificate that a trusted CA has signed, or that is itself trusted.
 ///
-/// `openssl req -x509` makes one certificate that people use for the CA, the server and the clients. It is marked as a
-/// CA, so rustls alone would reject it for a client. The handshake still proves that the client has its key.
+/// `openssl req -x509` makes one certificate that people use for the CA, the server and the
+/// clients. It is marked as a CA, so rustls alone would reject it for a client. The handshake still
+/// proves that the client has its key.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub signed: Arc<dyn ClientCertVerifier>,
@@ -36,9 +37,12 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if !self.trusted.iter().any(|trusted| trusted == certificate) {
-            return self.signed.verify_client_cert(certificate, intermediates, now);
+            return self
+                .signed
+                .verify_client_cert(certificate, intermediates, now);
         }
-        check_dates(certificate, now.as_secs() * 1000).map_err(|why| Error::General(why.to_string()))?;
+        check_dates(certificate, now.as_secs() * 1000)
+            .map_err(|why| Error::General(why.to_string()))?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -48,7 +52,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, certificate, signature)
+        self.signed
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -57,7 +62,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, certificate, signature)
+        self.signed
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

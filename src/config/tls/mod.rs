@@ -1,4 +1,5 @@
-//! Certificates: reads the files of the `tls-` parameters, and makes the configurations of rustls from them.
+//! Certificates: reads the files of the `tls-` parameters, and makes the configurations of rustls
+//! from them.
 //!
 //! - [`advice`]: the cause and the cure for certificates that rustls does not take
 //! - `clients`: checks the certificates of clients
@@ -33,7 +34,11 @@ pub const EXPIRY_WARNING_MS: u64 = 14 * 24 * 3600 * 1000;
 
 /// The common name of a certificate's subject, if it has one.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let name = Certificate::from_der(certificate).ok()?.tbs_certificate().subject().common_name();
+    let name = Certificate::from_der(certificate)
+        .ok()?
+        .tbs_certificate()
+        .subject()
+        .common_name();
     name.ok()?.map(String::from)
 }
 
@@ -57,8 +62,16 @@ struct PemFile {
 
 impl PemFile {
     fn read(parameter: &'static str, path: &str) -> Result<Self, SettingError> {
-        let bytes = if path.is_empty() { Ok(Vec::new()) } else { file::bytes(Path::new(path)) };
-        Ok(Self { parameter, path: path.to_owned(), bytes: bytes.map_err(|error| error.at(parameter))? })
+        let bytes = if path.is_empty() {
+            Ok(Vec::new())
+        } else {
+            file::bytes(Path::new(path))
+        };
+        Ok(Self {
+            parameter,
+            path: path.to_owned(),
+            bytes: bytes.map_err(|error| error.at(parameter))?,
+        })
     }
 
     fn error(&self, why: impl std::fmt::Display) -> SettingError {
@@ -79,8 +92,15 @@ impl PemFile {
         let mut expiries = Vec::new();
         for certificate in self.certificates().unwrap_or_default() {
             if let Ok(parsed) = Certificate::from_der(&certificate) {
-                let end = parsed.tbs_certificate().validity().not_after.to_unix_duration();
-                expiries.push(Expiry { parameter: self.parameter, at_ms: end.as_secs() * 1000 });
+                let end = parsed
+                    .tbs_certificate()
+                    .validity()
+                    .not_after
+                    .to_unix_duration();
+                expiries.push(Expiry {
+                    parameter: self.parameter,
+                    at_ms: end.as_secs() * 1000,
+                });
             }
         }
         expiries
@@ -97,11 +117,15 @@ struct Identity {
 impl Identity {
     /// Reads the files of two parameters, such as `tls-cert-file` and `tls-key-file`.
     fn read(names: [&'static str; 2], certificate: &str, key: &str) -> Result<Self, SettingError> {
-        Ok(Self { certificate: PemFile::read(names[0], certificate)?, key: PemFile::read(names[1], key)? })
+        Ok(Self {
+            certificate: PemFile::read(names[0], certificate)?,
+            key: PemFile::read(names[1], key)?,
+        })
     }
 
-    /// The chain with its key, after a check that they belong together. rustls's own check would reject a
-    /// certificate of X.509 version 1, which `openssl x509 -req` makes and most clients accept.
+    /// The chain with its key, after a check that they belong together. rustls's own check would
+    /// reject a certificate of X.509 version 1, which `openssl x509 -req` makes and most clients
+    /// accept.
     fn resolver(&self) -> Result<Arc<SingleCertAndKey>, SettingError> {
         let chain = self.certificate.certificates()?;
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes)
@@ -117,33 +141,42 @@ impl Identity {
         // Each of the two parsers reads some certificates that the other does not.
         if pair.keys_match().is_err() && certified_key.ok() != own_key {
             let certificate = &self.certificate.path;
-            return Err(self
-                .key
-                .error(format_args!("this is not the key of the first certificate in {certificate}")));
+            return Err(self.key.error(format_args!(
+                "this is not the key of the first certificate in {certificate}"
+            )));
         }
         Ok(Arc::new(pair.into()))
     }
 
-    /// Checks only the server's own certificate. Clients may not need an expired one further up the chain.
+    /// Checks only the server's own certificate. Clients may not need an expired one further up the
+    /// chain.
     fn check_dates(&self, now_ms: u64) -> Result<(), SettingError> {
-        check_dates(&self.certificate.certificates()?[0], now_ms).map_err(|why| self.certificate.error(why))
+        check_dates(&self.certificate.certificates()?[0], now_ms)
+            .map_err(|why| self.certificate.error(why))
     }
 }
 
-/// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the better error.
+/// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the
+/// better error.
 ///
 /// # Errors
 /// The date that is violated.
 pub fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), SettingError> {
-    let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
+    let Ok(parsed) = Certificate::from_der(certificate) else {
+        return Ok(());
+    };
     let validity = parsed.tbs_certificate().validity();
     let start = validity.not_before;
     let end = validity.not_after;
     let now = now_ms / 1000;
     if end.to_unix_duration().as_secs() < now {
-        Err(SettingError(format!("the certificate expired at {end}; renew it")))
+        Err(SettingError(format!(
+            "the certificate expired at {end}; renew it"
+        )))
     } else if start.to_unix_duration().as_secs() > now + CLOCK_SKEW_SECONDS {
-        Err(SettingError(format!("the certificate is not valid before {start}; check this machine's clock")))
+        Err(SettingError(format!(
+            "the certificate is not valid before {start}; check this machine's clock"
+        )))
     } else {
         Ok(())
     }
@@ -213,13 +246,25 @@ impl TlsConfigs {
         let files = TlsFiles::read(config)?;
         let auth = config.tls_auth_clients;
         let server = |is_wanted: bool, identity: &Identity, auth| {
-            let load = || identity.check_dates(now_ms).and_then(|()| files.server_config(identity, auth));
+            let load = || {
+                identity
+                    .check_dates(now_ms)
+                    .and_then(|()| files.server_config(identity, auth))
+            };
             is_wanted.then(load).transpose()
         };
-        let probe_auth = if auth == ClientAuth::No { auth } else { ClientAuth::Optional };
+        let probe_auth = if auth == ClientAuth::No {
+            auth
+        } else {
+            ClientAuth::Optional
+        };
         let configs = Self {
             server: server(config.tls_port != 0, &files.own, auth)?,
-            external: server(!config.tls_external_cert_file.is_empty(), &files.external, auth)?,
+            external: server(
+                !config.tls_external_cert_file.is_empty(),
+                &files.external,
+                auth,
+            )?,
             metrics: server(config.tls_metrics, &files.own, probe_auth)?,
             expiries: files.expiries(),
             files,
@@ -261,7 +306,11 @@ impl TlsFiles {
     /// # Errors
     /// One line with the parameter at fault, as for [`Self::present_certificate`].
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, SettingError> {
-        if self.authorities.path.is_empty() { Ok(Vec::new()) } else { self.authorities.certificates() }
+        if self.authorities.path.is_empty() {
+            Ok(Vec::new())
+        } else {
+            self.authorities.certificates()
+        }
     }
 
     /// Whether clients must present a certificate.
@@ -269,29 +318,45 @@ impl TlsFiles {
         self.client_auth == ClientAuth::Yes
     }
 
-    /// The dates that the next load would check: that of each chain's first certificate, and that of the last CA.
+    /// The dates that the next load would check: that of each chain's first certificate, and that
+    /// of the last CA.
     fn expiries(&self) -> Vec<Expiry> {
         let mut expiries = Vec::new();
         for file in [&self.own.certificate, &self.external.certificate] {
             expiries.extend(file.expiries().first());
         }
         if self.client_auth != ClientAuth::No {
-            expiries.extend(self.authorities.expiries().into_iter().max_by_key(|expiry| expiry.at_ms));
+            expiries.extend(
+                self.authorities
+                    .expiries()
+                    .into_iter()
+                    .max_by_key(|expiry| expiry.at_ms),
+            );
         }
         expiries
     }
 
-    /// Checks that at least one CA is within its validity period, because rustls ignores these dates.
+    /// Checks that at least one CA is within its validity period, because rustls ignores these
+    /// dates.
     fn check_authorities(&self, now_ms: u64) -> Result<(), SettingError> {
         if self.authorities.path.is_empty() || self.client_auth == ClientAuth::No {
             return Ok(());
         }
         let roots = self.authorities.certificates()?;
-        let dates = roots.iter().map(|root| check_dates(root, now_ms)).reduce(Result::or);
-        dates.transpose().map(drop).map_err(|why| self.authorities.error(why))
+        let dates = roots
+            .iter()
+            .map(|root| check_dates(root, now_ms))
+            .reduce(Result::or);
+        dates
+            .transpose()
+            .map(drop)
+            .map_err(|why| self.authorities.error(why))
     }
 
-    fn client_verifier(&self, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, SettingError> {
+    fn client_verifier(
+        &self,
+        auth: ClientAuth,
+    ) -> Result<Arc<dyn ClientCertVerifier>, SettingError> {
         if auth == ClientAuth::No {
             return Ok(WebPkiClientVerifier::no_client_auth());
         }
@@ -302,8 +367,15 @@ impl TlsFiles {
             roots.add(root.clone()).map_err(|why| file.error(why))?;
         }
         let required = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-        let builder = if auth == ClientAuth::Optional { required.allow_unauthenticated() } else { required };
-        Ok(Arc::new(ClientVerifier { signed: builder.build().map_err(|why| file.error(why))?, trusted }))
+        let builder = if auth == ClientAuth::Optional {
+            required.allow_unauthenticated()
+        } else {
+            required
+        };
+        Ok(Arc::new(ClientVerifier {
+            signed: builder.build().map_err(|why| file.error(why))?,
+            trusted,
+        }))
     }
 
     fn server_config(
@@ -312,11 +384,13 @@ impl TlsFiles {
         auth: ClientAuth,
     ) -> Result<Arc<ServerConfig>, SettingError> {
         let resolver = identity.resolver()?;
-        let builder =
-            ServerConfig::builder_with_provider(provider()).with_protocol_versions(&self.versions());
+        let builder = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&self.versions());
         let builder = builder.map_err(|why| SettingError(why.to_string()))?;
         Ok(Arc::new(
-            builder.with_client_cert_verifier(self.client_verifier(auth)?).with_cert_resolver(resolver),
+            builder
+                .with_client_cert_verifier(self.client_verifier(auth)?)
+                .with_cert_resolver(resolver),
         ))
     }
 
@@ -337,7 +411,9 @@ impl TlsFiles {
         &self,
         builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     ) -> Result<Arc<ClientConfig>, SettingError> {
-        let identity = [&self.client, &self.own].into_iter().find(|known| !known.certificate.path.is_empty());
+        let identity = [&self.client, &self.own]
+            .into_iter()
+            .find(|known| !known.certificate.path.is_empty());
         Ok(Arc::new(match identity {
             Some(identity) => builder.with_client_cert_resolver(identity.resolver()?),
             None => builder.with_no_client_auth(),

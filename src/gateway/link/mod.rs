@@ -1,4 +1,5 @@
-//! Opens the gateway's links to other nodes, and names the client on whose behalf a request is sent.
+//! Opens the gateway's links to other nodes, and names the client on whose behalf a request is
+//! sent.
 //!
 //! - `socket`: encrypts a link, at either end.
 //! - `reply_buffer`: finds the replies in its input.
@@ -22,21 +23,30 @@ use larder_hub::Hub;
 pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
     let link = hub.cluster.gateway_links.dial(address).await?;
     let has_address = |member: &Member| member.peer_address == address;
-    if !hub.cluster.router.view().table.member(link.node.id).is_some_and(has_address) {
+    if !hub
+        .cluster
+        .router
+        .view()
+        .table
+        .member(link.node.id)
+        .is_some_and(has_address)
+    {
         return Err(io::Error::other(format!(
             "node {} is not the member at this address",
             link.node.id.short()
         )));
     }
     let socket = LinkSocket::new(link).set_registered(true)?;
-    // After an ordinary close, the kernel would go on sending requests whose clients have long given up.
+    // After an ordinary close, the kernel would go on sending requests whose clients have long
+    // given up.
     if let Some(stream) = socket.transport.registered() {
         stream.set_zero_linger()?;
     }
     Ok(socket)
 }
 
-/// A client of the gateway and its user, for the node that checks its scripts and logs its commands.
+/// A client of the gateway and its user, for the node that checks its scripts and logs its
+/// commands.
 #[derive(Debug)]
 pub(crate) struct Caller {
     user: String,
@@ -52,13 +62,20 @@ impl Caller {
         let login = session.login.user.as_deref();
         let user = login.map_or("", |user| user.name.as_str());
         let is_restricted = login.is_some_and(|user| !user.is_unrestricted());
-        if last.as_ref().is_some_and(|last| last.user != user || last.is_restricted != is_restricted) {
+        if last
+            .as_ref()
+            .is_some_and(|last| last.user != user || last.is_restricted != is_restricted)
+        {
             *last = None;
         }
         Rc::clone(last.get_or_insert_with(|| {
             let mut message = Vec::new();
-            LinkMessage::Caller { user, address: &session.client.peer, is_restricted }
-                .encode_into(&mut message);
+            LinkMessage::Caller {
+                user,
+                address: &session.client.peer,
+                is_restricted,
+            }
+            .encode_into(&mut message);
             Rc::new(Self {
                 user: user.to_owned(),
                 user_id: session.user_id(),

@@ -1,4 +1,5 @@
-//! Input of an upstream: splits it into replies, and drops a reply that its client has no room for while it arrives.
+//! Input of an upstream: splits it into replies, and drops a reply that its client has no room for
+//! while it arrives.
 
 use std::borrow::Cow;
 use std::io;
@@ -17,10 +18,15 @@ pub(crate) struct ReplyBuffer {
 
 impl ReplyBuffer {
     pub(crate) fn new() -> Self {
-        Self { bytes: Vec::new(), framer: ReplyFramer::with_long_lines(), is_dropping: false }
+        Self {
+            bytes: Vec::new(),
+            framer: ReplyFramer::with_long_lines(),
+            is_dropping: false,
+        }
     }
 
-    /// Frees an empty buffer, unless all clients of the worker share its link. Other links may be as many as the clients.
+    /// Frees an empty buffer, unless all clients of the worker share its link. Other links may be
+    /// as many as the clients.
     pub(crate) fn release_if_idle(&mut self, is_shared: bool) {
         if !is_shared && self.bytes.is_empty() {
             self.bytes = Vec::new();
@@ -34,7 +40,10 @@ impl ReplyBuffer {
     ) -> io::Result<()> {
         let mut at = 0;
         while at < self.bytes.len() {
-            let end = self.framer.find_end(&self.bytes[at..]).map_err(|_| io::ErrorKind::InvalidData)?;
+            let end = self
+                .framer
+                .find_end(&self.bytes[at..])
+                .map_err(|_| io::ErrorKind::InvalidData)?;
             let Some(length) = end else { break };
             if std::mem::take(&mut self.is_dropping) {
                 complete(format!("-{REPLY_TOO_LARGE}\r\n").into_bytes().into())?;
@@ -58,16 +67,21 @@ impl ReplyBuffer {
         Ok(())
     }
 
-    /// Drops the incomplete reply unless `is_kept` accepts its length, as far as that is known. The first bytes belong to the upstream's
-    /// own buffer, so no refusal is ever dropped.
+    /// Drops the incomplete reply unless `is_kept` accepts its length, as far as that is known. The
+    /// first bytes belong to the upstream's own buffer, so no refusal is ever dropped.
     pub(crate) fn limit_incomplete(&mut self, is_kept: impl FnOnce(usize) -> bool) {
         if !self.is_dropping && self.bytes.len() <= GATEWAY_READ_BYTES {
             return;
         }
-        let known_bytes = self.framer.known_bytes().clamp(self.bytes.len(), GATEWAY_REPLY_MAX_BYTES);
+        let known_bytes = self
+            .framer
+            .known_bytes()
+            .clamp(self.bytes.len(), GATEWAY_REPLY_MAX_BYTES);
         if !self.is_dropping && is_kept(known_bytes) {
-            // Growth needs the old and the new buffer at once, so a long string gets its room in one step.
-            self.bytes.reserve(known_bytes - self.bytes.len() + GATEWAY_READ_BYTES);
+            // Growth needs the old and the new buffer at once, so a long string gets its room in
+            // one step.
+            self.bytes
+                .reserve(known_bytes - self.bytes.len() + GATEWAY_READ_BYTES);
             return;
         }
         self.is_dropping = true;

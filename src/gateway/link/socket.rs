@@ -1,5 +1,5 @@
-//! The socket of a gateway's link, at either end. It encrypts all bytes of a write together, so that a batch of requests
-//! or replies is one frame.
+//! The socket of a gateway's link, at either end. It encrypts all bytes of a write together, so
+//! that a batch of requests or replies is one frame.
 //!
 //! Bounds: each of its three buffers holds at most two frames of 64 KB.
 
@@ -14,7 +14,8 @@ use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{Link, LinkCipher};
 use larder_net::transport::Transport;
 
-/// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new cluster secret.
+/// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new
+/// cluster secret.
 pub struct LinkSocket {
     pub transport: Transport,
     /// The process at the other end.
@@ -49,7 +50,8 @@ impl LinkSocket {
         Ok(self)
     }
 
-    /// Each blocked client has a link, whose buffers are in no account. So they keep their full size only during a transfer.
+    /// Each blocked client has a link, whose buffers are in no account. So they keep their full
+    /// size only during a transfer.
     fn shrink_if_idle(&mut self) {
         if self.input.is_empty() && self.output.is_empty() {
             for buffer in [&mut self.input, &mut self.plaintext, &mut self.output] {
@@ -64,7 +66,11 @@ impl LinkSocket {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let length = ready!(Pin::new(&mut self.transport).poll_write(cx, &self.output))?;
         self.output.drain(..length);
-        Poll::Ready(if length == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
+        Poll::Ready(if length == 0 {
+            Err(io::ErrorKind::WriteZero.into())
+        } else {
+            Ok(())
+        })
     }
 }
 
@@ -76,7 +82,8 @@ impl AsyncRead for LinkSocket {
     ) -> Poll<io::Result<()>> {
         let link = &mut *self;
         link.cipher.follow_secrets(cx, &mut link.output)?;
-        // The cipher may have output although the owner has none. A full socket must not stop the reading.
+        // The cipher may have output although the owner has none. A full socket must not stop the
+        // reading.
         let _ = Pin::new(&mut *link).poll_flush(cx)?;
         while link.read_bytes == link.plaintext.len() {
             link.plaintext.clear();
@@ -87,7 +94,8 @@ impl AsyncRead for LinkSocket {
             } else {
                 GATEWAY_READ_BYTES
             });
-            let Poll::Ready(length) = pin!(link.transport.read_buf(&mut link.input)).poll(cx)? else {
+            let Poll::Ready(length) = pin!(link.transport.read_buf(&mut link.input)).poll(cx)?
+            else {
                 link.shrink_if_idle();
                 return Poll::Pending;
             };
@@ -107,7 +115,11 @@ impl AsyncRead for LinkSocket {
 }
 
 impl AsyncWrite for LinkSocket {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 

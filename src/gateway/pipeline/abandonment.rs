@@ -1,7 +1,8 @@
-//! The end of a connection with unanswered requests: its invalidations [go on](crate::abandoned), and its other writes are dropped.
+//! The end of a connection with unanswered requests: its invalidations [go on](crate::abandoned),
+//! and its other writes are dropped.
 //!
-//! An invalidation may make sense only together with a dropped write, like the SET before an EXPIRE, or the DEL after a
-//! RENAME. Then it does not run, and its keys are evicted instead.
+//! An invalidation may make sense only together with a dropped write, like the SET before an
+//! EXPIRE, or the DEL after a RENAME. Then it does not run, and its keys are evicted instead.
 
 use std::collections::HashSet;
 use std::mem::take;
@@ -44,10 +45,16 @@ impl Pipeline {
         context.worker.refresh_now();
         let mut abandonment = Abandonment::default();
         if let Some(transaction) = self.pending.front_mut().or(self.dropped.first_mut()) {
-            transaction.parts.extend(self.later_waves.drain(..).flatten().map(RequestPart::from));
+            transaction
+                .parts
+                .extend(self.later_waves.drain(..).flatten().map(RequestPart::from));
         }
-        for request in take(&mut self.pending).into_iter().chain(take(&mut self.dropped)) {
-            // The client wants its next writes only after an element has come, or if the watched keys are unchanged.
+        for request in take(&mut self.pending)
+            .into_iter()
+            .chain(take(&mut self.dropped))
+        {
+            // The client wants its next writes only after an element has come, or if the watched
+            // keys are unchanged.
             if !matches!(request.kind, RequestKind::Ordinary | RequestKind::Script) {
                 return;
             }
@@ -71,7 +78,8 @@ impl Pipeline {
                 || spec.has(READONLY)
                 || spec.gateway == GatewayRule::AnyNode
                 || is_transaction;
-            // Other commands may change the database or the user of the next ones, or make them conditional.
+            // Other commands may change the database or the user of the next ones, or make them
+            // conditional.
             if !is_harmless || spec.has(BLOCKING) || spec.multi == MultiRule::Watch {
                 return Some(());
             }
@@ -90,20 +98,24 @@ impl Pipeline {
                     abandonment.add(context, part, stamp);
                 }
             }
-            // The rest may be millions of requests, which would stall the worker only to be dropped.
+            // The rest may be millions of requests, which would stall the worker only to be
+            // dropped.
             abandonment.has_overflowed.then_some(())
         });
     }
 }
 
-/// Whether a part is unanswered, and has a write that is no invalidation. A copy between slots is one, and has no bytes.
+/// Whether a part is unanswered, and has a write that is no invalidation. A copy between slots is
+/// one, and has no bytes.
 fn has_other_write(part: &RequestPart) -> bool {
     let is_other = |command: &Command, args: Args<'_>| {
         may_have_effects(command) && command.spec.write_kind(args) == WriteKind::Other
     };
     part.reply().is_none()
         && (part.bytes.is_empty()
-            || part.find_in_commands(|command, args| is_other(command, args).then_some(())).is_some())
+            || part
+                .find_in_commands(|command, args| is_other(command, args).then_some(()))
+                .is_some())
 }
 
 /// One part for each slot of a request that can be split, and otherwise at most one.
@@ -116,7 +128,9 @@ fn parts_of(db: usize, command: &'static Command, args: Args<'_>) -> Vec<Request
             .collect();
     }
     let slot = first_routing_arg(command.spec, args).map(|at| slot_in(db, &args[at]));
-    slot.map(|slot| RequestPart::new(PartTarget::Slot(slot), encode(args), 1)).into_iter().collect()
+    slot.map(|slot| RequestPart::new(PartTarget::Slot(slot), encode(args), 1))
+        .into_iter()
+        .collect()
 }
 
 impl Abandonment {
@@ -134,8 +148,15 @@ impl Abandonment {
         let mut write = AbandonedWrite {
             bytes: part.bytes,
             requests: part.requests,
-            stamp: Stamp { wait: Wait::Abandoned, ..stamp },
-            call: if let PartState::Sent(call) = part.state { Some(call) } else { None },
+            stamp: Stamp {
+                wait: Wait::Abandoned,
+                ..stamp
+            },
+            call: if let PartState::Sent(call) = part.state {
+                Some(call)
+            } else {
+                None
+            },
             may_have_written: false,
             fence: context.worker.hub.cluster.fences.own(),
         };
@@ -143,7 +164,10 @@ impl Abandonment {
             write.evict(&keys);
         }
         self.has_overflowed |=
-            !context.upstreams.abandoned.add(slot, write, &keys, context.worker.state.mono_ms());
+            !context
+                .upstreams
+                .abandoned
+                .add(slot, write, &keys, context.worker.state.mono_ms());
     }
 
     /// The keys that would have a wrong value without this part.

@@ -1,4 +1,5 @@
-//! Stamps the writes of a connection with the time at which they were read, and with what is known about their client.
+//! Stamps the writes of a connection with the time at which they were read, and with what is known
+//! about their client.
 //!
 //! All times are in ms on the monotonic clock.
 
@@ -27,9 +28,11 @@ struct Read {
 #[derive(Default)]
 pub(super) struct Arrivals {
     last: Read,
-    /// Earlier reads whose requests still wait, oldest first. Those beyond [`GATEWAY_PENDING_MAX`] count as part of the last.
+    /// Earlier reads whose requests still wait, oldest first. Those beyond [`GATEWAY_PENDING_MAX`]
+    /// count as part of the last.
     earlier: VecDeque<Read>,
-    /// The beginning of a stall of the worker, during which the last input may have waited in the socket.
+    /// The beginning of a stall of the worker, during which the last input may have waited in the
+    /// socket.
     stalled_since_ms: Option<u64>,
     /// The last time at which an outage has held a request, and with it all input behind that.
     outage_ms: Option<u64>,
@@ -41,17 +44,33 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    /// The connection may have input already, as after its move from another thread. That counts as read now.
+    /// The connection may have input already, as after its move from another thread. That counts as
+    /// read now.
     pub(super) fn new(now_ms: u64) -> Self {
-        let stamp = Stamp { arrived_ms: now_ms, sent_ms: now_ms, ..Stamp::default() };
-        Self { last: Read { time_ms: now_ms, ..Read::default() }, stamp, ..Self::default() }
+        let stamp = Stamp {
+            arrived_ms: now_ms,
+            sent_ms: now_ms,
+            ..Stamp::default()
+        };
+        Self {
+            last: Read {
+                time_ms: now_ms,
+                ..Read::default()
+            },
+            stamp,
+            ..Self::default()
+        }
     }
 
     /// Begins to execute input.
     #[inline]
     pub(super) fn begin_batch(&mut self, now_ms: u64, is_leaving: bool) {
-        // The connection has read again since the first attempt after a stall, and would have noticed the client's end.
-        let unseen_ms = self.stamp.seen_ms.filter(|seen_ms| is_leaving && *seen_ms < self.stamp.sent_ms);
+        // The connection has read again since the first attempt after a stall, and would have
+        // noticed the client's end.
+        let unseen_ms = self
+            .stamp
+            .seen_ms
+            .filter(|seen_ms| is_leaving && *seen_ms < self.stamp.sent_ms);
         self.stamp.seen_ms = self.stalled_since_ms.take().or(unseen_ms).or(Some(now_ms));
         self.stamp.sent_ms = now_ms;
         self.is_published = false;
@@ -94,24 +113,37 @@ impl Arrivals {
 }
 
 impl Pipeline {
-    /// Records a read of `bytes` from the client. `has_backlog` says whether earlier input is still waiting.
+    /// Records a read of `bytes` from the client. `has_backlog` says whether earlier input is still
+    /// waiting.
     #[inline]
     pub fn record_input(&mut self, pool: &UpstreamPool, bytes: usize, has_backlog: bool) {
         let now_ms = pool.hub.clock.mono_ms();
-        let Arrivals { last, earlier, stalled_since_ms, .. } = &mut self.arrivals;
+        let Arrivals {
+            last,
+            earlier,
+            stalled_since_ms,
+            ..
+        } = &mut self.arrivals;
         let step = |time_ms: u64| time_ms / PRECISION_MS.unsigned_abs();
-        if has_backlog && step(last.time_ms) != step(now_ms) && earlier.len() < GATEWAY_PENDING_MAX {
+        if has_backlog && step(last.time_ms) != step(now_ms) && earlier.len() < GATEWAY_PENDING_MAX
+        {
             earlier.push_back(*last);
         }
         *stalled_since_ms = pool.stalls.record_input(now_ms);
-        *last = Read { end: last.end + bytes as u64, time_ms: now_ms, stalled_ms: *stalled_since_ms };
+        *last = Read {
+            end: last.end + bytes as u64,
+            time_ms: now_ms,
+            stalled_ms: *stalled_since_ms,
+        };
     }
 
-    /// Records that the present request, which has `later_bytes` of input behind it, waits in the input for another attempt.
+    /// Records that the present request, which has `later_bytes` of input behind it, waits in the
+    /// input for another attempt.
     #[cold]
     pub fn record_delay(&mut self, later_bytes: usize) {
         if self.is_first_request() {
-            self.arrivals.delayed_end = Some(self.arrivals.last.end.saturating_sub(later_bytes as u64));
+            self.arrivals.delayed_end =
+                Some(self.arrivals.last.end.saturating_sub(later_bytes as u64));
         }
     }
 
@@ -151,7 +183,11 @@ impl Pipeline {
             // On a link that is always slow, the write would be refused for ever.
             stamp.seen_ms = None;
         } else if !self.notifier.is_leaving.get() {
-            stamp.seen_ms = context.upstreams.stalls.stalled_since(now_ms).or(Some(now_ms));
+            stamp.seen_ms = context
+                .upstreams
+                .stalls
+                .stalled_since(now_ms)
+                .or(Some(now_ms));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Requests with an upstream of their own: WATCH, the transaction that follows it, and blocking commands.
+//! Requests with an upstream of their own: WATCH, the transaction that follows it, and blocking
+//! commands.
 
 use bytes::Bytes;
 
@@ -19,8 +20,8 @@ use larder_resp::args::Args;
 use larder_resp::reply::Reply;
 
 impl Pipeline {
-    /// Continues a blocking command, a read under GUARD or an offloaded script on another node, after its slot has
-    /// migrated there.
+    /// Continues a blocking command, a read under GUARD or an offloaded script on another node,
+    /// after its slot has migrated there.
     pub fn block_remotely(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -29,10 +30,12 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         self.view = None;
-        self.arrivals.begin_batch(context.worker.state.mono_ms(), false);
+        self.arrivals
+            .begin_batch(context.worker.state.mono_ms(), false);
         let spec = command.command().spec;
         if spec.blocking.is_none() {
-            // Like any forwarded request, it may need its script, its user and the tracking of its keys at the other node.
+            // Like any forwarded request, it may need its script, its user and the tracking of its
+            // keys at the other node.
             self.caches_keys = record_reads(&context.worker.hub, context.session, command.args());
             let part = RequestPart::new(PartTarget::Slot(slot), encode(command.args()), 1);
             self.send_request(
@@ -60,8 +63,11 @@ impl Pipeline {
     ) {
         let writes = command.writes();
         let charge = Charge::new(&self.notifier.account, command.args().total_bytes());
-        self.remote_block =
-            Some(Box::new(RemoteBlock::begin(&context.worker.hub, &context.session.client, command)));
+        self.remote_block = Some(Box::new(RemoteBlock::begin(
+            &context.worker.hub,
+            &context.session.client,
+            command,
+        )));
         let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
         let request = PendingRequest::single(RequestKind::Blocking, part, writes);
         self.send_request(context, reply, PendingRequest { charge, ..request });
@@ -75,28 +81,36 @@ impl Pipeline {
         slot: Slot,
         args: Args<'_>,
     ) {
-        // Keys that were watched on this node have migrated with their slot. The watch of others was lost when the client
-        // moved to another thread.
+        // Keys that were watched on this node have migrated with their slot. The watch of others
+        // was lost when the client moved to another thread.
         let has_earlier_keys =
             !context.session.watched.is_empty() || context.session.remote_watched_slot().is_some();
-        let watch =
-            self.watch.get_or_insert(WatchUpstream { upstream: None, has_earlier_keys, broken: false });
+        let watch = self.watch.get_or_insert(WatchUpstream {
+            upstream: None,
+            has_earlier_keys,
+            broken: false,
+        });
         watch.has_earlier_keys = has_earlier_keys;
         watch.broken |= has_earlier_keys && watch.upstream.is_none();
         if let Some(gateway) = context.session.gateway_mut() {
             gateway.remote_watched_slot = Some(slot);
         }
-        // WATCH has no error for this. The client learns of it from EXEC, and repeats its transaction as after any
-        // conflict.
+        // WATCH has no error for this. The client learns of it from EXEC, and repeats its
+        // transaction as after any conflict.
         if watch.broken {
             return reply.ok();
         }
         let part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
-        self.send_request(context, reply, PendingRequest::single(RequestKind::Watch, part, false));
+        self.send_request(
+            context,
+            reply,
+            PendingRequest::single(RequestKind::Watch, part, false),
+        );
         self.barrier = true;
     }
 
-    /// Sends WATCH. If its slot has come to this node while it was held, it takes a link to this node.
+    /// Sends WATCH. If its slot has come to this node while it was held, it takes a link to this
+    /// node.
     pub(super) fn send_watch(
         &mut self,
         context: &GatewayContext<'_>,
@@ -104,7 +118,9 @@ impl Pipeline {
         part: &mut RequestPart,
     ) {
         let Some(watch) = &mut self.watch else { return };
-        let upstream = watch.upstream.get_or_insert_with(|| context.upstreams.watcher(key));
+        let upstream = watch
+            .upstream
+            .get_or_insert_with(|| context.upstreams.watcher(key));
         part.send(&context.worker.hub, upstream, &self.notifier);
     }
 
@@ -118,8 +134,9 @@ impl Pipeline {
         let watch = self.watch.take();
         let has_lost_watch = watch.is_none() && context.session.remote_watched_slot().is_some();
         transaction::discard(&context.worker.hub, context.session);
-        // Keys that were watched on another node or on a lost upstream may have changed without notice. EXEC then fails
-        // as it does after a change, because clients know how to handle that.
+        // Keys that were watched on another node or on a lost upstream may have changed without
+        // notice. EXEC then fails as it does after a change, because clients know how to handle
+        // that.
         let Some(watch) = watch else {
             if has_local_watch || has_lost_watch {
                 return reply.null_array();
@@ -130,7 +147,11 @@ impl Pipeline {
             return reply.null_array();
         };
         // The transaction cannot be held, because it needs this upstream.
-        let is_fenced = exec.writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease);
+        let is_fenced = exec.writes
+            && !context
+                .worker
+                .hub
+                .may_forward_writes(context.worker.state.has_lease);
         if watch.broken || has_local_watch || is_fenced {
             return reply.null_array();
         }
@@ -147,30 +168,52 @@ impl Pipeline {
         }
         // Dropping the upstream now would close it, and fail the transaction.
         self.exec_upstream = Some(upstream);
-        self.enqueue(context, reply, PendingRequest { kind: RequestKind::ExecAfterWatch, ..exec });
+        self.enqueue(
+            context,
+            reply,
+            PendingRequest {
+                kind: RequestKind::ExecAfterWatch,
+                ..exec
+            },
+        );
         self.barrier = true;
     }
 
-    /// Sends a blocking command. If its slot has migrated to this node, it takes a link to this node.
+    /// Sends a blocking command. If its slot has migrated to this node, it takes a link to this
+    /// node.
     pub(super) fn send_blocking(
         &mut self,
         context: &GatewayContext<'_>,
         key: UpstreamKey,
         part: &mut RequestPart,
     ) {
-        let Some(remote_block) = &mut self.remote_block else { return };
+        let Some(remote_block) = &mut self.remote_block else {
+            return;
+        };
         let Some(slot) = part.slot() else { return };
         if let Some(denied) = remote_block.denied_state() {
             part.state = denied;
             return;
         }
         // An upstream to a former owner is dropped here, which also ends any wait there.
-        let known = self.dedicated.take().filter(|dedicated| dedicated.matches(key));
-        let dedicated = known
-            .unwrap_or_else(|| Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, key)));
+        let known = self
+            .dedicated
+            .take()
+            .filter(|dedicated| dedicated.matches(key));
+        let dedicated = known.unwrap_or_else(|| {
+            Box::new(DedicatedUpstream::open(
+                context.upstreams,
+                &self.notifier,
+                key,
+            ))
+        });
         dedicated.set_user(&Caller::of(context.session, &mut self.caller));
-        part.state =
-            PartState::Sent(remote_block.send(&dedicated, &self.notifier, slot, context.worker.state.now_ms));
+        part.state = PartState::Sent(remote_block.send(
+            &dedicated,
+            &self.notifier,
+            slot,
+            context.worker.state.now_ms,
+        ));
         self.dedicated = Some(dedicated);
     }
 

@@ -1,11 +1,13 @@
 //! Reads that wait for the fill of a key on another node: under GUARD, and GETLEASE with WAIT.
 //!
-//! The other node must not block its link, which many clients share. It answers at once, and marks the reply as
-//! [provisional](PROVISIONAL). GETLEASE then goes on like any blocking command, on a dedicated upstream.
+//! The other node must not block its link, which many clients share. It answers at once, and marks
+//! the reply as [provisional](PROVISIONAL). GETLEASE then goes on like any blocking command, on a
+//! dedicated upstream.
 //!
-//! A wait under GUARD is too short for a link of its own, and MGET may wait for several nodes. So the gateway repeats the
-//! read, for at most [`WAIT_MAX_MS`]. The wait also ends at the client's next request, at CLIENT UNBLOCK, and when the
-//! client leaves. The reply is that of a last repetition, and no later request starts before it.
+//! A wait under GUARD is too short for a link of its own, and MGET may wait for several nodes. So
+//! the gateway repeats the read, for at most [`WAIT_MAX_MS`]. The wait also ends at the client's
+//! next request, at CLIENT UNBLOCK, and when the client leaves. The reply is that of a last
+//! repetition, and no later request starts before it.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -28,7 +30,8 @@ use larder_resp::reply::Proto;
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 16;
-/// Bound of the traffic of one wait. A long key, or a large value beside the missing one, makes the pauses longer.
+/// Bound of the traffic of one wait. A long key, or a large value beside the missing one, makes the
+/// pauses longer.
 const REPEATED_BYTES_PER_MS: usize = 256;
 
 /// The wait of the first pending request under GUARD.
@@ -43,7 +46,8 @@ pub(super) struct FillPoll {
 }
 
 impl Pipeline {
-    /// Sets whether the client has closed its side or the server shuts down. No read waits for a fill then.
+    /// Sets whether the client has closed its side or the server shuts down. No read waits for a
+    /// fill then.
     pub fn set_leaving(&self, is_leaving: bool) {
         self.notifier.is_leaving.set(is_leaving);
     }
@@ -56,12 +60,15 @@ impl Pipeline {
         proto: Proto,
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
-        let Some(front) = self.pending.front_mut() else { return false };
+        let Some(front) = self.pending.front_mut() else {
+            return false;
+        };
         let may_wait = front.parts.iter().any(is_provisional) && !self.notifier.is_leaving.get();
         if front.asks_to_wait {
             return may_wait && self.block_for_fill(context, proto);
         }
-        // The client has not asked for a wait under GUARD, so that wait must not delay its later requests.
+        // The client has not asked for a wait under GUARD, so that wait must not delay its later
+        // requests.
         let may_wait = may_wait && is_last;
         if !may_wait && self.fill_poll.is_none() {
             return false;
@@ -71,10 +78,13 @@ impl Pipeline {
         // A later write must not run before the last repetition, which would return its value.
         self.barrier = true;
         let repeated = front.parts.iter().filter(|part| is_provisional(part));
-        let repeated_bytes: usize =
-            repeated.map(|part| part.bytes.len() + part.reply().map_or(0, <[u8]>::len)).sum();
+        let repeated_bytes: usize = repeated
+            .map(|part| part.bytes.len() + part.reply().map_or(0, <[u8]>::len))
+            .sum();
         let pause = |pause_ms: u64, left_ms: u64| {
-            let pause_ms = pause_ms.max((repeated_bytes / REPEATED_BYTES_PER_MS) as u64).min(left_ms);
+            let pause_ms = pause_ms
+                .max((repeated_bytes / REPEATED_BYTES_PER_MS) as u64)
+                .min(left_ms);
             Box::pin(sleep(Duration::from_millis(pause_ms)))
         };
         let poll = self.fill_poll.get_or_insert_with(|| FillPoll {
@@ -112,18 +122,26 @@ impl Pipeline {
 
     /// Turns the first pending request into a blocking command. Returns false if it is none.
     fn block_for_fill(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
-        let Some(front) = self.pending.front_mut() else { return false };
-        let Some(part) = front.parts.first_mut() else { return false };
+        let Some(front) = self.pending.front_mut() else {
+            return false;
+        };
+        let Some(part) = front.parts.first_mut() else {
+            return false;
+        };
         context.worker.refresh_now();
         let now_ms = context.worker.state.now_ms;
-        let command = part.with_command(|command, args| RemoteBlockingCommand::new(command, args, now_ms));
+        let command =
+            part.with_command(|command, args| RemoteBlockingCommand::new(command, args, now_ms));
         let Some(command) = command else { return false };
         // The other node blocks only a request that names no client.
         part.client = None;
         front.kind = RequestKind::Blocking;
         front.asks_to_wait = false;
-        self.remote_block =
-            Some(Box::new(RemoteBlock::begin(&context.worker.hub, &context.session.client, command)));
+        self.remote_block = Some(Box::new(RemoteBlock::begin(
+            &context.worker.hub,
+            &context.session.client,
+            command,
+        )));
         self.repeat_read(context, proto, is_provisional);
         true
     }
@@ -135,7 +153,9 @@ impl Pipeline {
         proto: Proto,
         is_repeated: fn(&RequestPart) -> bool,
     ) {
-        let Some(mut request) = self.pending.pop_front() else { return };
+        let Some(mut request) = self.pending.pop_front() else {
+            return;
+        };
         let view = context.worker.hub.cluster.router.view();
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
@@ -143,7 +163,14 @@ impl Pipeline {
             if let Some(client) = &mut part.client {
                 client.is_repeating = true;
             }
-            if !self.send_part(context, &view, proto, &mut request.kind, request.writes, part) {
+            if !self.send_part(
+                context,
+                &view,
+                proto,
+                &mut request.kind,
+                request.writes,
+                part,
+            ) {
                 self.retry_unsent();
             }
         }
@@ -155,5 +182,6 @@ impl Pipeline {
 }
 
 fn is_provisional(part: &RequestPart) -> bool {
-    part.reply().is_some_and(|reply| reply.starts_with(PROVISIONAL))
+    part.reply()
+        .is_some_and(|reply| reply.starts_with(PROVISIONAL))
 }

@@ -1,14 +1,17 @@
-//! Hedged reads: a read whose upstream has failed or is silent asks the primary over another link, and then its replicas.
+//! Hedged reads: a read whose upstream has failed or is silent asks the primary over another link,
+//! and then its replicas.
 //!
-//! The primary comes first, because its shared upstream is also silent behind a write that waits for a replica. Its
-//! answer wins at any time. The answer of a replica counts only with the statements of the
-//! [witnesses](larder_cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
-//! hedged read. `src/cluster/README.md` has the rules R19 and R20.
+//! The primary comes first, because its shared upstream is also silent behind a write that waits
+//! for a replica. Its answer wins at any time. The answer of a replica counts only with the
+//! statements of the [witnesses](larder_cluster::slot_table::witnesses). A failed or silent link
+//! proves nothing, and only starts the hedged read. `src/cluster/README.md` has the rules R19 and
+//! R20.
 //!
-//! A primary whose worker is busy with a slow command is silent, too, and its replicas may lack its last writes. So it
-//! has a veto: no replica answers while its control thread responds.
+//! A primary whose worker is busy with a slow command is silent, too, and its replicas may lack its
+//! last writes. So it has a veto: no replica answers while its control thread responds.
 //!
-//! A hedged read is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
+//! A hedged read is a retry, so it starts when all earlier requests of its slot are done, and later
+//! ones wait for its end.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -47,8 +50,9 @@ const PING_LASTS_MS: u64 = 500;
 const CHECK: Duration = Duration::from_millis(GATEWAY_RETRY_MS);
 
 impl Pipeline {
-    /// Defers the reads that can be hedged, if their upstream has failed or is silent. So the first attempt
-    /// begins without the pause of a retry, and also during an outage in which other requests fail at once.
+    /// Defers the reads that can be hedged, if their upstream has failed or is silent. So the first
+    /// attempt begins without the pause of a retry, and also during an outage in which other
+    /// requests fail at once.
     #[cold]
     pub(super) fn withdraw_reads(&mut self, context: &GatewayContext<'_>) {
         // A read could see one of the writes that were dropped behind it.
@@ -56,11 +60,15 @@ impl Pipeline {
             return;
         }
         let view = context.worker.hub.cluster.router.view();
-        // A read stays behind a write of its slot, which a replica may lack even after the primary's reply.
+        // A read stays behind a write of its slot, which a replica may lack even after the
+        // primary's reply.
         let writes = self.pending.iter().filter(|request| request.writes);
-        let mut kept_slots: SlotSet =
-            writes.flat_map(|request| &request.parts).filter_map(RequestPart::slot).collect();
-        // The order is reversed, because a read can be withdrawn only if all later requests of its slot can.
+        let mut kept_slots: SlotSet = writes
+            .flat_map(|request| &request.parts)
+            .filter_map(RequestPart::slot)
+            .collect();
+        // The order is reversed, because a read can be withdrawn only if all later requests of its
+        // slot can.
         for request in self.pending.iter_mut().rev() {
             for part in &mut request.parts {
                 let Some(slot) = part.slot() else { continue };
@@ -77,7 +85,8 @@ impl Pipeline {
                     part.state = PartState::Deferred;
                     self.has_deferred = true;
                 } else {
-                    // This request may have run, so a new answer to an earlier read could overtake it.
+                    // This request may have run, so a new answer to an earlier read could overtake
+                    // it.
                     kept_slots.insert(slot);
                 }
             }
@@ -93,7 +102,9 @@ impl Pipeline {
         kind: RequestKind,
         part: &mut RequestPart,
     ) -> bool {
-        let Some((slot, primary)) = route(context, view, kind, part) else { return false };
+        let Some((slot, primary)) = route(context, view, kind, part) else {
+            return false;
+        };
         let call = UpstreamCall::new(&self.notifier);
         part.state = PartState::Sent(Rc::clone(&call));
         part.is_hedged = true;
@@ -102,7 +113,11 @@ impl Pipeline {
             user: part.user.clone(),
             ..RequestPart::new(part.target, part.bytes.clone(), 1)
         };
-        let key = UpstreamKey { address: primary.peer_address, proto, database: slot.database() };
+        let key = UpstreamKey {
+            address: primary.peer_address,
+            proto,
+            database: slot.database(),
+        };
         let primary = primary.process();
         let pool = Rc::clone(context.upstreams);
         let account = Rc::clone(&self.notifier.account);
@@ -112,7 +127,15 @@ impl Pipeline {
             let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             let notifier = ReplyNotifier::new(waker, account);
             notifier.copies_replies.set(copies_replies);
-            let mut hedged_read = HedgedRead { pool, notifier, read, slot, primary, key, call };
+            let mut hedged_read = HedgedRead {
+                pool,
+                notifier,
+                read,
+                slot,
+                primary,
+                key,
+                call,
+            };
             let outcome = hedged_read.run().await;
             hedged_read.call.complete(outcome);
         });
@@ -128,10 +151,13 @@ fn route<'a>(
     part: &RequestPart,
 ) -> Option<(Slot, &'a Member)> {
     let slot = part.slot()?;
-    let primary = view.owner(slot).filter(|owner| owner.id != view.node_id && owner.is_present())?;
+    let primary = view
+        .owner(slot)
+        .filter(|owner| owner.id != view.node_id && owner.is_present())?;
     // A replica would send no invalidation for a key that the client caches.
-    let is_ordinary =
-        kind == RequestKind::Ordinary && part.requests == 1 && !context.session.client.has(flag::TRACKING);
+    let is_ordinary = kind == RequestKind::Ordinary
+        && part.requests == 1
+        && !context.session.client.has(flag::TRACKING);
     let is_possible = is_ordinary
         && !follows_ping(context.session, part)
         && part.moved_to.is_none()
@@ -172,32 +198,40 @@ impl HedgedRead {
             return outcome;
         }
         match outcome {
-            // Only a primary that cannot answer is replaced. After another refusal the slot is moving or busy, and the
-            // retry finds its owner.
-            CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::Refused(Refusal::ClusterDown) => {
-                self.ask_replicas().await.map_or(outcome, CallOutcome::Reply)
-            }
+            // Only a primary that cannot answer is replaced. After another refusal the slot is
+            // moving or busy, and the retry finds its owner.
+            CallOutcome::Unsent
+            | CallOutcome::Lost
+            | CallOutcome::Refused(Refusal::ClusterDown) => self
+                .ask_replicas()
+                .await
+                .map_or(outcome, CallOutcome::Reply),
             outcome => outcome,
         }
     }
 
-    /// Asks the control thread of the primary for a sign of life. Returns false once it has owed one for the patience.
+    /// Asks the control thread of the primary for a sign of life. Returns false once it has owed
+    /// one for the patience.
     fn has_veto(&self) -> bool {
         let hub = &self.pool.hub;
         hub.cluster.witnesses.ask(Audience::Members);
-        hub.cluster.witnesses.silence_of(self.primary.id, hub.clock.mono_ns()) < self.pool.patience()
+        hub.cluster
+            .witnesses
+            .silence_of(self.primary.id, hub.clock.mono_ns())
+            < self.pool.patience()
     }
 
     fn has_room(&self, upstream: &Upstream) -> bool {
         !upstream.is_full(self.pool.hub.config.load().backlog_bytes())
     }
 
-    /// Asks the replicas whenever the primary is silent, until they answer, the table has it as absent or replaced, or the client
-    /// has left.
+    /// Asks the replicas whenever the primary is silent, until they answer, the table has it as
+    /// absent or replaced, or the client has left.
     async fn ask_replicas_during_silence(&self, to_primary: &Upstream) -> CallOutcome {
         loop {
-            // The control thread is asked early, so that its time to respond runs beside that of the link.
-            // After a pause, the primary may answer on the shared upstream first, and acknowledge writes there.
+            // The control thread is asked early, so that its time to respond runs beside that of
+            // the link. After a pause, the primary may answer on the shared upstream first, and
+            // acknowledge writes there.
             if to_primary.is_silent_for(CHECK)
                 && !self.has_veto()
                 && to_primary.is_silent_for(self.pool.patience())
@@ -210,7 +244,8 @@ impl HedgedRead {
             let view = self.pool.hub.cluster.router.view();
             let owner = view.owner(self.slot).filter(|owner| owner.is_present());
             // The client has left if this task has the last reference to the call.
-            if owner.map(Member::process) != Some(self.primary) || Rc::strong_count(&self.call) == 1 {
+            if owner.map(Member::process) != Some(self.primary) || Rc::strong_count(&self.call) == 1
+            {
                 return CallOutcome::Unsent;
             }
         }
@@ -232,8 +267,11 @@ impl HedgedRead {
             let reply = self.ask_replica(replica).await;
             if needs_each {
                 // One replica may have a write that another one, which can take over, lacks (R20).
-                let reply =
-                    reply.filter(|reply| answer.as_ref().is_none_or(|first| first.bytes == reply.bytes));
+                let reply = reply.filter(|reply| {
+                    answer
+                        .as_ref()
+                        .is_none_or(|first| first.bytes == reply.bytes)
+                });
                 answer = Some(reply?);
             } else if reply.is_some() {
                 answer = reply;
@@ -241,17 +279,27 @@ impl HedgedRead {
             }
         }
         let answer = answer?;
-        // The witnesses are asked after the answer. An earlier statement would not rule out that the replica was
-        // removed before it answered (R19).
-        let audience = if needs_each { Audience::Members } else { Audience::Voters };
-        timeout(self.pool.patience(), self.confirm(&view.table, audience)).await.ok()??;
+        // The witnesses are asked after the answer. An earlier statement would not rule out that
+        // the replica was removed before it answered (R19).
+        let audience = if needs_each {
+            Audience::Members
+        } else {
+            Audience::Voters
+        };
+        timeout(self.pool.patience(), self.confirm(&view.table, audience))
+            .await
+            .ok()??;
         increment(&hub.cluster.gateway.replica_reads);
         Some(answer)
     }
 
-    /// Returns the reply of a replica; `None` if it has no complete copy, or is unreachable or silent.
+    /// Returns the reply of a replica; `None` if it has no complete copy, or is unreachable or
+    /// silent.
     async fn ask_replica(&self, replica: &Member) -> Option<PartReply> {
-        let upstream = self.pool.replica_upstream(UpstreamKey { address: replica.peer_address, ..self.key });
+        let upstream = self.pool.replica_upstream(UpstreamKey {
+            address: replica.peer_address,
+            ..self.key
+        });
         let is_silent = || upstream.is_silent_for(self.pool.patience());
         if is_silent() || !self.has_room(&upstream) {
             return None;
@@ -274,7 +322,8 @@ impl HedgedRead {
         let is_confirmed = |statements: &Statements| {
             let statement_of = |id| statements.of(id, question);
             table.is_newest_by(statement_of)
-                && (audience == Audience::Voters || table.has_all_copies_in_sync_by(self.slot, statement_of))
+                && (audience == Audience::Voters
+                    || table.has_all_copies_in_sync_by(self.slot, statement_of))
         };
         let mut statements = cluster.witnesses.subscribe();
         while cluster.router.view().table.full_version() == table.full_version() {
@@ -290,11 +339,18 @@ impl HedgedRead {
 
 /// Whether the client has sent PING just before this read, and so must not get half a service.
 ///
-/// WordPress does that for each page, and dies at the first timeout. With answers from replicas it would commit an edit, die in
-/// a held write, and never send its invalidation. Without them it stops before its commit, as it does with Redis.
+/// WordPress does that for each page, and dies at the first timeout. With answers from replicas it
+/// would commit an edit, die in a held write, and never send its invalidation. Without them it
+/// stops before its commit, as it does with Redis.
 fn follows_ping(session: &Session, part: &RequestPart) -> bool {
-    let Origin::Gateway(GatewaySession { pinged_ms: Some(pinged_ms), .. }) = session.origin else {
+    let Origin::Gateway(GatewaySession {
+        pinged_ms: Some(pinged_ms),
+        ..
+    }) = session.origin
+    else {
         return false;
     };
-    part.held_since_ms.or(part.tried_ms).is_some_and(|began_ms| began_ms < pinged_ms + PING_LASTS_MS)
+    part.held_since_ms
+        .or(part.tried_ms)
+        .is_some_and(|began_ms| began_ms < pinged_ms + PING_LASTS_MS)
 }

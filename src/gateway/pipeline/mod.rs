@@ -1,34 +1,37 @@
-//! Pipeline of one gateway client: its forwarded requests, in order, and the replies that must wait behind
-//! them.
+//! Pipeline of one gateway client: its forwarded requests, in order, and the replies that must wait
+//! behind them.
 //!
-//! If an earlier reply is still missing, the reply of a local request is cut from the output and kept behind
-//! the forwarded request. Requests to several nodes run at the same time. Requests on one slot go to one node
-//! over one upstream, in order.
+//! If an earlier reply is still missing, the reply of a local request is cut from the output and
+//! kept behind the forwarded request. Requests to several nodes run at the same time. Requests on
+//! one slot go to one node over one upstream, in order.
 //!
 //! Requests for one key take effect in the order sent, also while its slot migrates:
-//! - After a failure (a refusal, a lost upstream, a new slot table or another protocol version) no request starts
-//!   before all pending ones are done. Local requests wait, too, if the table has changed since
-//!   (`GatewaySession::pending_remote_view`).
-//! - A refused request is sent again when all earlier ones of its slot are done. The other node also refuses
-//!   the later ones that it received (see `Upstream`), and they follow.
-//! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before
-//!   they are done.
+//! - After a failure (a refusal, a lost upstream, a new slot table or another protocol version) no
+//!   request starts before all pending ones are done. Local requests wait, too, if the table has
+//!   changed since (`GatewaySession::pending_remote_view`).
+//! - A refused request is sent again when all earlier ones of its slot are done. The other node
+//!   also refuses the later ones that it received (see `Upstream`), and they follow.
+//! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing
+//!   starts before they are done.
 //! - So do transactions over several slots (see `waves`).
 //! - SELECT waits until nothing is pending, so no request overtakes one of another database.
-//! - A request whose upstream was lost is not repeated if it could see or undo a later write (see `retry`).
+//! - A request whose upstream was lost is not repeated if it could see or undo a later write (see
+//!   `retry`).
 //!
 //! A read whose upstream has failed or is silent may be answered by a replica (see `hedged_reads`).
 //!
-//! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
-//! of the client wait. A read that waits under GUARD is repeated instead (see `fills`).
+//! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`).
+//! Later requests of the client wait. A read that waits under GUARD is repeated instead (see
+//! `fills`).
 //!
-//! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait for the end
-//! of a script. A request waits while another one of its slot is pending on the other kind of upstream.
+//! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait
+//! for the end of a script. A request waits while another one of its slot is pending on the other
+//! kind of upstream.
 //!
-//! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The buffered and
-//! expected replies are at most `client-output-high-watermark`, except for the first `GATEWAY_PENDING_MIN`
-//! requests. The size of a reply is estimated until it arrives. With the requests, they are at most
-//! `Config::backlog_bytes`, except for the first request.
+//! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
+//! buffered and expected replies are at most `client-output-high-watermark`, except for the first
+//! `GATEWAY_PENDING_MIN` requests. The size of a reply is estimated until it arrives. With the
+//! requests, they are at most `Config::backlog_bytes`, except for the first request.
 
 mod abandonment;
 mod arrivals;
@@ -61,7 +64,8 @@ use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::pipeline::arrivals::Arrivals;
 use crate::pipeline::fills::FillPoll;
 use crate::plan::{
-    GatewayPlan, MergeRule, PlannedPart, RemoteBlockingCommand, plan, record_reads, remember_scripts,
+    GatewayPlan, MergeRule, PlannedPart, RemoteBlockingCommand, plan, record_reads,
+    remember_scripts,
 };
 use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
@@ -106,7 +110,8 @@ pub struct Pipeline {
     high_watermark_bytes: usize,
     /// See `Config::backlog_bytes`.
     backlog_bytes: usize,
-    /// Routing view version, number of refusals and protocol version when the first pending request was sent.
+    /// Routing view version, number of refusals and protocol version when the first pending request
+    /// was sent.
     view_version: u64,
     refusal_acks: u64,
     proto: Proto,
@@ -210,25 +215,30 @@ impl Pipeline {
         self.lease_expired
     }
 
-    /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes` is
-    /// `client-output-high-watermark`.
+    /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes`
+    /// is `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
-        self.arrivals.begin_batch(worker.state.mono_ms(), self.notifier.is_leaving.get());
+        self.arrivals
+            .begin_batch(worker.state.mono_ms(), self.notifier.is_leaving.get());
         self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
-        self.high_watermark_bytes = if pause_bytes == 0 { usize::MAX } else { pause_bytes as usize };
+        self.high_watermark_bytes = if pause_bytes == 0 {
+            usize::MAX
+        } else {
+            pause_bytes as usize
+        };
         if self.has_pending() {
             self.mark = Some(reply.mark());
-            // After a new table or a refusal, a pending request may have to be sent again, and a new one could overtake
-            // it.
+            // After a new table or a refusal, a pending request may have to be sent again, and a
+            // new one could overtake it.
             self.barrier |= hub.cluster.router.view_version() != self.view_version
                 || refusal_acks(hub) != self.refusal_acks;
         }
     }
 
-    /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request,
-    /// with the bytes of input behind it. It also stamps the request.
+    /// Whether the next request must wait to preserve the order, or because too many are pending.
+    /// Call it for each request, with the bytes of input behind it. It also stamps the request.
     #[inline]
     pub fn must_wait(&mut self, session: &mut Session, later_bytes: usize) -> bool {
         self.has_later_request = true;
@@ -243,7 +253,8 @@ impl Pipeline {
     #[inline]
     pub fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
-        // The request has ended the watch, as UNWATCH does. Dropping the upstream ends it at the other node, too.
+        // The request has ended the watch, as UNWATCH does. Dropping the upstream ends it at the
+        // other node, too.
         if session.remote_watched_slot().is_none() && self.watch.is_some() {
             self.watch = None;
         }
@@ -252,7 +263,11 @@ impl Pipeline {
     /// Ends a batch: keeps output that must wait for pending replies.
     pub fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         self.defer_output(reply);
-        worker.state.stats.gateway_local.add(std::mem::take(&mut self.local_requests));
+        worker
+            .state
+            .stats
+            .gateway_local
+            .add(std::mem::take(&mut self.local_requests));
     }
 
     /// Ends a batch whose output was discarded. No later reply may be sent.
@@ -262,8 +277,9 @@ impl Pipeline {
         self.later_waves.clear();
     }
 
-    /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw` is the
-    /// received request, if it can be forwarded unchanged. `slot` is that of all keys, if they share one.
+    /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw`
+    /// is the received request, if it can be forwarded unchanged. `slot` is that of all keys, if
+    /// they share one.
     pub fn submit(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -273,9 +289,17 @@ impl Pipeline {
         slot: Option<Slot>,
     ) -> bool {
         let view = self.current_view(context.worker);
-        let plan = plan(&view, &mut context.worker.state, context.session, args, slot);
-        // Each protocol version has upstreams of its own, and there is no order between two upstreams.
-        let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
+        let plan = plan(
+            &view,
+            &mut context.worker.state,
+            context.session,
+            args,
+            slot,
+        );
+        // Each protocol version has upstreams of its own, and there is no order between two
+        // upstreams.
+        let must_be_first =
+            plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
             return false;
         }
@@ -325,7 +349,12 @@ impl Pipeline {
             "an exclusive request starts when all others are done"
         );
         match plan {
-            GatewayPlan::Forward { slot, writes, is_script, asks_to_wait } => {
+            GatewayPlan::Forward {
+                slot,
+                writes,
+                is_script,
+                asks_to_wait,
+            } => {
                 let mut part = RequestPart::new(
                     PartTarget::Slot(slot),
                     raw.map_or_else(|| encode(args), Bytes::copy_from_slice),
@@ -336,38 +365,73 @@ impl Pipeline {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
                 }
                 let request = PendingRequest::single(request_kind(is_script), part, writes);
-                self.send_request(context, reply, PendingRequest { asks_to_wait, ..request });
+                self.send_request(
+                    context,
+                    reply,
+                    PendingRequest {
+                        asks_to_wait,
+                        ..request
+                    },
+                );
                 // The request may turn into a blocking command, which must be the only pending one.
                 self.barrier |= asks_to_wait;
             }
-            GatewayPlan::Split { merge_rule: MergeRule::FewestReplicas, .. }
-                if self.take_lost_writes(context) =>
-            {
+            GatewayPlan::Split {
+                merge_rule: MergeRule::FewestReplicas,
+                ..
+            } if self.take_lost_writes(context) => {
                 reply.integer(0);
             }
-            GatewayPlan::Split { parts, merge_rule, writes } => {
+            GatewayPlan::Split {
+                parts,
+                merge_rule,
+                writes,
+            } => {
                 // WAIT must not delay the other clients of a shared upstream.
                 let kind = request_kind(merge_rule == MergeRule::FewestReplicas);
                 let parts = parts.into_iter().map(RequestPart::from).collect();
-                self.send_request(context, reply, PendingRequest::new(kind, parts, merge_rule, writes));
+                self.send_request(
+                    context,
+                    reply,
+                    PendingRequest::new(kind, parts, merge_rule, writes),
+                );
                 self.barrier |= is_exclusive;
             }
-            GatewayPlan::Cover { mut coverage, merge_rule, writes, is_long } => {
+            GatewayPlan::Cover {
+                mut coverage,
+                merge_rule,
+                writes,
+                is_long,
+            } => {
                 coverage.began_ms = Some(context.worker.state.now_ms);
                 let parts = coverage.begin_round(&self.current_view(context.worker));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
-                self.send_request(context, reply, PendingRequest { coverage: Some(coverage), ..request });
+                self.send_request(
+                    context,
+                    reply,
+                    PendingRequest {
+                        coverage: Some(coverage),
+                        ..request
+                    },
+                );
                 self.barrier = true;
             }
-            GatewayPlan::Block { slot, command: entry } => {
+            GatewayPlan::Block {
+                slot,
+                command: entry,
+            } => {
                 let command = RemoteBlockingCommand::new(entry, args, context.worker.state.now_ms);
                 self.begin_block(context, reply, slot, command);
             }
             GatewayPlan::Watch { slot } => {
                 self.submit_watch(context, reply, slot, args);
             }
-            GatewayPlan::Exec { part, writes, is_script } => {
+            GatewayPlan::Exec {
+                part,
+                writes,
+                is_script,
+            } => {
                 self.submit_exec(
                     context,
                     reply,
@@ -378,14 +442,19 @@ impl Pipeline {
                 self.submit_split_transaction(context, reply, *split);
             }
             GatewayPlan::Transfer(command) => {
-                let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
+                let mut part =
+                    RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
                 part.state = PartState::Sent(transfer::start(
                     context.upstreams,
                     &self.notifier,
                     command,
                     self.arrivals.stamp(),
                 ));
-                self.enqueue(context, reply, PendingRequest::single(RequestKind::Ordinary, part, true));
+                self.enqueue(
+                    context,
+                    reply,
+                    PendingRequest::single(RequestKind::Ordinary, part, true),
+                );
                 self.barrier = true;
             }
             GatewayPlan::Refused(error) => {
@@ -397,15 +466,20 @@ impl Pipeline {
     /// Whether a request of the same slot is pending on another kind of upstream.
     fn would_overtake(&self, plan: &GatewayPlan) -> bool {
         let (slot, is_script) = match plan {
-            GatewayPlan::Forward { slot, is_script, .. } => (*slot, *is_script),
+            GatewayPlan::Forward {
+                slot, is_script, ..
+            } => (*slot, *is_script),
             GatewayPlan::Split { .. } => return !self.script_upstreams.is_empty(),
             _ => return false,
         };
         if !is_script && self.script_upstreams.is_empty() {
             return false;
         }
-        let concerns = |other: &PendingRequest| other.parts.iter().any(|part| part.slot() == Some(slot));
-        self.pending.iter().any(|other| (other.kind == RequestKind::Script) != is_script && concerns(other))
+        let concerns =
+            |other: &PendingRequest| other.parts.iter().any(|part| part.slot() == Some(slot));
+        self.pending
+            .iter()
+            .any(|other| (other.kind == RequestKind::Script) != is_script && concerns(other))
     }
 
     /// Sends the parts of a request and adds it to the pending ones.
@@ -423,7 +497,12 @@ impl Pipeline {
         self.enqueue(context, reply, request);
     }
 
-    fn enqueue(&mut self, context: &mut GatewayContext<'_>, reply: &mut Reply, mut request: PendingRequest) {
+    fn enqueue(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        reply: &mut Reply,
+        mut request: PendingRequest,
+    ) {
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         if request.writes {
             self.record_write(context.session, &request);
@@ -431,7 +510,8 @@ impl Pipeline {
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.deferred_output = Reply::new(reply.proto());
         self.defer_output(reply);
-        // The oldest pending request sets these values, because any change since then may concern it.
+        // The oldest pending request sets these values, because any change since then may concern
+        // it.
         if self.pending.is_empty() {
             self.view_version = self.view.as_ref().map_or(0, |view| view.version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
@@ -445,13 +525,16 @@ impl Pipeline {
         self.mark = Some(reply.mark());
     }
 
-    /// Moves the messages for the client behind the last pending request. So an invalidation never overtakes the
-    /// reply with the old value. Returns false if the client is blocked on another node, which may last forever.
+    /// Moves the messages for the client behind the last pending request. So an invalidation never
+    /// overtakes the reply with the old value. Returns false if the client is blocked on another
+    /// node, which may last forever.
     pub fn defer_messages(&mut self, client: &Client) -> bool {
         if self.is_blocked() {
             return false;
         }
-        let Some(last) = self.pending.back_mut() else { return false };
+        let Some(last) = self.pending.back_mut() else {
+            return false;
+        };
         let before = last.deferred_output.pending_bytes();
         client.drain_outbox(|message| last.deferred_output.raw_shared(message));
         let added_bytes = last.deferred_output.pending_bytes() - before;
@@ -480,7 +563,10 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         out: &mut Reply,
     ) {
-        let fired = self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+        let fired = self
+            .timer
+            .as_mut()
+            .is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
         if fired {
             self.timer = None;
             self.stalled = false;
@@ -488,23 +574,32 @@ impl Pipeline {
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
         }
-        // This comes before the retries, which would hold or fail the reads that a replica can answer.
+        // This comes before the retries, which would hold or fail the reads that a replica can
+        // answer.
         if self.notifier.has_overdue.take() || self.notifier.has_failures.get() {
             self.withdraw_reads(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
         }
-        // Only the first request may reply, and it stays first until its last round, wave or repetition.
+        // Only the first request may reply, and it stays first until its last round, wave or
+        // repetition.
         while let Some(front) = self.pending.front_mut() {
             if !front.collect_replies() {
                 break;
             }
-            if self.dedicated.as_ref().is_some_and(|dedicated| dedicated.take_reserved(front, &self.notifier))
+            if self
+                .dedicated
+                .as_ref()
+                .is_some_and(|dedicated| dedicated.take_reserved(front, &self.notifier))
             {
                 break;
             }
-            if front.begin_next_round(context.worker, &context.session.client, &self.notifier.account) {
+            if front.begin_next_round(
+                context.worker,
+                &context.session.client,
+                &self.notifier.account,
+            ) {
                 self.schedule_retry();
                 break;
             }
@@ -518,12 +613,19 @@ impl Pipeline {
                 break;
             }
             self.fill_poll = None;
-            let Some(mut done) = self.pending.pop_front() else { break };
+            let Some(mut done) = self.pending.pop_front() else {
+                break;
+            };
             if let Some(remote_block) = &self.remote_block {
                 remote_block.report_denial(&mut done);
             }
-            // A flush or purge goes on without its client, but the requests behind it must not run that late.
-            if done.coverage.as_ref().is_some_and(|coverage| coverage.has_met_outage) {
+            // A flush or purge goes on without its client, but the requests behind it must not run
+            // that late.
+            if done
+                .coverage
+                .as_ref()
+                .is_some_and(|coverage| coverage.has_met_outage)
+            {
                 self.is_closing |= self.notifier.is_leaving.get();
             }
             self.deferred_bytes -= done.deferred_output.pending_bytes();
@@ -547,7 +649,8 @@ impl Pipeline {
             }
             self.end_block();
             self.exec_upstream = None;
-            // With a timer, the next request may be waiting for room in an upstream, and would only fail again at once.
+            // With a timer, the next request may be waiting for room in an upstream, and would only
+            // fail again at once.
             if self.timer.is_none() {
                 self.stalled = false;
             }
@@ -556,7 +659,10 @@ impl Pipeline {
 
     fn current_view(&mut self, worker: &mut WorkerLocal) -> Rc<VersionedView> {
         let router = &worker.hub.cluster.router;
-        Rc::clone(self.view.get_or_insert_with(|| Rc::clone(worker.state.routing.current(router))))
+        Rc::clone(
+            self.view
+                .get_or_insert_with(|| Rc::clone(worker.state.routing.current(router))),
+        )
     }
 
     fn stall_until_retry(&mut self) {
@@ -579,7 +685,11 @@ fn refusal_acks(hub: &Hub) -> u64 {
 }
 
 fn request_kind(is_script: bool) -> RequestKind {
-    if is_script { RequestKind::Script } else { RequestKind::Ordinary }
+    if is_script {
+        RequestKind::Script
+    } else {
+        RequestKind::Ordinary
+    }
 }
 
 fn encode(args: Args<'_>) -> Bytes {

@@ -1,4 +1,5 @@
-//! Failed parts of the pending requests: retries them in order, fails them, or closes the connection.
+//! Failed parts of the pending requests: retries them in order, fails them, or closes the
+//! connection.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -24,7 +25,8 @@ use larder_resp::reply::{Proto, Reply};
 const BLOCKED_MIN_MS: u64 = 500;
 
 impl Pipeline {
-    /// Whether the connection must execute nothing more, and close when it has sent the replies that it has.
+    /// Whether the connection must execute nothing more, and close when it has sent the replies
+    /// that it has.
     pub fn must_close(&self) -> bool {
         self.is_closing && self.pending.is_empty()
     }
@@ -35,11 +37,14 @@ impl Pipeline {
         self.timer.is_some() || self.notifier.has_failures.get()
     }
 
-    /// Writes the replies that have arrived, for a client that moves to another thread. If one is missing, the connection
-    /// [must close](Self::must_close).
+    /// Writes the replies that have arrived, for a client that moves to another thread. If one is
+    /// missing, the connection [must close](Self::must_close).
     pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
         let mut pending = mem::take(&mut self.pending);
-        if let Some(at) = pending.iter_mut().position(|request| !request.collect_replies()) {
+        if let Some(at) = pending
+            .iter_mut()
+            .position(|request| !request.collect_replies())
+        {
             self.close_at(hub, &mut pending, at);
         }
         for request in pending {
@@ -47,26 +52,40 @@ impl Pipeline {
         }
     }
 
-    /// Drops a request and all later ones. The connection closes after the replies to the earlier ones.
+    /// Drops a request and all later ones. The connection closes after the replies to the earlier
+    /// ones.
     fn close_at(&mut self, hub: &Hub, pending: &mut VecDeque<PendingRequest>, at: usize) {
         increment(&hub.cluster.gateway.errors);
-        // A repeated write could undo a dropped one that has run. So the connection closes before the first of those.
+        // A repeated write could undo a dropped one that has run. So the connection closes before
+        // the first of those.
         let is_repeated = |part: &RequestPart| part.may_have_written && part.reply().is_none();
-        let repeated = pending.iter().take(at).position(|request| request.parts.iter().any(is_repeated));
-        self.dropped.splice(..0, pending.drain(repeated.unwrap_or(at)..));
+        let repeated = pending
+            .iter()
+            .take(at)
+            .position(|request| request.parts.iter().any(is_repeated));
+        self.dropped
+            .splice(..0, pending.drain(repeated.unwrap_or(at)..));
         self.is_closing = true;
     }
 
-    /// Handles failed parts in order: fails them or sends them again, at once after a redirect, otherwise after
-    /// `GATEWAY_RETRY_MS`.
-    pub(super) fn retry_or_fail(&mut self, context: &mut GatewayContext<'_>, proto: Proto, fired: bool) {
+    /// Handles failed parts in order: fails them or sends them again, at once after a redirect,
+    /// otherwise after `GATEWAY_RETRY_MS`.
+    pub(super) fn retry_or_fail(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        proto: Proto,
+        fired: bool,
+    ) {
         context.worker.refresh_now();
         let view = context.worker.hub.cluster.router.view();
         let mut retry_later = false;
         let mut failed_slots = SlotSet::default();
         let mut pending = mem::take(&mut self.pending);
         // This comes first, because the loop below takes the outcomes that it needs.
-        let classes = classify(pending.iter(), context.worker.state.config().cluster_write_acks);
+        let classes = classify(
+            pending.iter(),
+            context.worker.state.config().cluster_write_acks,
+        );
         'requests: for (at, class) in classes.into_iter().enumerate() {
             let request = &mut pending[at];
             // The requests that were dropped behind this one may have run, and are no longer known.
@@ -75,14 +94,21 @@ impl Pipeline {
             } else {
                 class
             };
-            let policy = RetryPolicy { view: &view, proto, kind: request.kind, class };
+            let policy = RetryPolicy {
+                view: &view,
+                proto,
+                kind: request.kind,
+                class,
+            };
             for part in &mut request.parts {
                 let mut waits_for_script = false;
                 let outcome = match &part.state {
                     PartState::Done(_) => continue,
-                    // The part waits for an earlier one of its slot. If that one has just failed for good, this one is
-                    // judged now, too.
-                    PartState::Deferred if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) => {
+                    // The part waits for an earlier one of its slot. If that one has just failed
+                    // for good, this one is judged now, too.
+                    PartState::Deferred
+                        if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) =>
+                    {
                         continue;
                     }
                     PartState::Unsent | PartState::Deferred => CallOutcome::Unsent,
@@ -92,10 +118,11 @@ impl Pipeline {
                     CallOutcome::Pending => continue,
                     CallOutcome::Reply(reply) => PartState::Done(reply),
                     outcome => {
-                        waits_for_script = matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
+                        waits_for_script =
+                            matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
                         if waits_for_script {
-                            // A script holds the slot. The retry waits for it at the other node, which it must not do
-                            // on a shared upstream.
+                            // A script holds the slot. The retry waits for it at the other node,
+                            // which it must not do on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
                         self.record_failure(request.kind, part, &outcome, &context.worker.state);
@@ -113,11 +140,12 @@ impl Pipeline {
                         state
                     }
                 };
-                retry_later |=
-                    matches!(part.state, PartState::Unsent) && part.moved_to.is_none() && !waits_for_script;
+                retry_later |= matches!(part.state, PartState::Unsent)
+                    && part.moved_to.is_none()
+                    && !waits_for_script;
             }
-            // A client that leaves has probably timed out, and a late write could undo a newer one of its next connection.
-            // Without an outage, it may only have nothing more to send.
+            // A client that leaves has probably timed out, and a late write could undo a newer one
+            // of its next connection. Without an outage, it may only have nothing more to send.
             if self.notifier.is_leaving.get() && request.is_held() {
                 self.close_at(&context.worker.hub, &mut pending, at);
                 break;
@@ -145,20 +173,24 @@ impl Pipeline {
     ) {
         match (kind, &mut self.watch, &self.remote_block) {
             (RequestKind::Watch, Some(watch), _) => {
-                // The keys of earlier WATCH commands were watched on the failed upstream, so EXEC could miss their
-                // changes.
+                // The keys of earlier WATCH commands were watched on the failed upstream, so EXEC
+                // could miss their changes.
                 watch.upstream = None;
                 watch.broken |= watch.has_earlier_keys;
             }
             (RequestKind::Blocking, _, Some(remote_block)) => {
                 let now_ms = worker.mono_ms();
-                let has_waited = part.tried_ms.is_some_and(|tried_ms| now_ms >= tried_ms + BLOCKED_MIN_MS);
+                let has_waited = part
+                    .tried_ms
+                    .is_some_and(|tried_ms| now_ms >= tried_ms + BLOCKED_MIN_MS);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
-                    // This failure is independent of the last one. But after its timeout a command must end, also if
-                    // each attempt meets a silent node.
-                    let overdue_ms =
-                        remote_block.deadline_ms().map(|end_ms| worker.now_ms.saturating_sub(end_ms));
-                    part.held_since_ms = overdue_ms.map(|overdue_ms| now_ms.saturating_sub(overdue_ms));
+                    // This failure is independent of the last one. But after its timeout a command
+                    // must end, also if each attempt meets a silent node.
+                    let overdue_ms = remote_block
+                        .deadline_ms()
+                        .map(|end_ms| worker.now_ms.saturating_sub(end_ms));
+                    part.held_since_ms =
+                        overdue_ms.map(|overdue_ms| now_ms.saturating_sub(overdue_ms));
                     part.redirects = 0;
                 }
             }
@@ -177,13 +209,23 @@ impl Pipeline {
         let mut unfinished_slots = SlotSet::default();
         self.has_deferred = false;
         for at in 0..pending.len() {
-            if self.resend_parts(context, view, proto, &mut pending[at], &mut unfinished_slots).is_err() {
+            if self
+                .resend_parts(
+                    context,
+                    view,
+                    proto,
+                    &mut pending[at],
+                    &mut unfinished_slots,
+                )
+                .is_err()
+            {
                 return self.close_at(&context.worker.hub, pending, at);
             }
         }
     }
 
-    /// Sends the unsent parts of a request, except for those of `unfinished_slots`, to which it adds its own.
+    /// Sends the unsent parts of a request, except for those of `unfinished_slots`, to which it
+    /// adds its own.
     fn resend_parts(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -195,8 +237,8 @@ impl Pipeline {
         for part in &mut request.parts {
             let slot = part.slot();
             if matches!(part.state, PartState::Unsent | PartState::Deferred) {
-                // The earlier part may be refused again, or be on its way to another node. This one would then run
-                // before it.
+                // The earlier part may be refused again, or be on its way to another node. This one
+                // would then run before it.
                 if slot.is_some_and(|slot| unfinished_slots.contains(slot)) {
                     part.state = PartState::Deferred;
                     self.has_deferred = true;
@@ -211,7 +253,14 @@ impl Pipeline {
                 part.state = PartState::Unsent;
                 increment(&context.worker.hub.cluster.gateway.retries);
                 if !self.begin_hedged_read(context, view, proto, request.kind, part)
-                    && !self.send_part(context, view, proto, &mut request.kind, request.writes, part)
+                    && !self.send_part(
+                        context,
+                        view,
+                        proto,
+                        &mut request.kind,
+                        request.writes,
+                        part,
+                    )
                 {
                     self.schedule_retry();
                 } else if request.writes {

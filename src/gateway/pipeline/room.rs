@@ -18,8 +18,8 @@ impl Pipeline {
         let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
         let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
         let room_bytes = expected_bytes.max(requests * GATEWAY_REPLY_ROOM_BYTES);
-        // The size of a reply is unknown until it arrives, so the last condition uses an estimate. It allows some
-        // requests in any case, or a few large replies would end all pipelining.
+        // The size of a reply is unknown until it arrives, so the last condition uses an estimate.
+        // It allows some requests in any case, or a few large replies would end all pipelining.
         requests >= GATEWAY_PENDING_MAX
             || kept_bytes > self.high_watermark_bytes
             || notifier.account.bytes().saturating_add(room_bytes) > self.backlog_bytes
@@ -27,8 +27,8 @@ impl Pipeline {
                 && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }
 
-    /// Whether the necessary upstreams accept more requests. A read does not wait for a jammed one: it stays unsent, and
-    /// its retry can be hedged.
+    /// Whether the necessary upstreams accept more requests. A read does not wait for a jammed one:
+    /// it stays unsent, and its retry can be hedged.
     pub(super) fn has_room(
         &mut self,
         context: &GatewayContext<'_>,
@@ -41,24 +41,32 @@ impl Pipeline {
             GatewayPlan::Forward { writes: false, .. } | GatewayPlan::Split { writes: false, .. }
         );
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
-            let member =
-                target.member(view).filter(|member| member.id != view.node_id && member.is_present());
+            let member = target
+                .member(view)
+                .filter(|member| member.id != view.node_id && member.is_present());
             !member.is_some_and(|member| {
-                let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
+                let key = UpstreamKey {
+                    address: member.peer_address,
+                    proto,
+                    database: target.database(),
+                };
                 let upstream = self.upstream_for(context.upstreams, key, kind);
-                upstream.is_full(self.backlog_bytes) && !(is_read && upstream.is_jammed(self.backlog_bytes))
+                upstream.is_full(self.backlog_bytes)
+                    && !(is_read && upstream.is_jammed(self.backlog_bytes))
             })
         };
         match plan {
-            GatewayPlan::Forward { slot, is_script, .. } => {
-                takes_more(PartTarget::Slot(*slot), request_kind(*is_script))
-            }
-            GatewayPlan::Split { parts, .. } => {
-                parts.iter().all(|part| takes_more(part.target, RequestKind::Ordinary))
-            }
-            GatewayPlan::SplitExec(split) => {
-                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Ordinary))
-            }
+            GatewayPlan::Forward {
+                slot, is_script, ..
+            } => takes_more(PartTarget::Slot(*slot), request_kind(*is_script)),
+            GatewayPlan::Split { parts, .. } => parts
+                .iter()
+                .all(|part| takes_more(part.target, RequestKind::Ordinary)),
+            GatewayPlan::SplitExec(split) => split
+                .waves
+                .iter()
+                .flatten()
+                .all(|part| takes_more(part.target, RequestKind::Ordinary)),
             _ => true,
         }
     }

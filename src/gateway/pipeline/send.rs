@@ -27,20 +27,35 @@ impl Pipeline {
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
         let meets_fill_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
-        let client =
-            meets_fill_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
+        let client = meets_fill_leases.then(|| LinkClient {
+            id: context.session.client.id,
+            is_repeating: false,
+        });
         // GETLEASE counts as a write, and may be part of a transaction.
         let may_take_fill_lease = meets_fill_leases || request.writes;
-        for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
+        for part in request
+            .parts
+            .iter_mut()
+            .filter(|part| part.reply().is_none())
+        {
             part.client = client;
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
             // A transaction may flush the database that it runs in.
-            let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
+            let may_be_logged = part
+                .slot()
+                .is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
             if request.kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
-            sent &= self.send_part(context, &view, proto, &mut request.kind, request.writes, part);
+            sent &= self.send_part(
+                context,
+                &view,
+                proto,
+                &mut request.kind,
+                request.writes,
+                part,
+            );
         }
         if !sent {
             self.retry_unsent();
@@ -49,14 +64,16 @@ impl Pipeline {
 
     /// Arranges the retry of a part that could not be sent.
     pub(super) fn retry_unsent(&mut self) {
-        // No upstream will report this part as failed. Later requests wait, or they would overtake it.
+        // No upstream will report this part as failed. Later requests wait, or they would overtake
+        // it.
         self.notifier.has_failures.set(true);
         self.barrier = true;
         self.schedule_retry();
     }
 
-    /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot has no usable
-    /// owner, if the upstream is jammed, or if it `writes` and this node has no lease.
+    /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot
+    /// has no usable owner, if the upstream is jammed, or if it `writes` and this node has no
+    /// lease.
     pub(super) fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -66,28 +83,41 @@ impl Pipeline {
         writes: bool,
         part: &mut RequestPart,
     ) -> bool {
-        let is_retry = part.tried_ms.replace(context.worker.state.mono_ms()).is_some();
+        let is_retry = part
+            .tried_ms
+            .replace(context.worker.state.mono_ms())
+            .is_some();
         if is_retry {
             self.stamp_retry(context, part);
         } else if writes {
             self.stamp_part(part);
         }
-        let member = part.target.member(view).filter(|member| member.is_present());
-        if writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease) {
+        let member = part
+            .target
+            .member(view)
+            .filter(|member| member.is_present());
+        if writes
+            && !context
+                .worker
+                .hub
+                .may_forward_writes(context.worker.state.has_lease)
+        {
             // With a redirect, the next attempt would come without a pause.
             part.moved_to = None;
             part.has_met_outage = true;
             return false;
         }
-        // A redirect is newer than the table of this node, so it holds even if that table names this node.
-        let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
+        // A redirect is newer than the table of this node, so it holds even if that table names
+        // this node.
+        let is_local =
+            member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         if is_local && *kind == RequestKind::Ordinary {
             if let Some(done) = run_locally(context, proto, part, &self.notifier) {
                 part.state = PartState::Done(done);
                 return true;
             }
-            // A script may hold the slot. The retry then takes a link to this node, on which it can wait for the end of
-            // the script.
+            // A script may hold the slot. The retry then takes a link to this node, on which it can
+            // wait for the end of the script.
             if context.worker.hub.keyspace.has_reservations() {
                 *kind = RequestKind::Script;
             }
@@ -97,7 +127,11 @@ impl Pipeline {
         // A later request would run in place, and overtake this one in its link.
         self.barrier |= is_local;
         let kind = *kind;
-        let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {
+        let Some(address) = part
+            .moved_to
+            .take()
+            .or_else(|| member.map(|member| member.peer_address))
+        else {
             if let Some(slot) = part.slot() {
                 // A database has no owner before its first use.
                 context.worker.hub.cluster.request_placement(slot);
@@ -105,15 +139,20 @@ impl Pipeline {
             }
             return false;
         };
-        let key = UpstreamKey { address, proto, database: part.target.database() };
+        let key = UpstreamKey {
+            address,
+            proto,
+            database: part.target.database(),
+        };
         if kind == RequestKind::Blocking {
             self.send_blocking(context, key, part);
         } else if kind == RequestKind::Watch {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
-            // The upstream may never have room again. An unsent part can still go to the next owner, or be hedged.
-            // A held write waits for a handshake here, where it is dropped if its client leaves.
+            // The upstream may never have room again. An unsent part can still go to the next
+            // owner, or be hedged. A held write waits for a handshake here, where it is dropped if
+            // its client leaves.
             let awaits_handshake = writes && part.has_met_outage && !upstream.is_connected();
             if awaits_handshake || upstream.is_jammed(self.backlog_bytes) {
                 part.has_met_outage = true;
@@ -140,8 +179,13 @@ impl Pipeline {
             return pool.shared_upstream(key);
         }
         // The pending scripts of a client for one node share an upstream, which keeps their order.
-        self.script_upstreams.retain(|upstream| !upstream.is_closed());
-        if let Some(upstream) = self.script_upstreams.iter().find(|upstream| upstream.key() == key) {
+        self.script_upstreams
+            .retain(|upstream| !upstream.is_closed());
+        if let Some(upstream) = self
+            .script_upstreams
+            .iter()
+            .find(|upstream| upstream.key() == key)
+        {
             return Rc::clone(upstream);
         }
         let upstream = pool.script_upstream(key);

@@ -1,7 +1,8 @@
-//! WAIT at the gateway. Each primary waits until its replicas have all writes so far, and the smallest count is the reply.
+//! WAIT at the gateway. Each primary waits until its replicas have all writes so far, and the
+//! smallest count is the reply.
 //!
-//! A primary cannot know of writes that a failover has lost. So the gateway replies 0 if a written slot has changed its
-//! owner since.
+//! A primary cannot know of writes that a failover has lost. So the gateway replies 0 if a written
+//! slot has changed its owner since.
 
 use super::Pipeline;
 use crate::context::GatewayContext;
@@ -9,17 +10,29 @@ use crate::pending::{PartState, PendingRequest, RequestPart};
 use larder_base::slot::SLOT_COUNT;
 use larder_command::core::session::{ForwardedWrites, Session};
 
-/// Records the slots of a write that was sent by this version of the slot table, so that WAIT can detect their failover.
+/// Records the slots of a write that was sent by this version of the slot table, so that WAIT can
+/// detect their failover.
 #[inline]
 pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_version: u64) {
-    let Some(gateway) = session.gateway_mut() else { return };
+    let Some(gateway) = session.gateway_mut() else {
+        return;
+    };
     // A WAIT has covered the earlier writes, so the next one is only about those from here on.
-    if gateway.forwarded_writes.as_ref().is_some_and(|known| known.is_awaited) {
+    if gateway
+        .forwarded_writes
+        .as_ref()
+        .is_some_and(|known| known.is_awaited)
+    {
         gateway.forwarded_writes = None;
     }
-    let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
-    let known =
-        gateway.forwarded_writes.get_or_insert(ForwardedWrites { table_version, slots, is_awaited: false });
+    let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| {
+        (slot.number(), slot.number())
+    });
+    let known = gateway.forwarded_writes.get_or_insert(ForwardedWrites {
+        table_version,
+        slots,
+        is_awaited: false,
+    });
     known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
 }
 
@@ -27,7 +40,11 @@ impl Pipeline {
     /// Calls [`record_part`] for the parts of a write that are not held.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
         let table_version = self.view.as_ref().map_or(0, |view| view.table.version);
-        for part in request.parts.iter().filter(|part| !matches!(part.state, PartState::Unsent)) {
+        for part in request
+            .parts
+            .iter()
+            .filter(|part| !matches!(part.state, PartState::Unsent))
+        {
             record_part(session, part, table_version);
         }
     }
@@ -45,9 +62,15 @@ impl Pipeline {
             && let Some(writes) = &mut gateway.forwarded_writes
         {
             writes.is_awaited = true;
-            let ForwardedWrites { table_version, slots: (first, last), .. } = *writes;
+            let ForwardedWrites {
+                table_version,
+                slots: (first, last),
+                ..
+            } = *writes;
             let mut ranges = view.table.ranges.iter();
-            if ranges.any(|range| range.start <= last && first <= range.end && range.epoch > table_version) {
+            if ranges.any(|range| {
+                range.start <= last && first <= range.end && range.epoch > table_version
+            }) {
                 gateway.forwarded_writes = None;
                 is_lost = true;
             }

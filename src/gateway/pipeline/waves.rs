@@ -1,5 +1,5 @@
-//! Transactions over several slots: sends their parts in *waves*, each of which has the parts that may run at the same time.
-//! No other request of the client is pending then.
+//! Transactions over several slots: sends their parts in *waves*, each of which has the parts that
+//! may run at the same time. No other request of the client is pending then.
 
 use super::{Pipeline, request_kind};
 use crate::context::GatewayContext;
@@ -17,11 +17,24 @@ impl Pipeline {
         reply: &mut Reply,
         split: SplitTransaction,
     ) {
-        let SplitTransaction { mut waves, merge_rule, writes, has_script } = split;
+        let SplitTransaction {
+            mut waves,
+            merge_rule,
+            writes,
+            has_script,
+        } = split;
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
-        let parts = waves.pop_front().into_iter().flatten().map(RequestPart::from).collect();
-        assert!(self.pending.is_empty(), "the waves belong to the first pending request");
+        let parts = waves
+            .pop_front()
+            .into_iter()
+            .flatten()
+            .map(RequestPart::from)
+            .collect();
+        assert!(
+            self.pending.is_empty(),
+            "the waves belong to the first pending request"
+        );
         self.later_waves = waves;
         self.send_request(
             context,
@@ -31,24 +44,36 @@ impl Pipeline {
         self.barrier = true;
     }
 
-    /// Whether the next wave must wait, because replicas lack the writes of parts that ran on this node. Other nodes
-    /// wait before they reply.
+    /// Whether the next wave must wait, because replicas lack the writes of parts that ran on this
+    /// node. Other nodes wait before they reply.
     pub(super) fn wave_awaits_replicas(&mut self, context: &GatewayContext<'_>) -> bool {
         if self.later_waves.is_empty() {
             return false;
         }
-        let Some(request) = self.pending.front_mut() else { return false };
+        let Some(request) = self.pending.front_mut() else {
+            return false;
+        };
         let replication = &context.worker.hub.replication;
-        for awaited in request.parts.iter_mut().filter_map(|part| part.awaited.as_deref_mut()) {
-            // The lease may be missing only for an election, which must not close the connection of a gateway client.
+        for awaited in request
+            .parts
+            .iter_mut()
+            .filter_map(|part| part.awaited.as_deref_mut())
+        {
+            // The lease may be missing only for an election, which must not close the connection of
+            // a gateway client.
             if context.worker.awaits_lease() {
-                context.worker.hub.cluster.wake_when_resumed(&context.session.client);
+                context
+                    .worker
+                    .hub
+                    .cluster
+                    .wake_when_resumed(&context.session.client);
                 return true;
             }
             let are_applied = awaited.are_applied(replication, &context.session.client);
-            // The failovers are read after the progress. A failover leaves no replica to wait for, so all writes would
-            // count as applied.
-            self.lease_expired |= awaited.failovers != replication.failovers() || !context.worker.is_leased();
+            // The failovers are read after the progress. A failover leaves no replica to wait for,
+            // so all writes would count as applied.
+            self.lease_expired |=
+                awaited.failovers != replication.failovers() || !context.worker.is_leased();
             if !are_applied || self.lease_expired {
                 return true;
             }
@@ -56,13 +81,26 @@ impl Pipeline {
         false
     }
 
-    /// Sends the next wave of the pending transaction, whose parts must be done. Returns false if there is none, or
-    /// if a part has failed.
-    pub(super) fn send_next_wave(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
-        let Some(wave) = self.later_waves.pop_front() else { return false };
-        let Some(mut request) = self.pending.pop_front() else { return false };
+    /// Sends the next wave of the pending transaction, whose parts must be done. Returns false if
+    /// there is none, or if a part has failed.
+    pub(super) fn send_next_wave(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        proto: Proto,
+    ) -> bool {
+        let Some(wave) = self.later_waves.pop_front() else {
+            return false;
+        };
+        let Some(mut request) = self.pending.pop_front() else {
+            return false;
+        };
         // Later commands must not take effect without the earlier ones.
-        if !request.parts.iter().filter_map(RequestPart::reply).all(has_part_run) {
+        if !request
+            .parts
+            .iter()
+            .filter_map(RequestPart::reply)
+            .all(has_part_run)
+        {
             self.later_waves.clear();
             self.pending.push_front(request);
             return false;
@@ -70,8 +108,11 @@ impl Pipeline {
         // The batch that began the transaction has ended, so its time, lease and view are outdated.
         context.worker.refresh_now();
         self.view = None;
-        self.arrivals.begin_batch(context.worker.state.mono_ms(), false);
-        request.parts.extend(wave.into_iter().map(RequestPart::from));
+        self.arrivals
+            .begin_batch(context.worker.state.mono_ms(), false);
+        request
+            .parts
+            .extend(wave.into_iter().map(RequestPart::from));
         self.send_parts(context, proto, &mut request);
         if request.writes {
             self.record_write(context.session, &request);

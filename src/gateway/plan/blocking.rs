@@ -1,8 +1,8 @@
 //! Blocking commands that the gateway forwards to another node, rewritten when their slot moves.
 //!
-//! The command keeps its deadline, so each forwarding sends the remaining time. XREAD's `$` means the last ID
-//! at arrival. The gateway reads that ID on the same link first, and replaces `$` with it when the slot
-//! moves, so no entry is missed.
+//! The command keeps its deadline, so each forwarding sends the remaining time. XREAD's `$` means
+//! the last ID at arrival. The gateway reads that ID on the same link first, and replaces `$` with
+//! it when the slot moves, so no entry is missed.
 
 use std::fmt::Write;
 
@@ -30,7 +30,9 @@ pub(crate) fn unblock_request(id: u64, why: &str) -> Vec<u8> {
 
 fn encode_request<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+    OwnedArgs::from_slices(words)
+        .as_args()
+        .encode_into(&mut bytes);
     bytes
 }
 
@@ -52,12 +54,24 @@ impl RemoteBlockingCommand {
             _ => wait::parse_timeout(text).ok().flatten(),
         });
         let deadline_ms = timeout_ms.map(|timeout_ms| now_ms.saturating_add(timeout_ms));
-        Self { command, args: args.to_owned(), deadline_ms }
+        Self {
+            command,
+            args: args.to_owned(),
+            deadline_ms,
+        }
     }
 
     /// Prepares a command that was blocked on this node until its slot moved.
-    pub fn after_migration(command: &'static Command, args: OwnedArgs, deadline_ms: Option<u64>) -> Self {
-        Self { command, args, deadline_ms }
+    pub fn after_migration(
+        command: &'static Command,
+        args: OwnedArgs,
+        deadline_ms: Option<u64>,
+    ) -> Self {
+        Self {
+            command,
+            args,
+            deadline_ms,
+        }
     }
 
     pub(crate) fn command(&self) -> &'static Command {
@@ -105,19 +119,28 @@ impl RemoteBlockingCommand {
     pub(crate) fn last_id_requests(&self) -> Vec<(usize, Vec<u8>)> {
         let args = self.args.as_args();
         // XREADGROUP has no `$`.
-        if !self.command.spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Stream) {
+        if !self
+            .command
+            .spec
+            .blocking
+            .is_some_and(|rule| rule.waits_for == WaitKind::Stream)
+        {
             return Vec::new();
         }
-        let Some(layout) = read::layout(args) else { return Vec::new() };
+        let Some(layout) = read::layout(args) else {
+            return Vec::new();
+        };
         let keys = layout.keys_at..layout.keys_at + layout.streams;
         let pairs = keys.map(|at| (at + layout.streams, args.get(at).unwrap_or_default()));
         let dollars = pairs.filter(|(at, _)| args.get(*at) == Some(b"$"));
-        let last = |key: &[u8]| encode_request(&[b"XREVRANGE".as_slice(), key, b"+", b"-", b"COUNT", b"1"]);
+        let last = |key: &[u8]| {
+            encode_request(&[b"XREVRANGE".as_slice(), key, b"+", b"-", b"COUNT", b"1"])
+        };
         dollars.map(|(at, key)| (at, last(key))).collect()
     }
 
-    /// Replaces the `$` at `at` with the last ID from the reply, or with `0-0` for an empty stream. An error
-    /// reply leaves `$` unchanged.
+    /// Replaces the `$` at `at` with the last ID from the reply, or with `0-0` for an empty stream.
+    /// An error reply leaves `$` unchanged.
     pub(crate) fn resolve_last_id(&mut self, at: usize, reply: &[u8]) {
         let Some(id) = last_id(reply) else { return };
         let words: Vec<&[u8]> = self
@@ -151,14 +174,18 @@ mod tests {
 
     fn command_at(line: &str, now_ms: u64) -> RemoteBlockingCommand {
         let args = OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>());
-        let command = families::table().resolve(args.as_args()).expect("a command");
+        let command = families::table()
+            .resolve(args.as_args())
+            .expect("a command");
         RemoteBlockingCommand::new(command, args.as_args(), now_ms)
     }
 
     fn sent(line: &str) -> String {
         let words = line.split(' ');
         let head = format!("*{}\r\n", words.clone().count());
-        words.fold(head, |text, word| format!("{text}${}\r\n{word}\r\n", word.len()))
+        words.fold(head, |text, word| {
+            format!("{text}${}\r\n{word}\r\n", word.len())
+        })
     }
 
     #[test]
@@ -171,7 +198,10 @@ mod tests {
             ("BLMPOP 3 2 a b LEFT", "BLMPOP 0.500 2 a b LEFT"),
             ("BZPOPMIN a 1e1", "BZPOPMIN a 7.500"),
             ("BZMPOP 3 1 a MIN COUNT 5", "BZMPOP 0.500 1 a MIN COUNT 5"),
-            ("XREAD COUNT 1 BLOCK 3000 STREAMS block 0", "XREAD COUNT 1 BLOCK 500 STREAMS block 0"),
+            (
+                "XREAD COUNT 1 BLOCK 3000 STREAMS block 0",
+                "XREAD COUNT 1 BLOCK 500 STREAMS block 0",
+            ),
             ("XREAD BLOCK 0 STREAMS s 0", "XREAD BLOCK 0 STREAMS s 0"),
             (
                 "XREADGROUP GROUP block block BLOCK 2600 STREAMS s >",
@@ -185,18 +215,30 @@ mod tests {
             let request = command_at(line, 1_000_000).request(1_002_500);
             assert_eq!(String::from_utf8_lossy(&request), sent(later), "{line}");
         }
-        assert_eq!(unblock_request(7, "ERROR"), sent("CLIENT UNBLOCK 7 ERROR").into_bytes());
+        assert_eq!(
+            unblock_request(7, "ERROR"),
+            sent("CLIENT UNBLOCK 7 ERROR").into_bytes()
+        );
     }
 
     #[test]
     fn last_ids_replace_dollar_signs() {
         let mut command = command_at("XREAD BLOCK 0 STREAMS a b c $ 5 $", 0);
         let requests = command.last_id_requests();
-        assert_eq!(requests.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [7, 9]);
-        assert_eq!(String::from_utf8_lossy(&requests[1].1), sent("XREVRANGE c + - COUNT 1"));
+        assert_eq!(
+            requests.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
+            [7, 9]
+        );
+        assert_eq!(
+            String::from_utf8_lossy(&requests[1].1),
+            sent("XREVRANGE c + - COUNT 1")
+        );
         command.resolve_last_id(7, b"-WRONGTYPE it is none\r\n");
         command.resolve_last_id(9, b"*1\r\n*2\r\n$3\r\n7-1\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
-        assert_eq!(String::from_utf8_lossy(&command.request(0)), sent("XREAD BLOCK 0 STREAMS a b c $ 5 7-1"));
+        assert_eq!(
+            String::from_utf8_lossy(&command.request(0)),
+            sent("XREAD BLOCK 0 STREAMS a b c $ 5 7-1")
+        );
         command.resolve_last_id(7, b"*0\r\n");
         assert_eq!(
             String::from_utf8_lossy(&command.request(0)),

@@ -1,11 +1,13 @@
-//! The gateway's side of a command that [covers slots](larder_command::core::cover): asks the owners of the missing
-//! slots in rounds, each with the latest slot table, until every slot is covered once.
+//! The gateway's side of a command that [covers slots](larder_command::core::cover): asks the
+//! owners of the missing slots in rounds, each with the latest slot table, until every slot is
+//! covered once.
 //!
-//! Slots that a node has not covered, because it is unreachable or has refused, are asked for again. The command fails when
-//! the [hold](Hold) of a missing slot ends. That hold begins with the last round that has covered slots.
+//! Slots that a node has not covered, because it is unreachable or has refused, are asked for
+//! again. The command fails when the [hold](Hold) of a missing slot ends. That hold begins with the
+//! last round that has covered slots.
 //!
-//! The slot of an unused database need not be covered. Each node is asked for it all the same, because this node may be
-//! the last to learn of its first use.
+//! The slot of an unused database need not be covered. Each node is asked for it all the same,
+//! because this node may be the last to learn of its first use.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -75,13 +77,17 @@ impl Coverage {
         for (node, slots) in &mut self.asked {
             *slots = slots.union(&unused);
             let ranges = format_ranges(slots);
-            parts.push(part(PartTarget::Node(*node), Some(LinkMessage::Cover(Some(&ranges))), &request));
+            parts.push(part(
+                PartTarget::Node(*node),
+                Some(LinkMessage::Cover(Some(&ranges))),
+                &request,
+            ));
         }
         parts
     }
 
-    /// Takes the replies to the parts of a round. Returns whether another round must follow. `may_wait` is
-    /// [`Hold::check`].
+    /// Takes the replies to the parts of a round. Returns whether another round must follow.
+    /// `may_wait` is [`Hold::check`].
     pub(crate) fn end_round<'a>(
         &mut self,
         replies: impl Iterator<Item = &'a [u8]>,
@@ -91,7 +97,9 @@ impl Coverage {
     ) -> bool {
         let mut answered = SlotSet::default();
         for (asked, reply) in take(&mut self.asked).into_values().zip(replies) {
-            if let Some((covered, result)) = split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked)) {
+            if let Some((covered, result)) =
+                split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked))
+            {
                 if !covered.is_empty() {
                     self.progress_ms = Some(now_ms);
                 }
@@ -104,7 +112,9 @@ impl Coverage {
             }
         }
         self.missing = self.missing.without(&self.unused_databases(view));
-        let Some(first) = self.missing.iter().next() else { return false };
+        let Some(first) = self.missing.iter().next() else {
+            return false;
+        };
         let since_ms = *self.progress_ms.get_or_insert(now_ms);
         let unanswered = self.missing.without(&answered).iter().next();
         self.has_met_outage |= unanswered.is_some();
@@ -112,21 +122,43 @@ impl Coverage {
         if unanswered.is_none() && now_ms < since_ms + MIGRATION_PAUSE_MAX_MS {
             return true;
         }
-        let hold = Hold { target: PartTarget::Slot(unanswered.unwrap_or(first)), since_ms };
-        self.failure = may_wait(hold).err().map(|error| format!("-{error}\r\n").into_bytes());
+        let hold = Hold {
+            target: PartTarget::Slot(unanswered.unwrap_or(first)),
+            since_ms,
+        };
+        self.failure = may_wait(hold)
+            .err()
+            .map(|error| format!("-{error}\r\n").into_bytes());
         self.failure.is_none()
     }
 
     /// Records one event for a flush or a purge that has ended, unless no node has done its part.
     pub(crate) fn record_removal(&mut self, hub: &Hub, client: &Client) {
-        let Some(began_ms) = self.began_ms.take().filter(|_| !self.results.is_empty()) else { return };
-        let keys = self.results.iter().filter_map(|result| read_integer(result)).map(i64::unsigned_abs).sum();
-        hub.record_removal(client, Removal { request: self.request.as_args(), db: 0, keys, began_ms });
+        let Some(began_ms) = self.began_ms.take().filter(|_| !self.results.is_empty()) else {
+            return;
+        };
+        let keys = self
+            .results
+            .iter()
+            .filter_map(|result| read_integer(result))
+            .map(i64::unsigned_abs)
+            .sum();
+        hub.record_removal(
+            client,
+            Removal {
+                request: self.request.as_args(),
+                db: 0,
+                keys,
+                began_ms,
+            },
+        );
     }
 
     /// The missing slots of databases that were never used.
     fn unused_databases(&self, view: &RoutingView) -> SlotSet {
-        self.missing.database_part().without(&view.table.used_databases())
+        self.missing
+            .database_part()
+            .without(&view.table.used_databases())
     }
 
     /// Writes the merged results, or an error unless all slots are covered.
@@ -135,14 +167,20 @@ impl Coverage {
             Some(error) if error.starts_with(b"-") => reply.relay(error),
             Some(_) => reply.error(&UNEXPECTED_REPLY),
             None if !self.missing.is_empty() => reply.error(&Error::SlotNotServed),
-            None => merge_rule.write(&self.results.iter().map(Vec::as_slice).collect::<Vec<_>>(), rng, reply),
+            None => merge_rule.write(
+                &self.results.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                rng,
+                reply,
+            ),
         }
     }
 }
 
 /// Splits the reply of a node into the covered slots and the result.
 fn split_reply(reply: &[u8]) -> Option<(SlotSet, &[u8])> {
-    let (2, at) = parse_array_header(reply)? else { return None };
+    let (2, at) = parse_array_header(reply)? else {
+        return None;
+    };
     let mut rest = &reply[at..];
     let slots = parse_ranges(read_bulk(take_element(&mut rest)?)?)?;
     Some((slots, rest))
@@ -163,19 +201,32 @@ mod tests {
         RoutingView::new(Arc::new(table), NodeId::default())
     }
 
-    /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to the client. A hold
-    /// lasts three seconds.
+    /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to
+    /// the client. A hold lasts three seconds.
     fn run(rounds: &[(&RoutingView, &str)]) -> String {
-        let mut coverage =
-            Coverage::new(OwnedArgs::from_slices(&["DBSIZE"]).as_args(), SlotSet::hash_slots());
+        let mut coverage = Coverage::new(
+            OwnedArgs::from_slices(&["DBSIZE"]).as_args(),
+            SlotSet::hash_slots(),
+        );
         for (number, (view, reply)) in rounds.iter().enumerate() {
-            let replies = coverage.begin_round(view).into_iter().map(|_| reply.as_bytes());
+            let replies = coverage
+                .begin_round(view)
+                .into_iter()
+                .map(|_| reply.as_bytes());
             let next = rounds.get(number + 1);
             let next_view = next.map_or(*view, |(view, _)| view);
             let now_ms = number as u64 * 1000;
-            let may_wait =
-                |hold: Hold| if now_ms < hold.since_ms + 3000 { Ok(()) } else { Err(Error::ClusterDown) };
-            assert_eq!(coverage.end_round(replies, next_view, now_ms, may_wait), next.is_some());
+            let may_wait = |hold: Hold| {
+                if now_ms < hold.since_ms + 3000 {
+                    Ok(())
+                } else {
+                    Err(Error::ClusterDown)
+                }
+            };
+            assert_eq!(
+                coverage.end_round(replies, next_view, now_ms, may_wait),
+                next.is_some()
+            );
         }
         let mut reply = Reply::new(Proto::Resp2);
         coverage.write(&MergeRule::Sum, &mut Rng::seeded(1), &mut reply);
@@ -193,12 +244,18 @@ mod tests {
         let first = &view_with_owner(1);
         let second = &view_with_owner(2);
         let unowned = &RoutingView::new(Arc::default(), NodeId::default());
-        assert_eq!(run(&[(first, LOW), (first, NONE), (first, DOWN), (second, HIGH)]), ":3\r\n");
+        assert_eq!(
+            run(&[(first, LOW), (first, NONE), (first, DOWN), (second, HIGH)]),
+            ":3\r\n"
+        );
         assert!(run(&[(first, DOWN); 4]).starts_with("-CLUSTERDOWN"));
         assert_eq!(run(&[(first, "-NOPERM no\r\n")]), "-NOPERM no\r\n");
         assert!(run(&[(first, LOW), (second, LOW)]).starts_with("-ERR another node"));
         assert!(run(&[(first, ":3\r\n")]).starts_with("-ERR another node"));
         assert!(run(&[(first, NONE); 6]).starts_with("-CLUSTERDOWN"));
-        assert_eq!(run(&[(first, LOW), (unowned, ""), (second, HIGH)]), ":3\r\n");
+        assert_eq!(
+            run(&[(first, LOW), (unowned, ""), (second, HIGH)]),
+            ":3\r\n"
+        );
     }
 }

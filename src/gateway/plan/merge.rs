@@ -1,5 +1,5 @@
-//! Merges the replies of several nodes into one. Elements are copied as raw bytes, not decoded. With most
-//! rules the first error becomes the reply.
+//! Merges the replies of several nodes into one. Elements are copied as raw bytes, not decoded.
+//! With most rules the first error becomes the reply.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -14,7 +14,8 @@ use larder_resp::reply::Reply;
 use larder_resp::reply_framing::{ReplyFramer, parse_array_header};
 
 /// Error for replies that cannot be merged.
-pub(super) const UNEXPECTED_REPLY: Error = Error::Fixed("ERR another node sent an unexpected reply");
+pub(super) const UNEXPECTED_REPLY: Error =
+    Error::Fixed("ERR another node sent an unexpected reply");
 
 /// Rule by which the replies of several nodes become one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +46,8 @@ pub(crate) enum MergeRule {
     RandomKey,
     /// Forwards the only reply, one of SCAN.
     Scan,
-    /// Builds the reply to EXEC from the replies to its parts, with one source for each queued command.
+    /// Builds the reply to EXEC from the replies to its parts, with one source for each queued
+    /// command.
     Transaction(Vec<ReplySource>),
 }
 
@@ -56,7 +58,9 @@ impl MergeRule {
         if *self == Self::AnyOk {
             let is_other_error = |part: &&&[u8]| !part.starts_with(b"-NOTBUSY ");
             let ok = parts.iter().find(|part| !is_error(part));
-            let answer = ok.or_else(|| parts.iter().find(is_other_error)).or(parts.first());
+            let answer = ok
+                .or_else(|| parts.iter().find(is_other_error))
+                .or(parts.first());
             if let Some(answer) = answer {
                 reply.relay(answer);
             }
@@ -81,8 +85,10 @@ impl MergeRule {
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
             Self::Reorder(order) => {
-                let mut rests: Vec<&[u8]> =
-                    parts.iter().map(|part| array_elements(part)).collect::<Option<_>>()?;
+                let mut rests: Vec<&[u8]> = parts
+                    .iter()
+                    .map(|part| array_elements(part))
+                    .collect::<Option<_>>()?;
                 reply.array(order.len());
                 for &place in order {
                     let rest = rests.get_mut(usize::from(place))?;
@@ -90,8 +96,10 @@ impl MergeRule {
                 }
             }
             Self::Concat => {
-                let heads: Vec<(usize, usize)> =
-                    parts.iter().map(|part| parse_array_header(part)).collect::<Option<_>>()?;
+                let heads: Vec<(usize, usize)> = parts
+                    .iter()
+                    .map(|part| parse_array_header(part))
+                    .collect::<Option<_>>()?;
                 reply.array(heads.iter().map(|(count, _)| count).sum());
                 for (part, (_, at)) in parts.iter().zip(heads) {
                     reply.raw(&part[at..]);
@@ -119,9 +127,15 @@ impl MergeRule {
             Self::HotKeys => hot_keys(parts, reply)?,
             Self::Keyspace => keyspace(parts, reply)?,
             Self::RandomKey => {
-                let counts: Option<Vec<i64>> =
-                    parts.iter().step_by(2).map(|part| read_integer(part)).collect();
-                let counts: Vec<u64> = counts?.into_iter().map(|count| count.max(0) as u64).collect();
+                let counts: Option<Vec<i64>> = parts
+                    .iter()
+                    .step_by(2)
+                    .map(|part| read_integer(part))
+                    .collect();
+                let counts: Vec<u64> = counts?
+                    .into_iter()
+                    .map(|count| count.max(0) as u64)
+                    .collect();
                 let chosen = rng.weighted_index(counts.iter().copied());
                 reply.relay(parts.get(2 * chosen + 1)?);
             }
@@ -133,23 +147,33 @@ impl MergeRule {
 /// Adds the numbers that follow equal names in all parts.
 fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     let (length, _) = parse_array_header(parts.first()?)?;
-    let mut rests: Vec<&[u8]> = parts.iter().map(|part| array_elements(part)).collect::<Option<_>>()?;
+    let mut rests: Vec<&[u8]> = parts
+        .iter()
+        .map(|part| array_elements(part))
+        .collect::<Option<_>>()?;
     reply.array(length);
     for _ in 0..length / 2 {
-        let mut names = rests.iter_mut().map(take_element).collect::<Option<Vec<_>>>()?.into_iter();
+        let mut names = rests
+            .iter_mut()
+            .map(take_element)
+            .collect::<Option<Vec<_>>>()?
+            .into_iter();
         let name = names.next()?;
         if names.any(|other| other != name) {
             return None;
         }
         reply.raw(name);
-        let numbers: Option<Vec<i64>> =
-            rests.iter_mut().map(|rest| take_element(rest).and_then(read_integer)).collect();
+        let numbers: Option<Vec<i64>> = rests
+            .iter_mut()
+            .map(|rest| take_element(rest).and_then(read_integer))
+            .collect();
         reply.integer(numbers?.iter().sum());
     }
     rests.iter().all(|rest| rest.is_empty()).then_some(())
 }
 
-/// Each element ends with the rate of its key. Several nodes may have served the key, so equal beginnings are added.
+/// Each element ends with the rate of its key. Several nodes may have served the key, so equal
+/// beginnings are added.
 fn hot_keys(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     let mut rates: BTreeMap<&[u8], i64> = BTreeMap::new();
     for part in parts {
@@ -182,7 +206,11 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     }
     let mut databases: BTreeMap<u64, Sums> = BTreeMap::new();
     for part in parts {
-        for line in str::from_utf8(read_bulk(part)?).ok()?.lines().filter(|line| line.starts_with("db")) {
+        for line in str::from_utf8(read_bulk(part)?)
+            .ok()?
+            .lines()
+            .filter(|line| line.starts_with("db"))
+        {
             let mut numbers = line
                 .split(|letter: char| !letter.is_ascii_digit())
                 .filter_map(|text| text.parse::<u64>().ok());
@@ -196,10 +224,22 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         }
     }
     let mut text = String::from("# Keyspace\r\n");
-    for (number, Sums { keys, expires, ttl_ms, subexpiry }) in databases {
+    for (
+        number,
+        Sums {
+            keys,
+            expires,
+            ttl_ms,
+            subexpiry,
+        },
+    ) in databases
+    {
         let mean_ms = ttl_ms.checked_div(expires).unwrap_or(0);
-        write!(text, "db{number}:keys={keys},expires={expires},avg_ttl={mean_ms},subexpiry={subexpiry}\r\n")
-            .ok()?;
+        write!(
+            text,
+            "db{number}:keys={keys},expires={expires},avg_ttl={mean_ms},subexpiry={subexpiry}\r\n"
+        )
+        .ok()?;
     }
     reply.verbatim("txt", text.as_bytes());
     Some(())
@@ -245,37 +285,71 @@ mod tests {
         rule.write(&parts, &mut Rng::seeded(1), &mut reply);
         let mut slices = [std::io::IoSlice::new(&[]); 4];
         let filled = reply.slices(&mut slices);
-        slices[..filled].iter().map(|slice| String::from_utf8_lossy(slice)).collect()
+        slices[..filled]
+            .iter()
+            .map(|slice| String::from_utf8_lossy(slice))
+            .collect()
     }
 
     #[test]
     fn replies_are_merged() {
         for (rule, parts, expected) in [
-            (MergeRule::Sum, &[":2\r\n", ":0\r\n", ":5\r\n"][..], ":7\r\n"),
+            (
+                MergeRule::Sum,
+                &[":2\r\n", ":0\r\n", ":5\r\n"][..],
+                ":7\r\n",
+            ),
             (MergeRule::AllOk, &["+OK\r\n", "+OK\r\n"], "+OK\r\n"),
             (
                 MergeRule::Reorder(vec![0, 1, 0]),
                 &["*2\r\n$1\r\na\r\n$-1\r\n", "*1\r\n$1\r\nb\r\n"],
                 "*3\r\n$1\r\na\r\n$1\r\nb\r\n$-1\r\n",
             ),
-            (MergeRule::Concat, &["*0\r\n", "*1\r\n$1\r\nk\r\n"], "*1\r\n$1\r\nk\r\n"),
+            (
+                MergeRule::Concat,
+                &["*0\r\n", "*1\r\n$1\r\nk\r\n"],
+                "*1\r\n$1\r\nk\r\n",
+            ),
             (
                 MergeRule::Union,
-                &["*2\r\n$1\r\na\r\n$1\r\nb\r\n", "*0\r\n", "*2\r\n$1\r\nc\r\n$1\r\na\r\n"],
+                &[
+                    "*2\r\n$1\r\na\r\n$1\r\nb\r\n",
+                    "*0\r\n",
+                    "*2\r\n$1\r\nc\r\n$1\r\na\r\n",
+                ],
                 "*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n",
             ),
             (
                 MergeRule::SumByName,
-                &["*4\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n:0\r\n", "*4\r\n$1\r\na\r\n:2\r\n$1\r\nb\r\n:0\r\n"],
+                &[
+                    "*4\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n:0\r\n",
+                    "*4\r\n$1\r\na\r\n:2\r\n$1\r\nb\r\n:0\r\n",
+                ],
                 "*4\r\n$1\r\na\r\n:3\r\n$1\r\nb\r\n:0\r\n",
             ),
             (MergeRule::SumByName, &["*0\r\n", "*0\r\n"], "*0\r\n"),
-            (MergeRule::RandomKey, &[":0\r\n", "$-1\r\n", ":3\r\n", "$1\r\nk\r\n"], "$1\r\nk\r\n"),
+            (
+                MergeRule::RandomKey,
+                &[":0\r\n", "$-1\r\n", ":3\r\n", "$1\r\nk\r\n"],
+                "$1\r\nk\r\n",
+            ),
             (MergeRule::RandomKey, &[":0\r\n", "$-1\r\n"], "$-1\r\n"),
             (MergeRule::Sum, &[":2\r\n", "-OOM no\r\n"], "-OOM no\r\n"),
-            (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "+OK\r\n", "-UNKILLABLE it\r\n"], "+OK\r\n"),
-            (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "-UNKILLABLE it\r\n"], "-UNKILLABLE it\r\n"),
-            (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "-NOTBUSY no\r\n"], "-NOTBUSY no\r\n"),
+            (
+                MergeRule::AnyOk,
+                &["-NOTBUSY no\r\n", "+OK\r\n", "-UNKILLABLE it\r\n"],
+                "+OK\r\n",
+            ),
+            (
+                MergeRule::AnyOk,
+                &["-NOTBUSY no\r\n", "-UNKILLABLE it\r\n"],
+                "-UNKILLABLE it\r\n",
+            ),
+            (
+                MergeRule::AnyOk,
+                &["-NOTBUSY no\r\n", "-NOTBUSY no\r\n"],
+                "-NOTBUSY no\r\n",
+            ),
         ] {
             assert_eq!(merged(&rule, parts), expected, "{rule:?} {parts:?}");
         }
@@ -288,11 +362,17 @@ mod tests {
             (MergeRule::Reorder(vec![0, 0]), &["*1\r\n:1\r\n"]),
             (MergeRule::Concat, &[":1\r\n"]),
             (MergeRule::Union, &["*1\r\n$1\r\na\r\n", "+OK\r\n"]),
-            (MergeRule::SumByName, &["*2\r\n$1\r\na\r\n:1\r\n", "*2\r\n$1\r\nb\r\n:1\r\n"]),
+            (
+                MergeRule::SumByName,
+                &["*2\r\n$1\r\na\r\n:1\r\n", "*2\r\n$1\r\nb\r\n:1\r\n"],
+            ),
             (MergeRule::SumByName, &["*2\r\n$1\r\na\r\n:1\r\n", "*0\r\n"]),
             (MergeRule::SumByName, &["*1\r\n:1\r\n"]),
         ] {
-            assert!(merged(&rule, parts).starts_with("-ERR another node"), "{rule:?}");
+            assert!(
+                merged(&rule, parts).starts_with("-ERR another node"),
+                "{rule:?}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Plans commands that the gateway cannot run locally: the requests for each node, and the rule that merges
-//! the replies.
+//! Plans commands that the gateway cannot run locally: the requests for each node, and the rule
+//! that merges the replies.
 //!
 //! A plan has at most one part per slot, or two per node.
 //!
@@ -69,7 +69,11 @@ pub(crate) enum GatewayPlan {
         asks_to_wait: bool,
     },
     /// Send several requests and merge the replies.
-    Split { parts: Vec<PlannedPart>, merge_rule: MergeRule, writes: bool },
+    Split {
+        parts: Vec<PlannedPart>,
+        merge_rule: MergeRule,
+        writes: bool,
+    },
     /// Ask the owners of all slots, and merge their results.
     Cover {
         coverage: Box<Coverage>,
@@ -79,7 +83,10 @@ pub(crate) enum GatewayPlan {
         is_long: bool,
     },
     /// Forward over a dedicated connection, because the command may block.
-    Block { slot: Slot, command: &'static Command },
+    Block {
+        slot: Slot,
+        command: &'static Command,
+    },
     /// WATCH keys on another node, over a dedicated connection.
     Watch { slot: Slot },
     /// Run a transaction, on the connection that watches its keys if there is one.
@@ -98,13 +105,15 @@ pub(crate) enum GatewayPlan {
 }
 
 impl GatewayPlan {
-    /// Returns whether all earlier requests must finish first. That holds for requests with a dedicated
-    /// connection, and for those that concern all keys.
+    /// Returns whether all earlier requests must finish first. That holds for requests with a
+    /// dedicated connection, and for those that concern all keys.
     pub(crate) fn is_exclusive(&self) -> bool {
         match self {
             Self::Watch { .. } | Self::Exec { .. } | Self::Block { .. } | Self::Transfer(_) => true,
             Self::Cover { .. } | Self::SplitExec(_) => true,
-            Self::Split { parts, merge_rule, .. } => {
+            Self::Split {
+                parts, merge_rule, ..
+            } => {
                 let is_of_node = |part: &PlannedPart| matches!(part.target, PartTarget::Node(_));
                 *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node)
             }
@@ -150,7 +159,12 @@ pub(crate) fn plan(
         (None, GatewayRule::AllNodes(merge)) => plan_all_nodes(view, merge, args, writes),
         (None, GatewayRule::AllDatabases) => {
             let coverage = Box::new(Coverage::new(args, SlotSet::all()));
-            GatewayPlan::Cover { coverage, merge_rule: MergeRule::Flushed, writes, is_long: false }
+            GatewayPlan::Cover {
+                coverage,
+                merge_rule: MergeRule::Flushed,
+                writes,
+                is_long: false,
+            }
         }
         (None, GatewayRule::AllSlots(merge)) => {
             let merge_rule = match merge {
@@ -167,7 +181,12 @@ pub(crate) fn plan(
         }
         (None, GatewayRule::WholeCluster) => {
             let coverage = Box::new(Coverage::new(args, SlotSet::hash_slots()));
-            GatewayPlan::Cover { coverage, merge_rule: MergeRule::Sum, writes, is_long: true }
+            GatewayPlan::Cover {
+                coverage,
+                merge_rule: MergeRule::Sum,
+                writes,
+                is_long: true,
+            }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command),
@@ -178,7 +197,11 @@ pub(crate) fn plan(
             asks_to_wait: false,
         },
         (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {
-            Ok(SplitRequest { parts, merge_rule }) => GatewayPlan::Split { parts, merge_rule, writes },
+            Ok(SplitRequest { parts, merge_rule }) => GatewayPlan::Split {
+                parts,
+                merge_rule,
+                writes,
+            },
             Err(error) => GatewayPlan::Refused(error),
         },
         (None, GatewayRule::TwoSlots(rule)) => {
@@ -190,10 +213,20 @@ pub(crate) fn plan(
     }
 }
 
-/// Plans a request that may block. One that waits for a fill mostly is a hit, so it tries the shared upstream first.
+/// Plans a request that may block. One that waits for a fill mostly is a hit, so it tries the
+/// shared upstream first.
 fn plan_blocking(slot: Slot, command: &'static Command) -> GatewayPlan {
-    if command.spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Fill) {
-        GatewayPlan::Forward { slot, writes: may_have_effects(command), is_script: false, asks_to_wait: true }
+    if command
+        .spec
+        .blocking
+        .is_some_and(|rule| rule.waits_for == WaitKind::Fill)
+    {
+        GatewayPlan::Forward {
+            slot,
+            writes: may_have_effects(command),
+            is_script: false,
+            asks_to_wait: true,
+        }
     } else {
         GatewayPlan::Block { slot, command }
     }
@@ -211,7 +244,11 @@ pub(super) fn split(
     merge: SlotMerge,
     args: Args<'_>,
 ) -> Result<SplitRequest, Error> {
-    let SplitArgs { keys, step, options } = SplitArgs::of(command, merge, args)?;
+    let SplitArgs {
+        keys,
+        step,
+        options,
+    } = SplitArgs::of(command, merge, args)?;
     let mut places: HashMap<Slot, usize> = HashMap::new();
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
     let mut order = Vec::with_capacity(keys.len() / step);
@@ -222,7 +259,9 @@ pub(super) fn split(
             parts.len() - 1
         });
         order.push(place as u16);
-        parts[place].1.extend((at..at + step).filter_map(|at| keys.get(at)));
+        parts[place]
+            .1
+            .extend((at..at + step).filter_map(|at| keys.get(at)));
     }
     let merge_rule = match merge {
         SlotMerge::Elements => MergeRule::Reorder(order),
@@ -230,7 +269,9 @@ pub(super) fn split(
         SlotMerge::Sum => MergeRule::Sum,
     };
     let encode = |(slot, words): (Slot, Vec<&[u8]>)| {
-        let Some(options) = options else { return part(PartTarget::Slot(slot), None, &words) };
+        let Some(options) = options else {
+            return part(PartTarget::Slot(slot), None, &words);
+        };
         let count = ((words.len() - 1) / step).to_string();
         let mut counted = vec![words[0], count.as_bytes()];
         counted.extend(&words[1..]);
@@ -239,20 +280,38 @@ pub(super) fn split(
         }
         part(PartTarget::Slot(slot), None, &counted)
     };
-    Ok(SplitRequest { parts: parts.into_iter().map(encode).collect(), merge_rule })
+    Ok(SplitRequest {
+        parts: parts.into_iter().map(encode).collect(),
+        merge_rule,
+    })
 }
 
 /// Encodes a request to one node, behind the message that belongs to it.
-pub(super) fn part(target: PartTarget, message: Option<LinkMessage<'_>>, words: &[&[u8]]) -> PlannedPart {
+pub(super) fn part(
+    target: PartTarget,
+    message: Option<LinkMessage<'_>>,
+    words: &[&[u8]],
+) -> PlannedPart {
     let mut bytes = Vec::new();
     if let Some(message) = message {
         message.encode_into(&mut bytes);
     }
-    OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
-    PlannedPart { target, bytes, requests: 1 + u32::from(message.is_some()) }
+    OwnedArgs::from_slices(words)
+        .as_args()
+        .encode_into(&mut bytes);
+    PlannedPart {
+        target,
+        bytes,
+        requests: 1 + u32::from(message.is_some()),
+    }
 }
 
-fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
+fn plan_all_nodes(
+    view: &RoutingView,
+    merge: NodeMerge,
+    args: Args<'_>,
+    writes: bool,
+) -> GatewayPlan {
     let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
@@ -275,17 +334,30 @@ fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: 
     parts_for_nodes(&nodes, merge_rule, args, writes)
 }
 
-fn parts_for_nodes(nodes: &[NodeId], merge_rule: MergeRule, args: Args<'_>, writes: bool) -> GatewayPlan {
+fn parts_for_nodes(
+    nodes: &[NodeId],
+    merge_rule: MergeRule,
+    args: Args<'_>,
+    writes: bool,
+) -> GatewayPlan {
     let words: Vec<&[u8]> = args.iter().collect();
     let mut parts = Vec::new();
     for id in nodes {
         if merge_rule == MergeRule::RandomKey {
             // A rejected request of another client may have left its slots on the link.
-            parts.push(part(PartTarget::Node(*id), Some(LinkMessage::Cover(None)), &[b"DBSIZE"]));
+            parts.push(part(
+                PartTarget::Node(*id),
+                Some(LinkMessage::Cover(None)),
+                &[b"DBSIZE"],
+            ));
         }
         parts.push(part(PartTarget::Node(*id), None, &words));
     }
-    GatewayPlan::Split { parts, merge_rule, writes }
+    GatewayPlan::Split {
+        parts,
+        merge_rule,
+        writes,
+    }
 }
 
 /// Sends a SCAN call to the owner of the slot at which the cursor continues.
@@ -297,7 +369,11 @@ fn scan(args: Args<'_>) -> GatewayPlan {
     let mut words: Vec<&[u8]> = args.iter().collect();
     words.insert(2, OWNED);
     let parts = vec![part(PartTarget::Slot(slot_of_cursor(cursor)), None, &words)];
-    GatewayPlan::Split { parts, merge_rule: MergeRule::Scan, writes: false }
+    GatewayPlan::Split {
+        parts,
+        merge_rule: MergeRule::Scan,
+        writes: false,
+    }
 }
 
 fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
@@ -308,18 +384,32 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
     let mut writes = false;
     let mut has_script = false;
     let mut bytes = Vec::new();
-    OwnedArgs::from_slices(&["MULTI"]).as_args().encode_into(&mut bytes);
+    OwnedArgs::from_slices(&["MULTI"])
+        .as_args()
+        .encode_into(&mut bytes);
     for (command, args) in &transaction.queue {
         let args = args.as_args();
         writes |= may_have_effects(command);
         has_script |= command.spec.script.is_some();
         args.encode_into(&mut bytes);
     }
-    OwnedArgs::from_slices(&["EXEC"]).as_args().encode_into(&mut bytes);
-    let Some(slot) = slot else { return GatewayPlan::Refused(Error::GatewayCrossSlot) };
+    OwnedArgs::from_slices(&["EXEC"])
+        .as_args()
+        .encode_into(&mut bytes);
+    let Some(slot) = slot else {
+        return GatewayPlan::Refused(Error::GatewayCrossSlot);
+    };
     let requests = transaction.queue.len() as u32 + 2;
-    let part = PlannedPart { target: PartTarget::Slot(slot), bytes, requests };
-    GatewayPlan::Exec { part, writes, is_script: has_script }
+    let part = PlannedPart {
+        target: PartTarget::Slot(slot),
+        bytes,
+        requests,
+    };
+    GatewayPlan::Exec {
+        part,
+        writes,
+        is_script: has_script,
+    }
 }
 
 #[cfg(test)]
@@ -333,7 +423,9 @@ mod tests {
         for command in families::table().all() {
             let tips = command.spec.tips;
             let rule = command.spec.gateway;
-            let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
+            let policy = tips
+                .iter()
+                .find_map(|tip| tip.strip_prefix("response_policy:"));
             let is_merged = matches!(
                 rule,
                 GatewayRule::EachSlot(_)
@@ -341,7 +433,9 @@ mod tests {
                     | GatewayRule::AllDatabases
                     | GatewayRule::AllNodes(_)
             );
-            let Some(policy) = policy.filter(|_| is_merged) else { continue };
+            let Some(policy) = policy.filter(|_| is_merged) else {
+                continue;
+            };
             let expected = match rule {
                 GatewayRule::EachSlot(SlotMerge::Sum)
                 | GatewayRule::AllSlots(CoverMerge::Sum)

@@ -1,7 +1,7 @@
 //! Keeps the scripts that EVAL sends to other nodes in the cache of this node, too.
 //!
-//! Clients such as ioredis send a script once, and then only its digest, also within transactions. When the slot gets
-//! another owner, the gateway must be able to send the script there.
+//! Clients such as ioredis send a script once, and then only its digest, also within transactions.
+//! When the slot gets another owner, the gateway must be able to send the script there.
 
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::registry::{self, Command};
@@ -10,7 +10,8 @@ use larder_command::core::spec::rules::ScriptSource;
 use larder_command::scripting::eval::remember;
 use larder_resp::args::Args;
 
-/// Caches the script of a forwarded request. For EXEC, these are the scripts of the queued commands.
+/// Caches the script of a forwarded request. For EXEC, these are the scripts of the queued
+/// commands.
 pub(crate) fn remember_scripts(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
     let mut remember_body = |command: &Command, args: Args<'_>| {
         if matches!(command.spec.script, Some(ScriptSource::Body)) {

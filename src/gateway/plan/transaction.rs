@@ -1,11 +1,13 @@
-//! Transactions with keys of several slots in database 0: the gateway runs one transaction for each slot, and puts the
-//! replies back in order. Each of these parts is atomic, the whole is not.
+//! Transactions with keys of several slots in database 0: the gateway runs one transaction for each
+//! slot, and puts the replies back in order. Each of these parts is atomic, the whole is not.
 //!
-//! A job queue writes a job, then pushes its id, and a worker must not see the id first. So the parts run in
-//! [waves](Wave), each after all earlier parts have succeeded. A slot is in one part, so its commands keep their order.
+//! A job queue writes a job, then pushes its id, and a worker must not see the id first. So the
+//! parts run in [waves](Wave), each after all earlier parts have succeeded. A slot is in one part,
+//! so its commands keep their order.
 //!
-//! Clients repeat a transaction after errors such as CLUSTERDOWN, some also if the error is in the array. Once a part may
-//! have run, the reply is therefore an array, and the commands of failed parts get the code ERR.
+//! Clients repeat a transaction after errors such as CLUSTERDOWN, some also if the error is in the
+//! array. Once a part may have run, the reply is therefore an array, and the commands of failed
+//! parts get the code ERR.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -32,7 +34,8 @@ use larder_resp::reply_framing::parse_array_header;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// Start of the error for the commands of a part that has failed. The part's own error follows.
-const FAILED: &[u8] = b"-ERR The transaction may have run in part. A slot of this command has failed: ";
+const FAILED: &[u8] =
+    b"-ERR The transaction may have run in part. A slot of this command has failed: ";
 /// Error for the commands of a part that was not sent.
 const SKIPPED: &[u8] =
     b"-ERR The transaction may have run in part. A slot of this command was skipped, because another has failed\r\n";
@@ -52,7 +55,8 @@ enum Wave {
 pub(crate) struct SplitTransaction {
     /// The parts of each wave.
     pub waves: VecDeque<Vec<PlannedPart>>,
-    /// Takes the replies to the parts in the order of the waves. Those of skipped waves may be missing.
+    /// Takes the replies to the parts in the order of the waves. Those of skipped waves may be
+    /// missing.
     pub merge_rule: MergeRule,
     pub writes: bool,
     pub has_script: bool,
@@ -83,14 +87,21 @@ struct Parts {
 impl SplitTransaction {
     /// Splits a transaction whose commands were admitted.
     pub(super) fn new(view: &RoutingView, transaction: &Transaction) -> Result<Self, Error> {
-        let queue = || transaction.queue.iter().map(|(command, args)| (*command, args.as_args()));
-        let target_of = |command: &Command, args: Args<'_>| {
-            keys::first_routing_arg(command.spec, args).map(|at| PartTarget::Slot(slot_of(&args[at])))
+        let queue = || {
+            transaction
+                .queue
+                .iter()
+                .map(|(command, args)| (*command, args.as_args()))
         };
-        let first_target =
-            queue().find_map(|(command, args)| target_of(command, args)).ok_or(Error::GatewayCrossSlot)?;
-        // Publications leave from this node, so that the client's later ones cannot overtake them. A node that has
-        // left the cluster or has stopped is no target.
+        let target_of = |command: &Command, args: Args<'_>| {
+            keys::first_routing_arg(command.spec, args)
+                .map(|at| PartTarget::Slot(slot_of(&args[at])))
+        };
+        let first_target = queue()
+            .find_map(|(command, args)| target_of(command, args))
+            .ok_or(Error::GatewayCrossSlot)?;
+        // Publications leave from this node, so that the client's later ones cannot overtake them.
+        // A node that has left the cluster or has stopped is no target.
         let publisher = view
             .table
             .member(view.node_id)
@@ -100,19 +111,31 @@ impl SplitTransaction {
         let mut sources = Vec::with_capacity(transaction.queue.len());
         for (command, args) in queue() {
             let spec = command.spec;
-            let mut source = ReplySource { parts: SmallVec::new(), merge_rule: MergeRule::AsIs };
-            // A command that is malformed and has passed the check has keys of one slot, and gets its error there.
+            let mut source = ReplySource {
+                parts: SmallVec::new(),
+                merge_rule: MergeRule::AsIs,
+            };
+            // A command that is malformed and has passed the check has keys of one slot, and gets
+            // its error there.
             if let GatewayRule::EachSlot(merge) = spec.gateway
                 && let Ok(pieces) = split(command, merge, args)
             {
                 source.merge_rule = pieces.merge_rule;
                 for piece in pieces.parts {
-                    source.parts.push(parts.add(piece.target, spec, |bytes| bytes.extend(&piece.bytes)));
+                    source
+                        .parts
+                        .push(parts.add(piece.target, spec, |bytes| bytes.extend(&piece.bytes)));
                 }
             } else {
-                let without_keys = if spec.has(PUBSUB) { publisher } else { first_target };
+                let without_keys = if spec.has(PUBSUB) {
+                    publisher
+                } else {
+                    first_target
+                };
                 let target = target_of(command, args).unwrap_or(without_keys);
-                source.parts.push(parts.add(target, spec, |bytes| args.encode_into(bytes)));
+                source
+                    .parts
+                    .push(parts.add(target, spec, |bytes| args.encode_into(bytes)));
             }
             sources.push(source);
         }
@@ -126,11 +149,16 @@ impl SplitTransaction {
 }
 
 impl Parts {
-    /// Adds a command, which `encode` appends, to the part for `target`. Returns the place of that part.
+    /// Adds a command, which `encode` appends, to the part for `target`. Returns the place of that
+    /// part.
     fn add(&mut self, target: PartTarget, spec: &Spec, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
         let place = *self.places.entry(target).or_insert(self.list.len());
         if place == self.list.len() {
-            let planned = PlannedPart { target, bytes: MULTI.to_vec(), requests: 2 };
+            let planned = PlannedPart {
+                target,
+                bytes: MULTI.to_vec(),
+                requests: 2,
+            };
             self.list.push(Part {
                 planned,
                 has_push: false,
@@ -170,9 +198,17 @@ impl Parts {
 impl Part {
     fn wave(&self) -> Wave {
         match self {
-            Self { has_only_publications: true, .. } => Wave::Publications,
-            Self { has_push: false, .. } => Wave::NoPushes,
-            Self { has_other_write: true, .. } => Wave::PushesAndWrites,
+            Self {
+                has_only_publications: true,
+                ..
+            } => Wave::Publications,
+            Self {
+                has_push: false, ..
+            } => Wave::NoPushes,
+            Self {
+                has_other_write: true,
+                ..
+            } => Wave::PushesAndWrites,
             Self { .. } => Wave::Pushes,
         }
     }
@@ -180,20 +216,30 @@ impl Part {
 
 /// Returns whether a command publishes, or adds to a type on which other clients can wait.
 fn is_push(spec: &Spec) -> bool {
-    let can_be_awaited =
-        matches!(spec.group, CommandGroup::List | CommandGroup::SortedSet | CommandGroup::Stream);
+    let can_be_awaited = matches!(
+        spec.group,
+        CommandGroup::List | CommandGroup::SortedSet | CommandGroup::Stream
+    );
     spec.has(PUBSUB) || can_be_awaited && spec.has(WRITE | DENYOOM)
 }
 
-/// Returns whether a part with this reply has run. Errors of single commands do not count, as in any transaction.
+/// Returns whether a part with this reply has run. Errors of single commands do not count, as in
+/// any transaction.
 pub(crate) fn has_part_run(reply: &[u8]) -> bool {
     parse_array_header(reply).is_some()
 }
 
 /// Writes the reply to EXEC from the replies to the parts that were sent.
-pub(super) fn write_replies(sources: &[ReplySource], parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) {
-    // After these errors a part has certainly not run. If none has, the client may repeat the transaction.
-    let is_refused = |part: &&[u8]| part.starts_with(b"-CLUSTERDOWN ") || part.starts_with(b"-EXECABORT ");
+pub(super) fn write_replies(
+    sources: &[ReplySource],
+    parts: &[&[u8]],
+    rng: &mut Rng,
+    reply: &mut Reply,
+) {
+    // After these errors a part has certainly not run. If none has, the client may repeat the
+    // transaction.
+    let is_refused =
+        |part: &&[u8]| part.starts_with(b"-CLUSTERDOWN ") || part.starts_with(b"-EXECABORT ");
     if let Some(first) = parts.first().filter(|_| parts.iter().all(is_refused)) {
         return reply.relay(first);
     }
@@ -201,22 +247,30 @@ pub(super) fn write_replies(sources: &[ReplySource], parts: &[&[u8]], rng: &mut 
     for part in parts {
         results.push(match parse_array_header(part) {
             Some((_, at)) => Ok(&part[at..]),
-            None => Err([FAILED, part.strip_prefix(b"-").unwrap_or(b"unexpected reply\r\n")].concat()),
+            None => Err([
+                FAILED,
+                part.strip_prefix(b"-").unwrap_or(b"unexpected reply\r\n"),
+            ]
+            .concat()),
         });
     }
     reply.array(sources.len());
     for source in sources {
-        // Each part gives its element also if another has failed, so that the next command finds its own.
+        // Each part gives its element also if another has failed, so that the next command finds
+        // its own.
         let mut elements = SmallVec::<[&[u8]; 1]>::new();
         for &place in &source.parts {
             if let Some(Ok(rest)) = results.get_mut(place) {
                 elements.extend(take_element(rest));
             }
         }
-        let failure = source.parts.iter().find_map(|&place| match results.get(place) {
-            Some(result) => result.as_ref().err().map(Vec::as_slice),
-            None => Some(SKIPPED),
-        });
+        let failure = source
+            .parts
+            .iter()
+            .find_map(|&place| match results.get(place) {
+                Some(result) => result.as_ref().err().map(Vec::as_slice),
+                None => Some(SKIPPED),
+            });
         match failure {
             Some(error) => reply.relay(error),
             None => source.merge_rule.write(&elements, rng, reply),

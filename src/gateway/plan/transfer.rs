@@ -1,10 +1,13 @@
-//! RENAME, RENAMENX, COPY and MOVE between two slots: the requests of the steps, and the reply to the client.
+//! RENAME, RENAMENX, COPY and MOVE between two slots: the requests of the steps, and the reply to
+//! the client.
 //!
-//! The source is watched, read, and written to the destination. Then a transaction removes the source, unless
-//! it has changed. In that case all steps are repeated. So a value is never lost, and there is always at least
-//! one of both keys. A copy is consistent, because its source must be unchanged after it was read.
+//! The source is watched, read, and written to the destination. Then a transaction removes the
+//! source, unless it has changed. In that case all steps are repeated. So a value is never lost,
+//! and there is always at least one of both keys. A copy is consistent, because its source must be
+//! unchanged after it was read.
 //!
-//! The times in a value are those of the source's clock. The destination converts them by [`ClockReadings`].
+//! The times in a value are those of the source's clock. The destination converts them by
+//! [`ClockReadings`].
 
 use super::merge::read_bulk;
 use larder_base::num::{parse_i64, parse_u64};
@@ -37,7 +40,10 @@ impl<'a> SourceValue<'a> {
         if expires_at_ms == -2 {
             return None;
         }
-        Some(Self { payload: read_bulk(payload)?, expires_at_ms: expires_at_ms.max(0) })
+        Some(Self {
+            payload: read_bulk(payload)?,
+            expires_at_ms: expires_at_ms.max(0),
+        })
     }
 
     /// Size of the payload.
@@ -59,7 +65,8 @@ pub(crate) struct KeyTransfer {
 }
 
 impl KeyTransfer {
-    /// Reads the arguments of a command in the database `source_db`. `find_database` checks the number of another one.
+    /// Reads the arguments of a command in the database `source_db`. `find_database` checks the
+    /// number of another one.
     ///
     /// # Errors
     /// An option or database is invalid, or source and destination are the same.
@@ -118,10 +125,12 @@ impl KeyTransfer {
 
     /// Watches the source, then reads its value and its expiration.
     pub(crate) fn read_requests(&self) -> [Vec<u8>; 3] {
-        [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"].map(|name| encode_requests(&[&[name, &self.source]]))
+        [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"]
+            .map(|name| encode_requests(&[&[name, &self.source]]))
     }
 
-    /// Two requests that write the destination. `is_repeated` means that an earlier attempt has written it.
+    /// Two requests that write the destination. `is_repeated` means that an earlier attempt has
+    /// written it.
     pub(crate) fn write_requests(
         &self,
         value: &SourceValue<'_>,
@@ -129,54 +138,81 @@ impl KeyTransfer {
         is_repeated: bool,
     ) -> Vec<u8> {
         let expires_at = value.expires_at_ms.to_string();
-        let mut words: Vec<&[u8]> =
-            vec![b"RESTORE".as_slice(), &self.destination, expires_at.as_bytes(), value.payload, b"ABSTTL"];
+        let mut words: Vec<&[u8]> = vec![
+            b"RESTORE".as_slice(),
+            &self.destination,
+            expires_at.as_bytes(),
+            value.payload,
+            b"ABSTTL",
+        ];
         if self.replaces || is_repeated {
             words.push(b"REPLACE");
         }
         let mut bytes = Vec::new();
         LinkMessage::Clocks(Some(clocks)).encode_into(&mut bytes);
-        OwnedArgs::from_slices(&words).as_args().encode_into(&mut bytes);
+        OwnedArgs::from_slices(&words)
+            .as_args()
+            .encode_into(&mut bytes);
         bytes
     }
 
-    /// A transaction of three requests that fails if the source has changed since it was read. It removes the
-    /// source, except for COPY.
+    /// A transaction of three requests that fails if the source has changed since it was read. It
+    /// removes the source, except for COPY.
     pub(crate) fn confirm_requests(&self) -> Vec<u8> {
-        let name: &[u8] = if self.removes_source() { b"DEL" } else { b"EXISTS" };
+        let name: &[u8] = if self.removes_source() {
+            b"DEL"
+        } else {
+            b"EXISTS"
+        };
         encode_requests(&[&[b"MULTI"], &[name, &self.source], &[b"EXEC"]])
     }
 
     /// The reply after all steps.
     pub(crate) fn success(&self) -> &'static [u8] {
-        if self.rule == TransferRule::Rename { b"+OK\r\n" } else { b":1\r\n" }
+        if self.rule == TransferRule::Rename {
+            b"+OK\r\n"
+        } else {
+            b":1\r\n"
+        }
     }
 
     /// The reply if the source does not exist.
     pub(crate) fn missing_source(&self) -> Vec<u8> {
         match self.rule {
-            TransferRule::Rename | TransferRule::RenameNx => format!("-{}\r\n", Error::NoSuchKey).into(),
+            TransferRule::Rename | TransferRule::RenameNx => {
+                format!("-{}\r\n", Error::NoSuchKey).into()
+            }
             TransferRule::Copy | TransferRule::Move => b":0\r\n".to_vec(),
         }
     }
 
     /// The reply if the destination could not be written. An existing one is not an error.
     pub(crate) fn write_failure(&self, error: Vec<u8>) -> Vec<u8> {
-        if error.starts_with(b"-BUSYKEY ") { b":0\r\n".to_vec() } else { error }
+        if error.starts_with(b"-BUSYKEY ") {
+            b":0\r\n".to_vec()
+        } else {
+            error
+        }
     }
 }
 
 /// Returns the Unix ms in a reply to [`TIME_REQUEST`].
 pub(crate) fn read_time_ms(reply: &[u8]) -> Option<u64> {
-    let [seconds, microseconds] = split_elements(reply)?[..] else { return None };
+    let [seconds, microseconds] = split_elements(reply)?[..] else {
+        return None;
+    };
     let number = |element: &[u8]| parse_u64(read_bulk(element)?);
-    number(seconds)?.checked_mul(1000)?.checked_add(number(microseconds)? / 1000)
+    number(seconds)?
+        .checked_mul(1000)?
+        .checked_add(number(microseconds)? / 1000)
 }
 
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for words in requests {
-        OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+        OwnedArgs::from_slices(words)
+            .as_args()
+            .encode_into(&mut bytes);
     }
     bytes
 }
@@ -206,14 +242,30 @@ mod tests {
         ] {
             let transfer = transfer(rule, line).expect("a valid command");
             for is_repeated in [false, true] {
-                let clocks = ClockReadings { destination_ms: 1, source_ms: 1 };
+                let clocks = ClockReadings {
+                    destination_ms: 1,
+                    source_ms: 1,
+                };
                 let request = transfer.write_requests(&value, clocks, is_repeated);
                 let request = String::from_utf8_lossy(&request);
-                assert!(request.contains("$1\r\nb\r\n$1\r\n0\r\n$3\r\nabc\r\n$6\r\nABSTTL"), "{request}");
-                assert_eq!(request.contains("REPLACE"), replaces || is_repeated, "{line}");
+                assert!(
+                    request.contains("$1\r\nb\r\n$1\r\n0\r\n$3\r\nabc\r\n$6\r\nABSTTL"),
+                    "{request}"
+                );
+                assert_eq!(
+                    request.contains("REPLACE"),
+                    replaces || is_repeated,
+                    "{line}"
+                );
             }
         }
-        for line in ["COPY a b DB", "COPY a b DB -1", "COPY a a DB 0", "COPY a b DB x", "COPY a b NX"] {
+        for line in [
+            "COPY a b DB",
+            "COPY a b DB -1",
+            "COPY a a DB 0",
+            "COPY a b DB x",
+            "COPY a b NX",
+        ] {
             assert!(transfer(TransferRule::Copy, line).is_err(), "{line}");
         }
     }
@@ -224,6 +276,12 @@ mod tests {
         assert_eq!(SourceValue::parse(b"$-1\r\n", b":5\r\n"), None);
         assert_eq!(SourceValue::parse(b"$1\r\na\r\n", b":-2\r\n"), None);
         let value = SourceValue::parse(b"$1\r\na\r\n", b":5\r\n");
-        assert_eq!(value, Some(SourceValue { payload: b"a", expires_at_ms: 5 }));
+        assert_eq!(
+            value,
+            Some(SourceValue {
+                payload: b"a",
+                expires_at_ms: 5
+            })
+        );
     }
 }

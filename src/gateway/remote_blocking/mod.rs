@@ -1,8 +1,9 @@
-//! Blocking commands (such as BLPOP) on another node: the command, its dedicated upstream, and CLIENT UNBLOCK.
+//! Blocking commands (such as BLPOP) on another node: the command, its dedicated upstream, and
+//! CLIENT UNBLOCK.
 //!
-//! A dedicated upstream delays no other request and is kept for the client's next blocking command. When the
-//! client disconnects, the upstream is closed and the other node removes it from its queues. An element that
-//! is popped before that node notices [returns](reservation).
+//! A dedicated upstream delays no other request and is kept for the client's next blocking command.
+//! When the client disconnects, the upstream is closed and the other node removes it from its
+//! queues. An element that is popped before that node notices [returns](reservation).
 //!
 //! CLIENT UNBLOCK is forwarded, and the other node's answer
 //! is the client's reply. So an element that was just popped is not lost.
@@ -47,10 +48,18 @@ impl Drop for DedicatedUpstream {
 
 impl DedicatedUpstream {
     /// Opens the upstream and asks for its client id.
-    pub(crate) fn open(pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, key: UpstreamKey) -> Self {
+    pub(crate) fn open(
+        pool: &UpstreamPool,
+        notifier: &Rc<ReplyNotifier>,
+        key: UpstreamKey,
+    ) -> Self {
         let upstream = pool.dedicated_upstream(key, Purpose::Blocking);
         let id_request = upstream.send(notifier, &CLIENT_ID_REQUEST.into(), 1);
-        Self { upstream, client_id: None, id_request }
+        Self {
+            upstream,
+            client_id: None,
+            id_request,
+        }
     }
 
     /// Whether it has this key, and is still open.
@@ -63,9 +72,16 @@ impl DedicatedUpstream {
         self.upstream.set_user(caller);
     }
 
-    /// Asks for the elements that the other node has reserved for a finished request. Returns false if there are none.
-    pub(crate) fn take_reserved(&self, request: &mut PendingRequest, notifier: &Rc<ReplyNotifier>) -> bool {
-        let [part] = &mut request.parts[..] else { return false };
+    /// Asks for the elements that the other node has reserved for a finished request. Returns false
+    /// if there are none.
+    pub(crate) fn take_reserved(
+        &self,
+        request: &mut PendingRequest,
+        notifier: &Rc<ReplyNotifier>,
+    ) -> bool {
+        let [part] = &mut request.parts[..] else {
+            return false;
+        };
         if part.reply() != Some(RESERVED) {
             return false;
         }
@@ -90,7 +106,8 @@ impl DedicatedUpstream {
     }
 }
 
-/// Marks a client as blocked while it waits for a key of another node, so that CLIENT UNBLOCK finds it.
+/// Marks a client as blocked while it waits for a key of another node, so that CLIENT UNBLOCK finds
+/// it.
 pub(crate) struct RemoteWaiter {
     hub: Arc<Hub>,
     waiter: Arc<Waiter>,
@@ -107,12 +124,17 @@ impl RemoteWaiter {
     /// Marks the client as blocked, until the result is dropped.
     pub(crate) fn register(hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
         hub.clients.set_blocked(client, true);
-        Self { hub: Arc::clone(hub), waiter: hub.clients.blocked.register_remote(client) }
+        Self {
+            hub: Arc::clone(hub),
+            waiter: hub.clients.blocked.register_remote(client),
+        }
     }
 
     /// Returns the reason of a CLIENT UNBLOCK for this client, once. It is never `Retry`.
     pub(crate) fn take_unblock(&self) -> Option<UnblockReason> {
-        let Some(WaitState::Unblocked(occupant, reason)) = self.waiter.take_result() else { return None };
+        let Some(WaitState::Unblocked(occupant, reason)) = self.waiter.take_result() else {
+            return None;
+        };
         if reason == UnblockReason::Retry {
             // The other node reports whether the slot has moved.
             drop(self.waiter.park(occupant));
@@ -140,8 +162,14 @@ pub(crate) struct RemoteBlock {
 
 impl RemoteBlock {
     /// Marks the client as blocked.
-    pub(crate) fn begin(hub: &Arc<Hub>, client: &Arc<Client>, command: RemoteBlockingCommand) -> Self {
-        client.last_command.store(command.command().id as u32, Ordering::Relaxed);
+    pub(crate) fn begin(
+        hub: &Arc<Hub>,
+        client: &Arc<Client>,
+        command: RemoteBlockingCommand,
+    ) -> Self {
+        client
+            .last_command
+            .store(command.command().id as u32, Ordering::Relaxed);
         Self {
             waiter: RemoteWaiter::register(hub, client),
             command,
@@ -166,54 +194,73 @@ impl RemoteBlock {
         slot: Slot,
         now_ms: u64,
     ) -> Rc<UpstreamCall> {
-        // `$` must keep the meaning that it had at the first attempt, or a retry would skip the entries that were added
-        // since.
+        // `$` must keep the meaning that it had at the first attempt, or a retry would skip the
+        // entries that were added since.
         for (at, call) in std::mem::take(&mut self.last_id_requests) {
             if let Some(reply) = call.take_reply() {
                 self.command.resolve_last_id(at, &reply);
             }
         }
-        // A forwarded CLIENT UNBLOCK was meant for the last attempt. Its reason stays, so it is sent again for this
-        // one.
+        // A forwarded CLIENT UNBLOCK was meant for the last attempt. Its reason stays, so it is
+        // sent again for this one.
         self.unblock_request = None;
         self.unblock_was_early = false;
         dedicated.upstream.begin_wait(
             slot,
-            self.command.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
+            self.command
+                .deadline_ms()
+                .map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
         );
         for (at, request) in self.command.last_id_requests() {
-            self.last_id_requests.push((at, dedicated.upstream.send(notifier, &request.into(), 1)));
+            self.last_id_requests
+                .push((at, dedicated.upstream.send(notifier, &request.into(), 1)));
         }
-        dedicated.upstream.send(notifier, &self.command.request(now_ms).into(), 1)
+        dedicated
+            .upstream
+            .send(notifier, &self.command.request(now_ms).into(), 1)
     }
 
-    /// Unblocks the client if its ACL user may no longer run the command. The other node cannot check that, because a
-    /// link has no user.
+    /// Unblocks the client if its ACL user may no longer run the command. The other node cannot
+    /// check that, because a link has no user.
     pub(crate) fn check_permission(&mut self, context: &mut GatewayContext<'_>) {
         if self.denial.is_some() {
             return;
         }
         context.worker.refresh_now();
         let request = AclRequest::top_level(self.command.command(), self.command.args());
-        self.denial =
-            acl::check::check(&context.worker.hub, &context.worker.state, context.session, request).err();
+        self.denial = acl::check::check(
+            &context.worker.hub,
+            &context.worker.state,
+            context.session,
+            request,
+        )
+        .err();
         if self.denial.is_some() {
             self.unblock_reason = Some("ERROR");
         }
     }
 
-    /// The final state of the request if the user has lost the permission. The command must not be sent again then.
+    /// The final state of the request if the user has lost the permission. The command must not be
+    /// sent again then.
     pub(crate) fn denied_state(&self) -> Option<PartState> {
         self.denial.as_ref().map(PartState::failed)
     }
 
-    /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission during the wait. An element
-    /// that was popped at that moment is delivered, because it would be lost otherwise.
+    /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission
+    /// during the wait. An element that was popped at that moment is delivered, because it would be
+    /// lost otherwise.
     pub(crate) fn report_denial(&self, request: &mut PendingRequest) {
-        let only_reads =
-            self.command.command().spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Fill);
+        let only_reads = self
+            .command
+            .command()
+            .spec
+            .blocking
+            .is_some_and(|rule| rule.waits_for == WaitKind::Fill);
         if let (Some(denied), [part]) = (self.denied_state(), &mut request.parts[..])
-            && (only_reads || part.reply().is_some_and(|reply| reply.starts_with(b"-UNBLOCKED ")))
+            && (only_reads
+                || part
+                    .reply()
+                    .is_some_and(|reply| reply.starts_with(b"-UNBLOCKED ")))
         {
             part.state = denied;
         }
@@ -228,13 +275,22 @@ impl RemoteBlock {
         fired: bool,
     ) -> bool {
         if let Some(reason) = self.waiter.take_unblock() {
-            self.unblock_reason = Some(if reason == UnblockReason::Error { "ERROR" } else { "TIMEOUT" });
+            self.unblock_reason = Some(if reason == UnblockReason::Error {
+                "ERROR"
+            } else {
+                "TIMEOUT"
+            });
         }
-        let Some(reason) = self.unblock_reason else { return false };
+        let Some(reason) = self.unblock_reason else {
+            return false;
+        };
         if let Some(call) = &self.unblock_request {
-            let Some(reply) = call.take_reply() else { return false };
+            let Some(reply) = call.take_reply() else {
+                return false;
+            };
             self.unblock_request = None;
-            // The two requests take different links, so CLIENT UNBLOCK may arrive before the command has blocked.
+            // The two requests take different links, so CLIENT UNBLOCK may arrive before the
+            // command has blocked.
             self.unblock_was_early = reply.bytes == b":0\r\n";
             if !self.unblock_was_early {
                 self.unblock_reason = None;
@@ -245,9 +301,11 @@ impl RemoteBlock {
             return true;
         }
         if let Some(id) = dedicated.client_id() {
-            // On the dedicated upstream, the request would wait behind the command that it should end.
+            // On the dedicated upstream, the request would wait behind the command that it should
+            // end.
             let upstream = pool.shared_upstream(dedicated.upstream.key());
-            self.unblock_request = Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
+            self.unblock_request =
+                Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
         }
         false
     }

@@ -1,7 +1,9 @@
-//! The owner's side of a pop that has blocked: its elements must not go into the link of a gateway that is suspended or cut off.
+//! The owner's side of a pop that has blocked: its elements must not go into the link of a gateway
+//! that is suspended or cut off.
 //!
-//! The owner pops at once, so other clients see the same as in Redis. But it only tells the gateway that the elements are
-//! [`RESERVED`], and the gateway asks for them. If the link ends before that, no client can have them, and they return.
+//! The owner pops at once, so other clients see the same as in Redis. But it only tells the gateway
+//! that the elements are [`RESERVED`], and the gateway asks for them. If the link ends before that,
+//! no client can have them, and they return.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -44,8 +46,12 @@ pub fn reserve(
     args: Args<'_>,
     slot: Option<Slot>,
 ) {
-    let Some((link, slot)) = session.link_mut().zip(slot) else { return };
-    let Some(rule) = command.spec.pops else { return };
+    let Some((link, slot)) = session.link_mut().zip(slot) else {
+        return;
+    };
+    let Some(rule) = command.spec.pops else {
+        return;
+    };
     if output.exceeds_limit() || output.has_errors() {
         return;
     }
@@ -55,14 +61,24 @@ pub fn reserve(
         return output.relay_owned(reply);
     };
     let mut undo = Vec::new();
-    OwnedArgs::from_slices(&words).as_args().encode_into(&mut undo);
-    link.reservation = Some(Box::new(Reservation { reply, undo, slot, fence: hub.cluster.fences.own() }));
+    OwnedArgs::from_slices(&words)
+        .as_args()
+        .encode_into(&mut undo);
+    link.reservation = Some(Box::new(Reservation {
+        reply,
+        undo,
+        slot,
+        fence: hub.cluster.fences.own(),
+    }));
     output.raw(RESERVED);
 }
 
 /// The request that undoes a blocking command with this reply; `None` if it has removed nothing.
 fn undo<'a>(rule: PopRule, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-    let is_left = |at: usize| args.get(at).is_some_and(|word| word.eq_ignore_ascii_case(b"left"));
+    let is_left = |at: usize| {
+        args.get(at)
+            .is_some_and(|word| word.eq_ignore_ascii_case(b"left"))
+    };
     let push = |is_left: bool| if is_left { &b"LPUSH"[..] } else { b"RPUSH" };
     let words = strings(reply)?;
     let (first, popped) = words.split_first()?;
@@ -71,12 +87,28 @@ fn undo<'a>(rule: PopRule, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u
         // The end is the last argument, or stands before COUNT and its number.
         PopRule::NamedEnd => {
             let has_count = args[args.len() - 1].last().is_some_and(u8::is_ascii_digit);
-            vec![push(is_left(args.len() - if has_count { 3 } else { 1 })), first]
+            vec![
+                push(is_left(args.len() - if has_count { 3 } else { 1 })),
+                first,
+            ]
         }
         PopRule::SortedSet => vec![b"ZADD", first, b"NX"],
         PopRule::Move => {
-            let count = if args.get(4).is_none() || is_left(4) { &b"1"[..] } else { b"-1" };
-            vec![b"EVAL", MOVE_BACK, b"2", args.get(1)?, args.get(2)?, count, push(is_left(3)), first]
+            let count = if args.get(4).is_none() || is_left(4) {
+                &b"1"[..]
+            } else {
+                b"-1"
+            };
+            vec![
+                b"EVAL",
+                MOVE_BACK,
+                b"2",
+                args.get(1)?,
+                args.get(2)?,
+                count,
+                push(is_left(3)),
+                first,
+            ]
         }
     };
     // The reverse order restores a list, and puts each score before its member.
@@ -89,7 +121,13 @@ fn strings(reply: &[u8]) -> Option<Vec<&[u8]>> {
     match reply.first()? {
         b'$' => Some(vec![read_bulk(reply)?]),
         b',' => Some(vec![reply[1..].strip_suffix(b"\r\n")?]),
-        _ => Some(split_elements(reply)?.into_iter().map(strings).collect::<Option<Vec<_>>>()?.concat()),
+        _ => Some(
+            split_elements(reply)?
+                .into_iter()
+                .map(strings)
+                .collect::<Option<Vec<_>>>()?
+                .concat(),
+        ),
     }
 }
 

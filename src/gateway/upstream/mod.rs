@@ -1,25 +1,27 @@
 //! Upstream: a pipelined link to another node. Requests of many gateway clients are sent
 //! together, and each reply is handed unchanged to the request that it belongs to.
 //!
-//! All of it runs on one worker. Connections append requests to the upstream's buffer, and the upstream's own
-//! task writes and reads. When it fails, each pending request learns whether any of its bytes were sent. If
-//! not, it may be sent again. Otherwise its result is unknown.
+//! All of it runs on one worker. Connections append requests to the upstream's buffer, and the
+//! upstream's own task writes and reads. When it fails, each pending request learns whether any of
+//! its bytes were sent. If not, it may be sent again. Otherwise its result is unknown.
 //!
-//! A request is not written into a link that may be dead: the task reads before it writes, and writes nothing while the
-//! link is [silent](GATEWAY_SILENCE_MS). So the requests for a suspended node stay unsent, except for the first ones.
+//! A request is not written into a link that may be dead: the task reads before it writes, and
+//! writes nothing while the link is [silent](GATEWAY_SILENCE_MS). So the requests for a suspended
+//! node stay unsent, except for the first ones.
 //!
-//! Requests of a slot keep their order even if the slot leaves the other node and returns. After a refusal,
-//! that node also refuses all later requests of the slot until this side acknowledges the refusal
-//! ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once. Clients with pending requests then send nothing
-//! more until those are done, because they may have been refused, too.
+//! Requests of a slot keep their order even if the slot leaves the other node and returns. After a
+//! refusal, that node also refuses all later requests of the slot until this side acknowledges the
+//! refusal ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once. Clients
+//! with pending requests then send nothing more until those are done, because they may have been
+//! refused, too.
 //!
-//! An upstream with a blocking command may be silent for as long as the command waits. It is closed in two
-//! cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT_MS`], or the reply is
-//! that much later than the command's timeout. An upstream for scripts may be silent
-//! while its node is a member.
+//! An upstream with a blocking command may be silent for as long as the command waits. It is closed
+//! in two cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT_MS`], or the reply
+//! is that much later than the command's timeout. An upstream for scripts may be silent while its
+//! node is a member.
 //!
-//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its client for a reply (see
-//! `account`), and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
+//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its
+//! client for a reply (see `account`), and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
 
 mod task;
 
@@ -46,9 +48,10 @@ use crate::link::Caller;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
 use larder_base::limits::{
-    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
-    GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
-    GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
+    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS,
+    GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS,
+    GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS, GATEWAY_SYNCED_SCRIPTS_MAX,
+    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
@@ -68,8 +71,8 @@ const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
 /// The properties of an upstream that never change.
 ///
-/// Each database has upstreams of its own, because its writes wait for replicas and it pauses as a whole. That must not
-/// delay the requests of other databases.
+/// Each database has upstreams of its own, because its writes wait for replicas and it pauses as a
+/// whole. That must not delay the requests of other databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct UpstreamKey {
     /// Peer address of the other node.
@@ -137,7 +140,8 @@ struct UpstreamState {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     waker: Option<Waker>,
-    /// Time of the last write or read on the monotonic clock. The end of the upstream counts as a use.
+    /// Time of the last write or read on the monotonic clock. The end of the upstream counts as a
+    /// use.
     last_used_ns: u64,
     last_heard_ns: u64,
     /// Time of the last input; `None` before the first.
@@ -185,7 +189,9 @@ impl Upstream {
         }
         if key.database != 0 {
             let mut select = Vec::new();
-            OwnedArgs::from_slices(&["SELECT", &key.database.to_string()]).as_args().encode_into(&mut select);
+            OwnedArgs::from_slices(&["SELECT", &key.database.to_string()])
+                .as_args()
+                .encode_into(&mut select);
             state.push(None, &select.into(), 1);
         }
         if matches!(purpose, Purpose::Requests | Purpose::Copies) {
@@ -200,7 +206,9 @@ impl Upstream {
             fence: hub.cluster.fences.own(),
             state: RefCell::new(state),
         });
-        hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
+        hub.cluster
+            .gateway_upstreams
+            .fetch_add(1, Ordering::Relaxed);
         spawn_local(task::run(Rc::clone(&upstream)));
         upstream
     }
@@ -210,11 +218,12 @@ impl Upstream {
         self.key.address
     }
 
-    /// Whether this member is at the other end. A machine that loses power closes no link, and its next process has the same
-    /// address.
+    /// Whether this member is at the other end. A machine that loses power closes no link, and its
+    /// next process has the same address.
     pub(crate) fn leads_to(&self, member: &Member) -> bool {
         // A link can reach a new process before the table lists it.
-        let is_current = |peer: NodeProcess| peer.id == member.id && peer.incarnation >= member.incarnation;
+        let is_current =
+            |peer: NodeProcess| peer.id == member.id && peer.incarnation >= member.incarnation;
         member.peer_address == self.key.address && self.state.borrow().peer.is_none_or(is_current)
     }
 
@@ -233,11 +242,12 @@ impl Upstream {
         self.state.borrow().closed
     }
 
-    /// Whether the upstream has been closed for so long that a new one should be tried. Without this pause, the held requests
-    /// of many clients would dial a dead node all the time.
+    /// Whether the upstream has been closed for so long that a new one should be tried. Without
+    /// this pause, the held requests of many clients would dial a dead node all the time.
     pub(crate) fn needs_successor(&self) -> bool {
         let state = self.state.borrow();
-        state.closed && self.hub.clock.mono_ns() >= state.last_used_ns + GATEWAY_RETRY_MS * 1_000_000
+        state.closed
+            && self.hub.clock.mono_ns() >= state.last_used_ns + GATEWAY_RETRY_MS * 1_000_000
     }
 
     /// Whether requests have been waiting for [`GATEWAY_SILENCE_MS`] without any input.
@@ -245,7 +255,8 @@ impl Upstream {
         self.state.borrow().is_silent(now_ns)
     }
 
-    /// Whether the limits for pending requests are reached. The last request may exceed `max_bytes`.
+    /// Whether the limits for pending requests are reached. The last request may exceed
+    /// `max_bytes`.
     pub(crate) fn is_full(&self, max_bytes: usize) -> bool {
         let state = self.state.borrow();
         state.in_flight_bytes > max_bytes || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
@@ -256,13 +267,14 @@ impl Upstream {
         self.state.borrow().is_overdue && self.is_full(max_bytes)
     }
 
-    /// Whether another client may send a script behind the pending ones: they are few, and the last reply, or
-    /// the first of them, is recent.
+    /// Whether another client may send a script behind the pending ones: they are few, and the last
+    /// reply, or the first of them, is recent.
     pub(crate) fn is_responsive(&self, now_ns: u64) -> bool {
         let state = self.state.borrow();
         let silent_ns = now_ns.saturating_sub(state.last_heard_ns);
         state.in_flight.is_empty()
-            || state.in_flight.len() < GATEWAY_SCRIPTS_PER_UPSTREAM && silent_ns < GATEWAY_SCRIPT_SLOW_NS
+            || state.in_flight.len() < GATEWAY_SCRIPTS_PER_UPSTREAM
+                && silent_ns < GATEWAY_SCRIPT_SLOW_NS
     }
 
     /// Number of pending requests.
@@ -271,13 +283,19 @@ impl Upstream {
     }
 
     /// Sends `replies` complete requests. If the upstream is closed, they fail at once.
-    pub(crate) fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &Bytes, replies: u32) -> Rc<UpstreamCall> {
+    pub(crate) fn send(
+        &self,
+        notifier: &Rc<ReplyNotifier>,
+        bytes: &Bytes,
+        replies: u32,
+    ) -> Rc<UpstreamCall> {
         let call = UpstreamCall::new(notifier);
         self.push(Some(Rc::clone(&call)), bytes, replies);
         call
     }
 
-    /// Queues requests, and wakes the upstream's task. Without a `call`, their reply is not passed on.
+    /// Queues requests, and wakes the upstream's task. Without a `call`, their reply is not passed
+    /// on.
     #[inline]
     fn push(&self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
         let mut state = self.state.borrow_mut();
@@ -295,7 +313,8 @@ impl Upstream {
         }
         let was_idle = state.output.is_empty();
         state.push(call, bytes, replies);
-        // Silence counts from the first pending request, and not from the last reply before an idle time.
+        // Silence counts from the first pending request, and not from the last reply before an idle
+        // time.
         if state.in_flight.len() == 1 {
             state.last_heard_ns = self.hub.clock.mono_ns();
         }
@@ -320,25 +339,39 @@ impl Upstream {
         }
     }
 
-    /// As [`Self::set_caller`], for requests that need only the right user. Most clients have the same one.
+    /// As [`Self::set_caller`], for requests that need only the right user. Most clients have the
+    /// same one.
     pub(crate) fn set_user(&self, caller: &Rc<Caller>) {
-        let known_id = self.state.borrow().caller.as_ref().map_or(0, |known| known.user_id);
+        let known_id = self
+            .state
+            .borrow()
+            .caller
+            .as_ref()
+            .map_or(0, |known| known.user_id);
         if known_id != caller.user_id {
             self.set_caller(caller);
         }
     }
 
-    /// Names the connection of the requests that follow, for fill leases. With `None`, the last name stays, but the
-    /// requests are no repetitions, whose reads would not be counted.
+    /// Names the connection of the requests that follow, for fill leases. With `None`, the last
+    /// name stays, but the requests are no repetitions, whose reads would not be counted.
     pub(crate) fn set_client(&self, client: Option<LinkClient>) {
-        let last = || self.state.borrow().client.map(|last| LinkClient { is_repeating: false, ..last });
-        let Some(client) = client.or_else(last) else { return };
+        let last = || {
+            self.state.borrow().client.map(|last| LinkClient {
+                is_repeating: false,
+                ..last
+            })
+        };
+        let Some(client) = client.or_else(last) else {
+            return;
+        };
         if self.state.borrow_mut().client.replace(client) != Some(client) {
             self.send_message(LinkMessage::Client(client));
         }
     }
 
-    /// Sets the stamp of the writes that follow. Each write needs that, because clients share the upstream.
+    /// Sets the stamp of the writes that follow. Each write needs that, because clients share the
+    /// upstream.
     #[inline]
     pub(crate) fn set_stamp(&self, stamp: Stamp) {
         let stamp = stamp.rounded();
@@ -374,7 +407,11 @@ impl Upstream {
     pub(crate) fn mark_overdue(&self) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.is_overdue, true) {
-            for call in state.in_flight.iter().filter_map(|request| request.call.as_ref()) {
+            for call in state
+                .in_flight
+                .iter()
+                .filter_map(|request| request.call.as_ref())
+            {
                 call.mark_overdue();
             }
         }
@@ -394,7 +431,9 @@ impl Upstream {
     /// Sends a script. Its reply is ignored: requests that need it report a failure.
     pub(crate) fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
         let mut request = Vec::new();
-        OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body]).as_args().encode_into(&mut request);
+        OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body])
+            .as_args()
+            .encode_into(&mut request);
         drop(self.send(notifier, &request.into(), 1));
         let synced = &mut self.state.borrow_mut().synced_scripts;
         if synced.len() >= GATEWAY_SYNCED_SCRIPTS_MAX {
@@ -403,7 +442,8 @@ impl Upstream {
         synced.insert(key);
     }
 
-    /// Closes the connection. Pending requests fail at once, before any is sent over another upstream.
+    /// Closes the connection. Pending requests fail at once, before any is sent over another
+    /// upstream.
     pub(crate) fn close(&self) {
         self.fail_pending(false);
         let waker = self.state.borrow_mut().waker.take();
@@ -412,11 +452,17 @@ impl Upstream {
         }
     }
 
-    /// Records a blocking command on this slot with its remaining timeout. Call it before the command is sent.
+    /// Records a blocking command on this slot with its remaining timeout. Call it before the
+    /// command is sent.
     pub(crate) fn begin_wait(&self, slot: Slot, left_ms: Option<u64>) {
         let now_ns = self.hub.clock.mono_ns();
-        let deadline_ns = left_ms.map(|left_ms| now_ns.saturating_add(left_ms.saturating_mul(1_000_000)));
-        self.state.borrow_mut().wait = Some(UpstreamWait { slot, deadline_ns, not_owner_since_ns: 0 });
+        let deadline_ns =
+            left_ms.map(|left_ms| now_ns.saturating_add(left_ms.saturating_mul(1_000_000)));
+        self.state.borrow_mut().wait = Some(UpstreamWait {
+            slot,
+            deadline_ns,
+            not_owner_since_ns: 0,
+        });
     }
 
     /// Ends the wait of [`Self::begin_wait`].
@@ -429,24 +475,33 @@ impl Upstream {
         self.state.borrow().wait.map(|wait| wait.slot)
     }
 
-    /// Whether a blocking command has waited too long. `owned` says whether the other node owns the slot, and
-    /// `member` is as for [`Self::is_stale`].
+    /// Whether a blocking command has waited too long. `owned` says whether the other node owns the
+    /// slot, and `member` is as for [`Self::is_stale`].
     pub(crate) fn is_wait_overdue(&self, now_ns: u64, owned: bool, member: bool) -> bool {
         let mut state = self.state.borrow_mut();
-        let Some(wait) = &mut state.wait else { return false };
-        let is_past = |since_ns: u64, for_ms: u64| now_ns.saturating_sub(since_ns) / 1_000_000 > for_ms;
+        let Some(wait) = &mut state.wait else {
+            return false;
+        };
+        let is_past =
+            |since_ns: u64, for_ms: u64| now_ns.saturating_sub(since_ns) / 1_000_000 > for_ms;
         wait.not_owner_since_ns = match (owned, wait.not_owner_since_ns) {
             (true, _) => 0,
             (false, 0) => now_ns,
             (false, since_ns) => since_ns,
         };
-        let redirect_ms = if member { GATEWAY_RESPONSE_TIMEOUT_MS } else { GATEWAY_REMOVED_NODE_TIMEOUT_MS };
+        let redirect_ms = if member {
+            GATEWAY_RESPONSE_TIMEOUT_MS
+        } else {
+            GATEWAY_REMOVED_NODE_TIMEOUT_MS
+        };
         wait.not_owner_since_ns != 0 && is_past(wait.not_owner_since_ns, redirect_ms)
-            || wait.deadline_ns.is_some_and(|deadline_ns| is_past(deadline_ns, GATEWAY_RESPONSE_TIMEOUT_MS))
+            || wait
+                .deadline_ns
+                .is_some_and(|deadline_ns| is_past(deadline_ns, GATEWAY_RESPONSE_TIMEOUT_MS))
     }
 
-    /// Whether the upstream should be closed, because it is idle or its node is silent for too long. A node
-    /// that is no longer a `member` gets less time, but enough to redirect its slots.
+    /// Whether the upstream should be closed, because it is idle or its node is silent for too
+    /// long. A node that is no longer a `member` gets less time, but enough to redirect its slots.
     pub(crate) fn is_stale(&self, now_ns: u64, member: bool) -> bool {
         self.state.borrow().is_stale(now_ns, member)
     }
@@ -455,10 +510,15 @@ impl Upstream {
     fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.borrow_mut();
         state.waker = Some(cx.waker().clone());
-        if state.closed { Poll::Ready(()) } else { Poll::Pending }
+        if state.closed {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 
-    /// Reads and writes as far as the socket allows, within the limits of a poll. Completes only with an error.
+    /// Reads and writes as far as the socket allows, within the limits of a poll. Completes only
+    /// with an error.
     fn poll(
         &self,
         stream: &mut LinkSocket,
@@ -469,16 +529,22 @@ impl Upstream {
         if state.closed || self.fence.is_closed() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+        if !state
+            .waker
+            .as_ref()
+            .is_some_and(|waker| waker.will_wake(cx.waker()))
+        {
             state.waker = Some(cx.waker().clone());
         }
-        // Reading comes first, to notice a closed link. Requests that are not written yet can then be sent again.
+        // Reading comes first, to notice a closed link. Requests that are not written yet can then
+        // be sent again.
         self.read(&mut state, stream, input, cx)?;
         if !state.output.is_empty() {
             let now_ns = self.hub.clock.mono_ns();
             state.last_used_ns = now_ns;
-            // A silent link gets no further requests, because their results would be unknown if it is dead. But the
-            // first one must be written completely, or no reply could end the silence. That reply wakes this task.
+            // A silent link gets no further requests, because their results would be unknown if it
+            // is dead. But the first one must be written completely, or no reply could end the
+            // silence. That reply wakes this task.
             let is_first_written = state
                 .in_flight
                 .front()
@@ -514,10 +580,13 @@ impl Upstream {
             state.is_overdue = false;
             let acks_before = state.refusal_acks;
             state.receive(input)?;
-            // The count changes before the acknowledgement is written, so clients with pending requests stop sending in
-            // time.
+            // The count changes before the acknowledgement is written, so clients with pending
+            // requests stop sending in time.
             if state.refusal_acks != acks_before {
-                self.hub.cluster.gateway_refusal_acks.fetch_add(1, Ordering::Relaxed);
+                self.hub
+                    .cluster
+                    .gateway_refusal_acks
+                    .fetch_add(1, Ordering::Relaxed);
             }
         }
         yield_task(cx);
@@ -536,12 +605,17 @@ impl Upstream {
         let in_flight = std::mem::take(&mut state.in_flight);
         let sent = state.written_bytes;
         drop(state);
-        self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
+        self.hub
+            .cluster
+            .gateway_upstreams
+            .fetch_sub(1, Ordering::Relaxed);
         let view = self.hub.cluster.router.view();
-        let may_still_run = !is_closed_by_peer && view.table.present().any(|member| self.leads_to(member));
+        let may_still_run =
+            !is_closed_by_peer && view.table.present().any(|member| self.leads_to(member));
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
-            // One written byte is enough to count as sent, because a part may consist of several requests.
+            // One written byte is enough to count as sent, because a part may consist of several
+            // requests.
             call.complete(if start >= sent {
                 CallOutcome::Unsent
             } else if may_still_run {
@@ -578,17 +652,23 @@ impl UpstreamState {
         let for_ms = |since_ns: u64| now_ns.saturating_sub(since_ns) / 1_000_000;
         match (self.in_flight.is_empty(), member) {
             // An idle upstream may still watch keys, and a script may run for any time.
-            (true, true) => self.purpose != Purpose::Watch && for_ms(self.last_used_ns) > GATEWAY_IDLE_MS,
+            (true, true) => {
+                self.purpose != Purpose::Watch && for_ms(self.last_used_ns) > GATEWAY_IDLE_MS
+            }
             (true, false) => true,
             (false, true) => {
-                self.purpose != Purpose::Scripts && for_ms(self.last_heard_ns) > GATEWAY_RESPONSE_TIMEOUT_MS
+                self.purpose != Purpose::Scripts
+                    && for_ms(self.last_heard_ns) > GATEWAY_RESPONSE_TIMEOUT_MS
             }
             (false, false) => for_ms(self.last_heard_ns) > GATEWAY_REMOVED_NODE_TIMEOUT_MS,
         }
     }
 
     fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
-        debug_assert!(replies > 0, "a request without a reply would take that of the next one");
+        debug_assert!(
+            replies > 0,
+            "a request without a reply would take that of the next one"
+        );
         let start = self.written_bytes + self.output.pending_bytes() as u64;
         if bytes.len() < SHARED_REPLY_MIN {
             self.output.extend(bytes);
@@ -638,7 +718,9 @@ impl UpstreamState {
     fn complete_next(&mut self, reply: Cow<'_, [u8]>) -> io::Result<()> {
         let Some(front) = self.in_flight.front_mut() else {
             // Unexpected reply, for example an error about a request that is too large.
-            return Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned()));
+            return Err(io::Error::other(
+                String::from_utf8_lossy(&reply).trim_end().to_owned(),
+            ));
         };
         front.replies -= 1;
         let is_last = front.replies == 0;
@@ -646,7 +728,8 @@ impl UpstreamState {
             front.refusal.get_or_insert(refusal);
             // The node may have refused a script, or other clients may have removed it.
             self.synced_scripts.clear();
-            // After a refusal of a slot, the other node refuses all its later requests until this acknowledgement.
+            // After a refusal of a slot, the other node refuses all its later requests until this
+            // acknowledgement.
             if refusal != Refusal::NoScript {
                 self.acknowledge_refusal();
             }
@@ -654,7 +737,9 @@ impl UpstreamState {
         if !is_last {
             return Ok(());
         }
-        let Some(done) = self.in_flight.pop_front() else { return Ok(()) };
+        let Some(done) = self.in_flight.pop_front() else {
+            return Ok(());
+        };
         self.in_flight_bytes -= done.bytes;
         debug_assert!(
             !self.in_flight.is_empty() || self.in_flight_bytes == 0,
@@ -669,9 +754,13 @@ impl UpstreamState {
             }
             (Some(call), Some(refusal)) => call.complete(CallOutcome::Refused(refusal)),
             (None, None) if !reply.starts_with(b"-") => {}
-            // A request of the upstream itself has failed, such as SELECT. Later ones would run in the wrong database
-            // or for the wrong user.
-            (None, _) => return Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned())),
+            // A request of the upstream itself has failed, such as SELECT. Later ones would run in
+            // the wrong database or for the wrong user.
+            (None, _) => {
+                return Err(io::Error::other(
+                    String::from_utf8_lossy(&reply).trim_end().to_owned(),
+                ));
+            }
         }
         Ok(())
     }
@@ -685,15 +774,31 @@ mod tests {
     fn unused_and_silent_upstreams_are_stale() {
         let idle_ns = (GATEWAY_IDLE_MS + 1) * 1_000_000;
         let silent_ns = (GATEWAY_RESPONSE_TIMEOUT_MS + 1) * 1_000_000;
-        for (purpose, ends_idle, ends_silent) in
-            [(Purpose::Requests, true, true), (Purpose::Scripts, true, false), (Purpose::Watch, false, true)]
-        {
-            let mut state = UpstreamState { purpose, ..UpstreamState::default() };
+        for (purpose, ends_idle, ends_silent) in [
+            (Purpose::Requests, true, true),
+            (Purpose::Scripts, true, false),
+            (Purpose::Watch, false, true),
+        ] {
+            let mut state = UpstreamState {
+                purpose,
+                ..UpstreamState::default()
+            };
             assert!(!state.is_stale(0, true));
-            assert_eq!(state.is_stale(idle_ns, true), ends_idle, "{purpose:?}, idle");
+            assert_eq!(
+                state.is_stale(idle_ns, true),
+                ends_idle,
+                "{purpose:?}, idle"
+            );
             state.push(None, &"x".into(), 1);
-            assert_eq!(state.is_stale(silent_ns, true), ends_silent, "{purpose:?}, silent");
-            assert!(state.is_stale(silent_ns, false), "{purpose:?}, removed node");
+            assert_eq!(
+                state.is_stale(silent_ns, true),
+                ends_silent,
+                "{purpose:?}, silent"
+            );
+            assert!(
+                state.is_stale(silent_ns, false),
+                "{purpose:?}, removed node"
+            );
         }
     }
 }

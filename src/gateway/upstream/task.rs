@@ -23,10 +23,15 @@ pub(super) async fn run(upstream: Rc<Upstream>) {
     if let Err(error) = &outcome
         && !upstream.is_closed()
     {
-        debug!("gateway connection to {} failed: {error}", upstream.address());
+        debug!(
+            "gateway connection to {} failed: {error}",
+            upstream.address()
+        );
     }
     upstream.fail_pending(
-        outcome.is_err_and(|error| matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)),
+        outcome.is_err_and(|error| {
+            matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
+        }),
     );
 }
 
@@ -41,16 +46,22 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }
 
-/// Opens the link, and shows the other node this one's clock. It can then tell how long a write was on its way.
+/// Opens the link, and shows the other node this one's clock. It can then tell how long a write was
+/// on its way.
 async fn open(upstream: &Upstream) -> io::Result<Box<LinkSocket>> {
     let hub = &upstream.hub;
     let mut stream = connect(hub, upstream.address()).await?;
     upstream.state.borrow_mut().peer = Some(stream.peer);
-    // A reading that has waited for a busy worker would hide the same wait of the requests behind it.
+    // A reading that has waited for a busy worker would hide the same wait of the requests behind
+    // it.
     for _ in 0..2 {
         let now_ms = hub.clock.mono_ms();
         let mut message = Vec::new();
-        LinkMessage::Open { node: hub.cluster.router.view().node_id, now_ms }.encode_into(&mut message);
+        LinkMessage::Open {
+            node: hub.cluster.router.view().node_id,
+            now_ms,
+        }
+        .encode_into(&mut message);
         stream.write_all(&message).await?;
         stream.flush().await?;
         let mut reply = OK;

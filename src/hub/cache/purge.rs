@@ -1,13 +1,15 @@
 //! Running purges, which all workers advance in short slices between their clients' requests.
 //!
-//! A purge has a cursor for each shard. A step holds one shard's lock, and the next step takes another shard, so a
-//! command waits for one step at most. Replicas, tracking clients, subscribers and WATCH see ordinary deletions.
+//! A purge has a cursor for each shard. A step holds one shard's lock, and the next step takes
+//! another shard, so a command waits for one step at most. Replicas, tracking clients, subscribers
+//! and WATCH see ordinary deletions.
 //!
-//! As for any write, a step checks under the lock that this node serves the slot. The purge notes the slots that it
-//! had to skip, and they do not count as covered.
+//! As for any write, a step checks under the lock that this node serves the slot. The purge notes
+//! the slots that it had to skip, and they do not count as covered.
 //!
-//! A purge stands still during CLIENT PAUSE, in the shards of a long script, and while a replica lags. Without the
-//! last rule, its deletions could overflow the backlog. A purge that is in the queue ends even if its client leaves.
+//! A purge stands still during CLIENT PAUSE, in the shards of a long script, and while a replica
+//! lags. Without the last rule, its deletions could overflow the backlog. A purge that is in the
+//! queue ends even if its client leaves.
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
@@ -25,7 +27,8 @@ use larder_store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 use larder_store::local_slot::LocalSlot;
 
-/// Purges of one kind that may be in the queue. So walks over all keys cannot keep out purges by tag.
+/// Purges of one kind that may be in the queue. So walks over all keys cannot keep out purges by
+/// tag.
 pub const PURGES_MAX: usize = 128;
 /// Time after which a thread turns from a purge to its clients.
 const SLICE_NS: u64 = 100_000;
@@ -38,7 +41,8 @@ pub struct Purge {
     slots: SlotSet,
     /// Woken at the end.
     client: Arc<Client>,
-    /// For each shard of the database; `None` at its end. The thread that works on a shard holds its cursor.
+    /// For each shard of the database; `None` at its end. The thread that works on a shard holds
+    /// its cursor.
     cursors: Box<[Mutex<Option<PurgeCursor>>]>,
     /// Number of attempted steps, which selects the next shard.
     turn: AtomicUsize,
@@ -60,14 +64,22 @@ pub enum PurgeProgress {
 
 impl Purge {
     /// Creates a purge of a client's database in these slots.
-    pub fn new(hub: &Hub, client: &Arc<Client>, db: usize, slots: SlotSet, target: PurgeTarget) -> Self {
+    pub fn new(
+        hub: &Hub,
+        client: &Arc<Client>,
+        db: usize,
+        slots: SlotSet,
+        target: PurgeTarget,
+    ) -> Self {
         let shards = hub.keyspace.map_of(db).database_shards().len();
         Self {
             target,
             db,
             slots,
             client: Arc::clone(client),
-            cursors: (0..shards).map(|_| Mutex::new(Some(PurgeCursor::default()))).collect(),
+            cursors: (0..shards)
+                .map(|_| Mutex::new(Some(PurgeCursor::default())))
+                .collect(),
             turn: AtomicUsize::new(0),
             shards_left: AtomicUsize::new(shards),
             removed: AtomicU64::new(0),
@@ -105,7 +117,11 @@ impl Purge {
             if must_wait || failed_attempts == shards {
                 return PurgeProgress::Stalled;
             }
-            if !self.step(hub, self.turn.fetch_add(1, Ordering::Relaxed) % shards, now_ms) {
+            if !self.step(
+                hub,
+                self.turn.fetch_add(1, Ordering::Relaxed) % shards,
+                now_ms,
+            ) {
                 failed_attempts += 1;
                 continue;
             }
@@ -120,9 +136,13 @@ impl Purge {
     /// Takes one step in the shard of a cursor. Returns false if the shard is finished or busy.
     fn step(&self, hub: &Hub, index: usize, now_ms: u64) -> bool {
         let number = hub.keyspace.map_of(self.db).database_shards().start + index;
-        let Some(mut cursor) = self.cursors[index].try_lock() else { return false };
+        let Some(mut cursor) = self.cursors[index].try_lock() else {
+            return false;
+        };
         let Some(from) = *cursor else { return false };
-        let Some(mut shard) = hub.keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { return false };
+        let Some(mut shard) = hub.keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
+            return false;
+        };
         if hub.keyspace.is_reserved(number) {
             return false;
         }
@@ -167,7 +187,9 @@ impl Purge {
     /// Returns whether the keys of a slot may be removed. Its shard must be locked.
     fn enter_slot(&self, hub: &Hub, shard: usize, slot: LocalSlot) -> bool {
         let slot = hub.keyspace.shard_map().slot_at(shard, slot);
-        let Some(slot) = slot.filter(|&slot| self.slots.contains(slot)) else { return false };
+        let Some(slot) = slot.filter(|&slot| self.slots.contains(slot)) else {
+            return false;
+        };
         let is_served = hub.cluster.router.serves(slot);
         if !is_served {
             self.skipped.lock().insert(slot);
@@ -186,10 +208,15 @@ pub struct PurgeQueue {
 }
 
 impl PurgeQueue {
-    /// Returns whether another purge of this kind may start. Each worker may exceed [`PURGES_MAX`] by one.
+    /// Returns whether another purge of this kind may start. Each worker may exceed [`PURGES_MAX`]
+    /// by one.
     pub fn has_room(&self, target: &PurgeTarget) -> bool {
         let purges = self.purges.lock();
-        purges.iter().filter(|purge| discriminant(&purge.target) == discriminant(target)).count() < PURGES_MAX
+        purges
+            .iter()
+            .filter(|purge| discriminant(&purge.target) == discriminant(target))
+            .count()
+            < PURGES_MAX
     }
 
     /// Hands a purge to all workers.
@@ -203,23 +230,31 @@ impl PurgeQueue {
         self.additions.subscribe()
     }
 
-    /// Runs a slice of the first purge that can advance. Returns `Finished` if the queue is empty. The caller must hold
-    /// no shard lock.
+    /// Runs a slice of the first purge that can advance. Returns `Finished` if the queue is empty.
+    /// The caller must hold no shard lock.
     pub fn run_slice(&self, hub: &Hub) -> PurgeProgress {
         let count = self.purges.lock().len();
         for _ in 0..count {
-            let Some(purge) = self.next_in_turn() else { break };
+            let Some(purge) = self.next_in_turn() else {
+                break;
+            };
             match purge.run_slice(hub) {
                 PurgeProgress::Stalled => continue,
                 PurgeProgress::Advanced => {}
                 PurgeProgress::Finished => {
-                    self.purges.lock().retain(|other| !Arc::ptr_eq(other, &purge));
+                    self.purges
+                        .lock()
+                        .retain(|other| !Arc::ptr_eq(other, &purge));
                     purge.client.signal(signal::RESUME);
                 }
             }
             return PurgeProgress::Advanced;
         }
-        if self.purges.lock().is_empty() { PurgeProgress::Finished } else { PurgeProgress::Stalled }
+        if self.purges.lock().is_empty() {
+            PurgeProgress::Finished
+        } else {
+            PurgeProgress::Stalled
+        }
     }
 
     fn next_in_turn(&self) -> Option<Arc<Purge>> {

@@ -1,7 +1,7 @@
 //! The prefix rules of this server: those of the configuration, and above them those of PREFIX SET.
 //!
-//! A change publishes a new [`RuleSet`]. Each thread keeps a reference to the latest one, so a command finds the rule of a
-//! key without a lock.
+//! A change publishes a new [`RuleSet`]. Each thread keeps a reference to the latest one, so a
+//! command finds the rule of a key without a lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +50,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Publishes the rules of the configuration. `threads` is the number of threads whose reads are counted.
+    /// Publishes the rules of the configuration. `threads` is the number of threads whose reads are
+    /// counted.
     pub fn new(configured: RuleDefinitions, threads: usize, keyspace: Arc<Keyspace>) -> Self {
         let rules = Self {
             configured,
@@ -71,8 +72,8 @@ impl Rules {
         Arc::clone(&self.current.read())
     }
 
-    /// The use of each rule in effect. If there is any, this examines a sample of the entries, so the caller holds no
-    /// shard's lock.
+    /// The use of each rule in effect. If there is any, this examines a sample of the entries, so
+    /// the caller holds no shard's lock.
     pub fn usage(&self) -> Vec<RuleUsage> {
         let rules = self.load();
         let mut rows = Vec::new();
@@ -108,7 +109,10 @@ impl Rules {
     ///
     /// # Errors
     /// That of `edit`. The rules are unchanged.
-    pub fn change<T, E>(&self, edit: impl FnOnce(&mut CommandRules) -> Result<T, E>) -> Result<T, E> {
+    pub fn change<T, E>(
+        &self,
+        edit: impl FnOnce(&mut CommandRules) -> Result<T, E>,
+    ) -> Result<T, E> {
         let mut present = self.of_commands.lock();
         let mut new = present.clone();
         let result = edit(&mut new)?;
@@ -121,8 +125,15 @@ impl Rules {
     }
 
     fn warn_of_overrides(&self, before: &RuleDefinitions, after: &RuleDefinitions) {
-        for (scope, options) in after.iter().filter(|(scope, options)| before.get(scope) != Some(options)) {
-            if let Some(configured) = self.configured.get(scope).filter(|configured| *configured != options) {
+        for (scope, options) in after
+            .iter()
+            .filter(|(scope, options)| before.get(scope) != Some(options))
+        {
+            if let Some(configured) = self
+                .configured
+                .get(scope)
+                .filter(|configured| *configured != options)
+            {
                 warn!(
                     "PREFIX SET {scope}{options} overrides the configured rule {scope}{configured}; \
                     PREFIX DEL {scope} restores that one"
@@ -133,7 +144,10 @@ impl Rules {
 
     fn publish(&self, of_commands: &RuleDefinitions) {
         let before = self.load();
-        let configured = self.configured.iter().filter(|(scope, _)| !of_commands.contains_key(scope));
+        let configured = self
+            .configured
+            .iter()
+            .filter(|(scope, _)| !of_commands.contains_key(scope));
         let mut rules = Vec::new();
         for (scope, &options) in configured.chain(of_commands) {
             let stats = match before.with_scope(scope) {
@@ -141,7 +155,12 @@ impl Rules {
                 None => Arc::new(RuleStats::new(self.threads)),
             };
             let is_configured = !of_commands.contains_key(scope);
-            rules.push(Rule { scope: scope.clone(), options, is_configured, stats });
+            rules.push(Rule {
+                scope: scope.clone(),
+                options,
+                is_configured,
+                stats,
+            });
         }
         let rules = Arc::new(RuleSet::new(rules));
         self.keyspace.set_rules(&rules);
@@ -161,10 +180,15 @@ pub struct RuleReader {
 
 impl RuleReader {
     pub fn new(thread: usize) -> Self {
-        Self { set: Arc::default(), version: 0, thread }
+        Self {
+            set: Arc::default(),
+            version: 0,
+            thread,
+        }
     }
 
-    /// The reader with the latest rules; `None` if there are none. Until the first rule, this costs one atomic load.
+    /// The reader with the latest rules; `None` if there are none. Until the first rule, this costs
+    /// one atomic load.
     #[inline]
     pub fn current(&mut self, rules: &Rules) -> Option<&Self> {
         let version = rules.version.load(Ordering::Acquire);
@@ -179,7 +203,8 @@ impl RuleReader {
 
     #[cold]
     fn reload(&mut self, rules: &Rules, version: u64) {
-        // The version was read first, so a concurrent change is seen at the next call at the latest.
+        // The version was read first, so a concurrent change is seen at the next call at the
+        // latest.
         self.set = rules.load();
         self.version = version;
     }

@@ -1,9 +1,9 @@
-//! Clients blocked by a command such as BLPOP: their queues per key, and the state needed to run each command
-//! again.
+//! Clients blocked by a command such as BLPOP: their queues per key, and the state needed to run
+//! each command again.
 //!
-//! A thread that changes a key runs the commands waiting for it before its own reply leaves, in the order in which
-//! they were blocked (`command/dispatch/blocking.rs`). The blocked client's task only takes the result. A
-//! [`WaitState`] belongs to the thread that holds its lock.
+//! A thread that changes a key runs the commands waiting for it before its own reply leaves, in the
+//! order in which they were blocked (`command/dispatch/blocking.rs`). The blocked client's task
+//! only takes the result. A [`WaitState`] belongs to the thread that holds its lock.
 //!
 //! Lock order: state, then shard, then registry. The registry locks no state.
 
@@ -28,14 +28,21 @@ pub enum WaitKind {
     SortedSet = 1,
     /// New entries of a stream; each client waits for its own.
     Stream = 2,
-    /// Entries of a stream that are new to a consumer group. Removal of the group ends the wait, too.
+    /// Entries of a stream that are new to a consumer group. Removal of the group ends the wait,
+    /// too.
     StreamGroup = 3,
     /// The end of another client's fill lease.
     Fill = 4,
 }
 
 impl WaitKind {
-    pub const ALL: [Self; 5] = [Self::List, Self::SortedSet, Self::Stream, Self::StreamGroup, Self::Fill];
+    pub const ALL: [Self; 5] = [
+        Self::List,
+        Self::SortedSet,
+        Self::Stream,
+        Self::StreamGroup,
+        Self::Fill,
+    ];
 
     /// Whether a client of this kind that finds no data proves that there is none for the others.
     pub fn is_interchangeable(self) -> bool {
@@ -113,10 +120,15 @@ impl Waiter {
         }
     }
 
-    /// Returns the request. If it is `done` it includes the reply, otherwise the client runs it again.
+    /// Returns the request. If it is `done` it includes the reply, otherwise the client runs it
+    /// again.
     ///
     /// If the client has disconnected, the request is handed back.
-    pub fn finish_offload(&self, request: Box<dyn Any + Send>, done: bool) -> Option<Box<dyn Any + Send>> {
+    pub fn finish_offload(
+        &self,
+        request: Box<dyn Any + Send>,
+        done: bool,
+    ) -> Option<Box<dyn Any + Send>> {
         let mut state = self.state.lock();
         if !matches!(*state, WaitState::Offloaded) {
             return Some(request);
@@ -139,7 +151,8 @@ impl Waiter {
     /// Starts to wait with the data for running the command again.
     ///
     /// # Errors
-    /// A key changed during the registration. The data is handed back, and the client must run its command again.
+    /// A key changed during the registration. The data is handed back, and the client must run its
+    /// command again.
     pub fn park(&self, request: Box<dyn Any + Send>) -> Result<(), Box<dyn Any + Send>> {
         let mut state = self.state.lock();
         if matches!(*state, WaitState::KeyChanged) {
@@ -182,10 +195,12 @@ impl Waiter {
         self.unblock_locked(self.state.lock(), why)
     }
 
-    /// [`unblock`](Self::unblock) for a caller that holds shard locks. A client whose command runs at this moment
-    /// counts as served.
+    /// [`unblock`](Self::unblock) for a caller that holds shard locks. A client whose command runs
+    /// at this moment counts as served.
     pub fn try_unblock(&self, why: UnblockReason) -> bool {
-        self.state.try_lock().is_some_and(|state| self.unblock_locked(state, why))
+        self.state
+            .try_lock()
+            .is_some_and(|state| self.unblock_locked(state, why))
     }
 
     fn unblock_locked(&self, mut state: MutexGuard<'_, WaitState>, why: UnblockReason) -> bool {
@@ -233,7 +248,14 @@ impl BlockedClients {
         let ticket = ticket.unwrap_or_else(|| self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1);
         let client = Arc::clone(client);
         let state = Mutex::new(WaitState::Registering);
-        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shards, state });
+        let waiter = Arc::new(Waiter {
+            ticket,
+            client,
+            kind,
+            keys,
+            shards,
+            state,
+        });
         for key in &waiter.keys {
             let mut queues = self.by_key.entry(key.clone()).or_default();
             queues[kind as usize].insert(ticket, Arc::clone(&waiter));
@@ -243,8 +265,8 @@ impl BlockedClients {
         waiter
     }
 
-    /// Registers a client that is blocked on another node, so that CLIENT UNBLOCK finds it. It is in no queue
-    /// here.
+    /// Registers a client that is blocked on another node, so that CLIENT UNBLOCK finds it. It is
+    /// in no queue here.
     pub fn register_remote(&self, client: &Arc<Client>) -> Arc<Waiter> {
         let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::clone(client);
@@ -252,14 +274,25 @@ impl BlockedClients {
         let kind = WaitKind::List;
         let keys = Vec::new();
         let shards = ShardSet::EMPTY;
-        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shards, state });
+        let waiter = Arc::new(Waiter {
+            ticket,
+            client,
+            kind,
+            keys,
+            shards,
+            state,
+        });
         self.by_client.insert(waiter.client.id, Arc::clone(&waiter));
         waiter
     }
 
-    /// Wakes the clients that wait for no key of this node, so that they check their permissions again.
+    /// Wakes the clients that wait for no key of this node, so that they check their permissions
+    /// again.
     pub(crate) fn wake_remote(&self) {
-        let remote = self.by_client.iter().filter(|waiter| waiter.keys.is_empty());
+        let remote = self
+            .by_client
+            .iter()
+            .filter(|waiter| waiter.keys.is_empty());
         for waiter in remote {
             waiter.client.signal(signal::RESUME);
         }
@@ -271,10 +304,14 @@ impl BlockedClients {
             if let Some(mut queues) = self.by_key.get_mut(key) {
                 queues[waiter.kind as usize].remove(&waiter.ticket);
             }
-            self.by_key.remove_if(key, |_, queues| queues.iter().all(BTreeMap::is_empty));
+            self.by_key
+                .remove_if(key, |_, queues| queues.iter().all(BTreeMap::is_empty));
         }
         let is_known = |_: &u64, known: &Arc<Waiter>| known.ticket == waiter.ticket;
-        let was_known = self.by_client.remove_if(&waiter.client.id, is_known).is_some();
+        let was_known = self
+            .by_client
+            .remove_if(&waiter.client.id, is_known)
+            .is_some();
         // Clients without keys are not counted.
         if was_known && !waiter.keys.is_empty() {
             self.count.fetch_sub(1, Ordering::Relaxed);
@@ -284,11 +321,14 @@ impl BlockedClients {
     /// The next client after `after` that waits for the key.
     pub fn next_waiter(&self, key: &BlockedKey, kind: WaitKind, after: u64) -> Option<Arc<Waiter>> {
         let queues = self.by_key.get(key)?;
-        queues[kind as usize].range(after + 1..).next().map(|(_, waiter)| Arc::clone(waiter))
+        queues[kind as usize]
+            .range(after + 1..)
+            .next()
+            .map(|(_, waiter)| Arc::clone(waiter))
     }
 
-    /// Number of keys with blocked clients, and how many of these keys have clients that removal of the key
-    /// unblocks. O(keys).
+    /// Number of keys with blocked clients, and how many of these keys have clients that removal of
+    /// the key unblocks. O(keys).
     pub fn key_counts(&self) -> (usize, usize) {
         let mut all = 0;
         let mut notified = 0;
@@ -301,25 +341,37 @@ impl BlockedClients {
 
     /// The wait of the client with this id, if it is blocked.
     pub fn waiter_of(&self, id: u64) -> Option<Arc<Waiter>> {
-        self.by_client.get(&id).map(|waiter| Arc::clone(waiter.value()))
+        self.by_client
+            .get(&id)
+            .map(|waiter| Arc::clone(waiter.value()))
     }
 
     /// All clients whose commands need one of the shards in this bit set.
     pub fn waiters_on_shards(&self, shards: ShardSet) -> Vec<Arc<Waiter>> {
-        let matching = self.by_client.iter().filter(|entry| entry.value().shards.intersects(shards));
+        let matching = self
+            .by_client
+            .iter()
+            .filter(|entry| entry.value().shards.intersects(shards));
         matching.map(|entry| Arc::clone(entry.value())).collect()
     }
 
-    /// All clients that wait at this node for a key whose database and name pass `is_affected`. A client with several
-    /// such keys is repeated.
+    /// All clients that wait at this node for a key whose database and name pass `is_affected`. A
+    /// client with several such keys is repeated.
     pub fn waiters_on_keys(&self, is_affected: impl Fn(usize, &[u8]) -> bool) -> Vec<Arc<Waiter>> {
         if !self.any() {
             return Vec::new();
         }
-        let matching = self.by_key.iter().filter(|entry| is_affected(entry.key().0, &entry.key().1));
+        let matching = self
+            .by_key
+            .iter()
+            .filter(|entry| is_affected(entry.key().0, &entry.key().1));
         matching
             .flat_map(|entry| {
-                entry.value().iter().flat_map(|queue| queue.values().cloned()).collect::<Vec<_>>()
+                entry
+                    .value()
+                    .iter()
+                    .flat_map(|queue| queue.values().cloned())
+                    .collect::<Vec<_>>()
             })
             .collect()
     }

@@ -1,7 +1,7 @@
 //! A message for many clients, encoded at most once per protocol. All recipients share the frames.
 //!
-//! It is an array of bulk strings in RESP2 and a push message in RESP3, with an optional number as its last
-//! element.
+//! It is an array of bulk strings in RESP2 and a push message in RESP3, with an optional number as
+//! its last element.
 
 use std::cell::OnceCell;
 
@@ -23,24 +23,44 @@ pub struct EncodedMessage<'a> {
 impl<'a> EncodedMessage<'a> {
     /// A message with these elements, not encoded yet.
     pub fn new(elements: &'a [&'a [u8]]) -> Self {
-        Self { elements, number: None, resp2: OnceCell::new(), resp3: OnceCell::new() }
+        Self {
+            elements,
+            number: None,
+            resp2: OnceCell::new(),
+            resp3: OnceCell::new(),
+        }
     }
 
     /// Adds a number as the last element.
     pub(crate) fn with_number(self, number: i64) -> Self {
-        Self { number: Some(number), ..self }
+        Self {
+            number: Some(number),
+            ..self
+        }
     }
 
     /// The frame for protocol 2 or 3.
     pub fn frame(&self, protocol: u8) -> Bytes {
-        let (cell, kind) = if protocol == 3 { (&self.resp3, b'>') } else { (&self.resp2, b'*') };
+        let (cell, kind) = if protocol == 3 {
+            (&self.resp3, b'>')
+        } else {
+            (&self.resp2, b'*')
+        };
         cell.get_or_init(|| self.encode(kind)).clone()
     }
 
     fn encode(&self, kind: u8) -> Bytes {
-        let length: usize = self.elements.iter().map(|element| element.len() + HEADER_MAX_BYTES + 2).sum();
+        let length: usize = self
+            .elements
+            .iter()
+            .map(|element| element.len() + HEADER_MAX_BYTES + 2)
+            .sum();
         let mut out = Vec::with_capacity(length + 2 * HEADER_MAX_BYTES);
-        write_header(&mut out, kind, self.elements.len() as i64 + i64::from(self.number.is_some()));
+        write_header(
+            &mut out,
+            kind,
+            self.elements.len() as i64 + i64::from(self.number.is_some()),
+        );
         for element in self.elements {
             write_header(&mut out, b'$', element.len() as i64);
             out.extend_from_slice(element);

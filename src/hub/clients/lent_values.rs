@@ -1,7 +1,9 @@
-//! Values of the store that unsent replies share. They cost their readers nothing, because the store has counted them.
+//! Values of the store that unsent replies share. They cost their readers nothing, because the
+//! store has counted them.
 //!
-//! But a reply keeps its value alive after the key has changed. To notice that, all replies share one reference to each value. When
-//! no other one is left, the value is an *orphan*, and counts once as memory of the clients.
+//! But a reply keeps its value alive after the key has changed. To notice that, all replies share
+//! one reference to each value. When no other one is left, the value is an *orphan*, and counts
+//! once as memory of the clients.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -48,12 +50,17 @@ impl AsRef<[u8]> for Borrowed {
 impl Drop for Loan {
     fn drop(&mut self) {
         if *self.is_orphan.get_mut() {
-            self.registry.orphaned_bytes.fetch_sub(self.value.len(), Relaxed);
+            self.registry
+                .orphaned_bytes
+                .fetch_sub(self.value.len(), Relaxed);
         }
         let address = self.value.as_ptr().addr();
         let mut loans = self.registry.loans.lock();
         // Another reply may have borrowed the value anew.
-        if loans.get(&address).is_some_and(|loan| loan.strong_count() == 0) {
+        if loans
+            .get(&address)
+            .is_some_and(|loan| loan.strong_count() == 0)
+        {
             loans.remove(&address);
         }
     }
@@ -65,7 +72,11 @@ impl LentValues {
         let mut loans = self.0.loans.lock();
         let known = loans.entry(value.as_ptr().addr()).or_default();
         let loan = known.upgrade().unwrap_or_else(|| {
-            Arc::new(Loan { value, is_orphan: AtomicBool::new(false), registry: Arc::clone(&self.0) })
+            Arc::new(Loan {
+                value,
+                is_orphan: AtomicBool::new(false),
+                registry: Arc::clone(&self.0),
+            })
         });
         *known = Arc::downgrade(&loan);
         Bytes::from_owner(Borrowed(loan))
@@ -83,9 +94,13 @@ impl LentValues {
         }
         let cursor = self.0.cursor.load(Relaxed);
         let loans = self.0.loans.lock();
-        let in_turn = loans.range((Excluded(cursor), Unbounded)).chain(loans.range(..=cursor));
-        let visited: Vec<Arc<Loan>> =
-            in_turn.take(VISITED_MAX).filter_map(|(_, loan)| loan.upgrade()).collect();
+        let in_turn = loans
+            .range((Excluded(cursor), Unbounded))
+            .chain(loans.range(..=cursor));
+        let visited: Vec<Arc<Loan>> = in_turn
+            .take(VISITED_MAX)
+            .filter_map(|(_, loan)| loan.upgrade())
+            .collect();
         drop(loans);
         for loan in visited {
             self.0.cursor.store(loan.value.as_ptr().addr(), Relaxed);

@@ -1,4 +1,5 @@
-//! The memory of each client, and the sum over all. [`crate::memory::clients`] keeps it within its bound.
+//! The memory of each client, and the sum over all. [`crate::memory::clients`] keeps it within its
+//! bound.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,7 +12,8 @@ use larder_base::lock::Mutex;
 const ITEM_BYTES: usize = 200;
 /// A link may always add a reply of the limit divided by this.
 const LINK_REPLY_SHARE: usize = 64;
-/// Smaller shares of the gateway are left to the periodic check, so that ordinary requests cause no report.
+/// Smaller shares of the gateway are left to the periodic check, so that ordinary requests cause no
+/// report.
 const GATEWAY_REPORT_MIN_BYTES: usize = 16 * 1024;
 /// Value of a share for a client that has disconnected.
 const GONE: usize = usize::MAX;
@@ -29,9 +31,11 @@ pub struct ClientMemory {
     lasting_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
-    /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the ledger, but not in the sum.
+    /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the
+    /// ledger, but not in the sum.
     pub(crate) threads_bytes: AtomicU64,
-    /// The long changes that are arriving from primaries. They are in flight, but not in the sum either.
+    /// The long changes that are arriving from primaries. They are in flight, but not in the sum
+    /// either.
     pub(crate) arriving_bytes: Arc<AtomicUsize>,
     pub(crate) awaits_victims: AtomicBool,
     pub(crate) evicted: AtomicU64,
@@ -46,47 +50,77 @@ impl ClientMemory {
 
     /// The sum.
     pub fn bytes(&self) -> u64 {
-        self.total_bytes.load(Ordering::Relaxed).cast_signed().max(0) as u64
+        self.total_bytes
+            .load(Ordering::Relaxed)
+            .cast_signed()
+            .max(0) as u64
             + self.lent_values.orphaned_bytes() as u64
     }
 
-    /// The part of the sum that is not in flight, such as subscriptions and watched keys. No key is evicted for it.
+    /// The part of the sum that is not in flight, such as subscriptions and watched keys. No key is
+    /// evicted for it.
     pub(crate) fn lasting_bytes(&self) -> i64 {
-        self.lasting_bytes.load(Ordering::Relaxed).cast_signed().max(0) as i64
+        self.lasting_bytes
+            .load(Ordering::Relaxed)
+            .cast_signed()
+            .max(0) as i64
             + self.shared_bytes.load(Ordering::Relaxed) as i64
     }
 
     /// Replaces the part of the sum that belongs to no single client.
     pub(crate) fn set_shared_bytes(&self, bytes: usize) {
         let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
-        self.total_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        self.total_bytes
+            .fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Whether evicted clients have yet to free their buffers. Other connections yield to them, at most until the timer's next tick.
+    /// Whether evicted clients have yet to free their buffers. Other connections yield to them, at
+    /// most until the timer's next tick.
     #[inline]
     pub fn awaits_victims(&self) -> bool {
         self.awaits_victims.load(Ordering::Relaxed)
     }
 
-    /// Updates the client's share of the sum, and returns it. Clients with CLIENT NO-EVICT have none.
+    /// Updates the client's share of the sum, and returns it. Clients with CLIENT NO-EVICT have
+    /// none.
     pub(crate) fn count(&self, client: &Client) -> usize {
         let lasting_bytes = client.lasting_bytes();
-        let bytes = if client.has(flag::NO_EVICT) { 0 } else { lasting_bytes + client.buffer_bytes() };
+        let bytes = if client.has(flag::NO_EVICT) {
+            0
+        } else {
+            lasting_bytes + client.buffer_bytes()
+        };
         // No key is evicted for unread messages, nor for anyone who lacks the password.
         let has_lasting_buffers = client.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER);
-        let lasting_bytes = if has_lasting_buffers { bytes } else { lasting_bytes.min(bytes) };
+        let lasting_bytes = if has_lasting_buffers {
+            bytes
+        } else {
+            lasting_bytes.min(bytes)
+        };
 
-        replace_share(&self.lasting_bytes, &client.counted_lasting_bytes, lasting_bytes);
+        replace_share(
+            &self.lasting_bytes,
+            &client.counted_lasting_bytes,
+            lasting_bytes,
+        );
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
-            replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
+            replace_share(
+                &self.link_reply_bytes,
+                &client.counted_reply_bytes,
+                client.reply_bytes(),
+            );
         }
         bytes
     }
 
     /// The most by which the end of a client lowers the sum.
     pub(crate) fn freed_by(&self, client: &Client) -> i64 {
-        let unsent_bytes = if client.has(flag::NO_EVICT) { 0 } else { client.unsent_bytes() as usize };
+        let unsent_bytes = if client.has(flag::NO_EVICT) {
+            0
+        } else {
+            client.unsent_bytes() as usize
+        };
         let stored_bytes = unsent_bytes.saturating_sub(client.reply_bytes());
         (client.counted_bytes() + stored_bytes.min(self.lent_values.orphaned_bytes())) as i64
     }
@@ -94,8 +128,15 @@ impl ClientMemory {
     /// The longest reply that a link may add now.
     #[inline]
     pub fn link_reply_room(&self, limit_bytes: usize) -> usize {
-        let unsent_bytes = self.link_reply_bytes.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned();
-        limit_bytes.saturating_sub(unsent_bytes).max(limit_bytes.div_ceil(LINK_REPLY_SHARE))
+        let unsent_bytes = self
+            .link_reply_bytes
+            .load(Ordering::Relaxed)
+            .cast_signed()
+            .max(0)
+            .cast_unsigned();
+        limit_bytes
+            .saturating_sub(unsent_bytes)
+            .max(limit_bytes.div_ceil(LINK_REPLY_SHARE))
     }
 
     /// Removes a client from the sum for good.
@@ -110,17 +151,25 @@ impl ClientMemory {
 /// Replaces a client's share of a sum.
 fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) {
     let replace = |counted| (counted != GONE && counted != bytes).then_some(bytes);
-    let Ok(before) = share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, replace) else { return };
-    sum.fetch_add(if bytes == GONE { 0 } else { bytes }.wrapping_sub(before), Ordering::Relaxed);
+    let Ok(before) = share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, replace) else {
+        return;
+    };
+    sum.fetch_add(
+        if bytes == GONE { 0 } else { bytes }.wrapping_sub(before),
+        Ordering::Relaxed,
+    );
 }
 
 impl Client {
     /// The client's share of the sum.
     pub(crate) fn counted_bytes(&self) -> usize {
-        Some(self.counted_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != GONE).unwrap_or(0)
+        Some(self.counted_bytes.load(Ordering::Relaxed))
+            .filter(|bytes| *bytes != GONE)
+            .unwrap_or(0)
     }
 
-    /// Whether the gateway holds enough for the client to report it, or may have reported it before.
+    /// Whether the gateway holds enough for the client to report it, or may have reported it
+    /// before.
     #[inline]
     pub fn has_gateway_share(&self) -> bool {
         self.gateway_bytes.load(Ordering::Relaxed) >= GATEWAY_REPORT_MIN_BYTES
@@ -132,7 +181,8 @@ impl Client {
         self.has(flag::LINK) && self.watched_keys.load(Ordering::Relaxed) == 0
     }
 
-    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions and the watched keys.
+    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions and the
+    /// watched keys.
     pub fn memory_bytes(&self) -> usize {
         self.buffer_bytes() + self.lasting_bytes()
     }
@@ -147,16 +197,29 @@ impl Client {
             &self.reserved_bytes,
             &self.output_memory_bytes,
         ];
-        buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+        buffers
+            .iter()
+            .map(|bytes| bytes.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// The memory of the channels and keys that it has registered for, and of its unread messages.
     fn lasting_bytes(&self) -> usize {
         // The session has a name, and so has the table that finds the client by it.
-        let names = [&self.subscribed_bytes, &self.watched_bytes, &self.blocked_bytes, &self.prefix_bytes];
+        let names = [
+            &self.subscribed_bytes,
+            &self.watched_bytes,
+            &self.blocked_bytes,
+            &self.prefix_bytes,
+        ];
         let items = self.subscriptions.iter().chain([&self.watched_keys]);
-        items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
-            + names.iter().map(|bytes| 2 * bytes.load(Ordering::Relaxed)).sum::<usize>()
+        items
+            .map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES)
+            .sum::<usize>()
+            + names
+                .iter()
+                .map(|bytes| 2 * bytes.load(Ordering::Relaxed))
+                .sum::<usize>()
             + self.outbox_bytes()
     }
 

@@ -1,12 +1,12 @@
 //! Connected clients: their metadata, and the means by which other threads reach them.
 //!
-//! A [`Client`] is the shared part of a connection: atomics written by its owner, an [outbox](Client::push) for
-//! frames from other threads, and signals that wake the owning task. Socket and session belong to the connection's
-//! task alone.
+//! A [`Client`] is the shared part of a connection: atomics written by its owner, an
+//! [outbox](Client::push) for frames from other threads, and signals that wake the owning task.
+//! Socket and session belong to the connection's task alone.
 //!
-//! Bound: an outbox never exceeds the output buffer limit of its client's class; a push beyond it disconnects the
-//! client. Locks here are leaves: no lock of another module is taken while one is held. The list of monitors is
-//! locked before their outboxes.
+//! Bound: an outbox never exceeds the output buffer limit of its client's class; a push beyond it
+//! disconnects the client. Locks here are leaves: no lock of another module is taken while one is
+//! held. The list of monitors is locked before their outboxes.
 //!
 //! - [`blocked`]: clients that wait in blocking commands
 //! - `registry`: all connected clients, MONITOR and CLIENT PAUSE
@@ -25,7 +25,9 @@ mod registry;
 pub(crate) mod wake_queue;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{
+    AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
+};
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -79,11 +81,13 @@ pub mod flag {
     pub const READS_SOME_KEYS: u32 = 1 << 17;
     /// A link from a node's gateway. It has proved the cluster's secret, and has no user.
     pub const LINK: u32 = 1 << 18;
-    /// Repeats the commands of another server, which decides when keys expire (`CLIENT IMPORT-SOURCE`).
+    /// Repeats the commands of another server, which decides when keys expire
+    /// (`CLIENT IMPORT-SOURCE`).
     pub const IMPORT_SOURCE: u32 = 1 << 19;
     /// Connected to `sentinel-port`.
     pub const SENTINEL_PORT: u32 = 1 << 20;
-    /// Follows redirects for database slots, so it may select a database on the client port (`CLIENT CAPA databases`).
+    /// Follows redirects for database slots, so it may select a database on the client port
+    /// (`CLIENT CAPA databases`).
     pub const KNOWS_DATABASES: u32 = 1 << 21;
 }
 
@@ -161,7 +165,8 @@ pub struct Client {
     pub descriptor: i32,
     /// Unix time.
     pub connected_ms: u64,
-    /// Unix time of the last call of [`Client::idle_ms`] that found a new `activity`, and that value.
+    /// Unix time of the last call of [`Client::idle_ms`] that found a new `activity`, and that
+    /// value.
     active_ms: AtomicU64,
     seen_activity: AtomicU64,
     pub database: AtomicU32,
@@ -188,7 +193,8 @@ pub struct Client {
     pub output_memory_bytes: AtomicUsize,
     /// Memory of the commands queued by MULTI.
     pub queued_bytes: AtomicUsize,
-    /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a blocked command.
+    /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a
+    /// blocked command.
     pub subscribed_bytes: AtomicUsize,
     pub watched_bytes: AtomicUsize,
     /// Size of the prefixes of CLIENT TRACKING.
@@ -255,7 +261,10 @@ impl Client {
             commands: Count::default(),
             flags: AtomicU32::new(if new.unix { flag::UNIX } else { 0 }),
             signals: AtomicU32::new(0),
-            labels: Mutex::new(Labels { user: "default".to_owned(), ..Labels::default() }),
+            labels: Mutex::new(Labels {
+                user: "default".to_owned(),
+                ..Labels::default()
+            }),
             outbox: Outbox::default(),
             is_wake_pending: AtomicBool::new(false),
             waker: Mutex::new(None),
@@ -269,7 +278,17 @@ impl Client {
 
     /// As [`Self::detached`], with the addresses that the logs show.
     pub fn detached_between(peer: String, local: String, now_ms: u64) -> Arc<Self> {
-        Arc::new(Self::new(0, NewClient { peer, local, unix: false, worker: 0, descriptor: -1, now_ms }))
+        Arc::new(Self::new(
+            0,
+            NewClient {
+                peer,
+                local,
+                unix: false,
+                worker: 0,
+                descriptor: -1,
+                now_ms,
+            },
+        ))
     }
 
     /// All bits of [`flag`] that are set.
@@ -331,10 +350,14 @@ impl Client {
         self.signals.load(Ordering::Relaxed) & signal::KILL != 0
     }
 
-    /// Time since the client last sent or received bytes, or stopped being blocked. The owning worker calls this
-    /// within a second of any activity; activity since the previous call counts as present.
+    /// Time since the client last sent or received bytes, or stopped being blocked. The owning
+    /// worker calls this within a second of any activity; activity since the previous call counts
+    /// as present.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
-        let traffic = self.net_input_bytes.get().wrapping_add(self.net_output_bytes.get());
+        let traffic = self
+            .net_input_bytes
+            .get()
+            .wrapping_add(self.net_output_bytes.get());
         let activity = (traffic << 1) | u64::from(self.has(flag::BLOCKED));
         if self.seen_activity.load(Ordering::Acquire) == activity {
             return now_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
@@ -344,7 +367,8 @@ impl Client {
         0
     }
 
-    /// Returns and clears the signals, except KILL, which stays set. Only the task of the connection calls this.
+    /// Returns and clears the signals, except KILL, which stays set. Only the task of the
+    /// connection calls this.
     #[inline]
     pub fn take_signals(&self) -> u32 {
         if self.signals.load(Ordering::Relaxed) == 0 {
@@ -358,14 +382,16 @@ impl Client {
         *self.waker.lock() = Some(waker);
     }
 
-    /// Queues `frame`, already encoded for the client's protocol, to be written after its current replies.
+    /// Queues `frame`, already encoded for the client's protocol, to be written after its current
+    /// replies.
     ///
     /// If the output then exceeds `limit`, the client is disconnected and the frame dropped.
     pub fn push(&self, frame: Bytes, limit: OutputBufferLimit, now_ms: u64) -> bool {
         self.push_with(|_| frame, limit, now_ms) == PushOutcome::Queued
     }
 
-    /// Queues a message in the client's protocol. The caller must wake the client on [`PushOutcome::NeedsWake`].
+    /// Queues a message in the client's protocol. The caller must wake the client on
+    /// [`PushOutcome::NeedsWake`].
     pub fn push_message(
         &self,
         message: &EncodedMessage<'_>,
@@ -375,8 +401,8 @@ impl Client {
         self.push_without_wake(|protocol| message.frame(protocol), limit, now_ms)
     }
 
-    /// Queues the frame that `frame` returns for the client's protocol, and wakes the client. The protocol cannot
-    /// change before the frame is queued. An empty frame has no effect.
+    /// Queues the frame that `frame` returns for the client's protocol, and wakes the client. The
+    /// protocol cannot change before the frame is queued. An empty frame has no effect.
     pub(crate) fn push_with(
         &self,
         frame: impl FnOnce(u8) -> Bytes,
@@ -391,8 +417,8 @@ impl Client {
         pushed
     }
 
-    /// [`push_with`](Self::push_with) without the wake. On [`PushOutcome::NeedsWake`] the caller must call
-    /// [`Client::wake_for_outbox`], now or later.
+    /// [`push_with`](Self::push_with) without the wake. On [`PushOutcome::NeedsWake`] the caller
+    /// must call [`Client::wake_for_outbox`], now or later.
     pub(crate) fn push_without_wake(
         &self,
         frame: impl FnOnce(u8) -> Bytes,
@@ -403,11 +429,20 @@ impl Client {
             return PushOutcome::Disconnected;
         }
         let frame = || frame(self.protocol.load(Ordering::Relaxed));
-        match self.outbox.push(frame, self.output_bytes.load(Ordering::Relaxed), limit, now_ms) {
+        match self.outbox.push(
+            frame,
+            self.output_bytes.load(Ordering::Relaxed),
+            limit,
+            now_ms,
+        ) {
             EnqueueOutcome::First => {
                 self.signals.fetch_or(signal::OUTBOX, Ordering::AcqRel);
                 let is_listed = self.is_wake_pending.swap(true, Ordering::AcqRel);
-                return if is_listed { PushOutcome::Queued } else { PushOutcome::NeedsWake };
+                return if is_listed {
+                    PushOutcome::Queued
+                } else {
+                    PushOutcome::NeedsWake
+                };
             }
             EnqueueOutcome::Appended => {}
             EnqueueOutcome::AboveWakeThreshold => self.signal(signal::OUTBOX),
@@ -433,9 +468,11 @@ impl Client {
         self.outbox.drain(sink, || {});
     }
 
-    /// Changes the protocol to 2 or 3, for the owning task. Frames of the old protocol go to `sink` first.
+    /// Changes the protocol to 2 or 3, for the owning task. Frames of the old protocol go to `sink`
+    /// first.
     pub fn set_protocol(&self, protocol: u8, sink: impl FnMut(Bytes)) {
-        self.outbox.drain(sink, || self.protocol.store(protocol, Ordering::Relaxed));
+        self.outbox
+            .drain(sink, || self.protocol.store(protocol, Ordering::Relaxed));
     }
 
     /// Number and bytes of the queued frames.
@@ -443,28 +480,39 @@ impl Client {
         (self.outbox.frames(), self.outbox.bytes())
     }
 
-    /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was exceeded.
-    pub fn exceeds_output_limit(&self, total_bytes: u64, limit: OutputBufferLimit, now_ms: u64) -> bool {
+    /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was
+    /// exceeded.
+    pub fn exceeds_output_limit(
+        &self,
+        total_bytes: u64,
+        limit: OutputBufferLimit,
+        now_ms: u64,
+    ) -> bool {
         self.outbox.exceeds(total_bytes, limit, now_ms)
     }
 
-    /// Adds or removes one subscription of a kind, an index of [`Client::subscriptions`]. Returns whether the
-    /// client became a subscriber or ceased to be one.
+    /// Adds or removes one subscription of a kind, an index of [`Client::subscriptions`]. Returns
+    /// whether the client became a subscriber or ceased to be one.
     pub(crate) fn adjust_subscriptions(&self, kind: usize, more: bool) -> bool {
         self.outbox.with_lock(|| {
             let [channels, patterns, shards] = &self.subscriptions;
             let count = &self.subscriptions[kind];
             let old = count.load(Ordering::Relaxed);
-            count.store(if more { old + 1 } else { old.saturating_sub(1) }, Ordering::Relaxed);
-            let any = [channels, patterns, shards].iter().any(|count| count.load(Ordering::Relaxed) != 0);
+            count.store(
+                if more { old + 1 } else { old.saturating_sub(1) },
+                Ordering::Relaxed,
+            );
+            let any = [channels, patterns, shards]
+                .iter()
+                .any(|count| count.load(Ordering::Relaxed) != 0);
             let changed = self.has(flag::PUBSUB) != any;
             self.set(flag::PUBSUB, any);
             changed
         })
     }
 
-    /// The output buffer limit of the client's class. Monitors have the limit of replicas, because that of normal
-    /// clients is off by default.
+    /// The output buffer limit of the client's class. Monitors have the limit of replicas, because
+    /// that of normal clients is off by default.
     #[inline]
     pub fn output_limit(&self, limits: &types::OutputLimits) -> OutputBufferLimit {
         let class = match self.flags() {
@@ -526,12 +574,19 @@ mod tests {
     #[test]
     fn frames_past_the_hard_limit_kill() {
         let client = Client::detached(0);
-        let limit = OutputBufferLimit { hard_bytes: 200, soft_bytes: 0, soft_ms: 0 };
+        let limit = OutputBufferLimit {
+            hard_bytes: 200,
+            soft_bytes: 0,
+            soft_ms: 0,
+        };
         assert!(client.push(Bytes::from_static(&[b'x'; 100]), limit, 0));
         assert_eq!(client.take_signals(), signal::OUTBOX);
         assert!(!client.push(Bytes::from_static(&[b'x'; 100]), limit, 0));
         assert!(client.is_killed());
         assert_eq!(client.outbox_len(), (0, 0));
-        assert!(!client.push(Bytes::from_static(b"x"), limit, 0), "a dead client takes nothing");
+        assert!(
+            !client.push(Bytes::from_static(b"x"), limit, 0),
+            "a dead client takes nothing"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Outbox: frames that other threads queue for one client, and its output buffer limit.
 //!
-//! Any thread adds frames under a short lock; the client's task removes them. A frame shared by several clients
-//! counts in full for each, so the sum over all outboxes bounds their memory.
+//! Any thread adds frames under a short lock; the client's task removes them. A frame shared by
+//! several clients counts in full for each, so the sum over all outboxes bounds their memory.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -12,7 +12,8 @@ use larder_base::limits::{OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCO
 use larder_base::lock::Mutex;
 use larder_config::types;
 
-/// An output buffer limit: exceeded above `hard_bytes`, or after `soft_ms` above `soft_bytes`. 0 disables a limit.
+/// An output buffer limit: exceeded above `hard_bytes`, or after `soft_ms` above `soft_bytes`. 0
+/// disables a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimit {
     pub hard_bytes: u64,
@@ -57,7 +58,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds the frame that `frame` returns; it is called under the lock. `unsent_bytes` count towards the limit.
+    /// Adds the frame that `frame` returns; it is called under the lock. `unsent_bytes` count
+    /// towards the limit.
     pub(crate) fn push(
         &self,
         frame: impl FnOnce() -> Bytes,
@@ -115,7 +117,8 @@ impl Outbox {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was exceeded.
+    /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was
+    /// exceeded.
     pub(crate) fn exceeds(&self, total_bytes: u64, limit: OutputBufferLimit, now_ms: u64) -> bool {
         if limit.hard_bytes != 0 && total_bytes > limit.hard_bytes {
             return true;
@@ -141,7 +144,11 @@ mod tests {
     use bytes::Bytes;
     use larder_base::limits::OUTBOX_RETAINED_FRAMES;
 
-    const NO_LIMIT: OutputBufferLimit = OutputBufferLimit { hard_bytes: 0, soft_bytes: 0, soft_ms: 0 };
+    const NO_LIMIT: OutputBufferLimit = OutputBufferLimit {
+        hard_bytes: 0,
+        soft_bytes: 0,
+        soft_ms: 0,
+    };
 
     fn push(outbox: &Outbox, text: &'static [u8]) -> EnqueueOutcome {
         outbox.push(|| Bytes::from_static(text), 0, NO_LIMIT, 0)
@@ -152,7 +159,10 @@ mod tests {
         let outbox = Outbox::default();
         assert_eq!(push(&outbox, b"a"), EnqueueOutcome::First);
         assert_eq!(push(&outbox, b"b"), EnqueueOutcome::Appended);
-        assert_eq!((outbox.frames(), outbox.bytes()), (2, 2 + 2 * size_of::<Bytes>()));
+        assert_eq!(
+            (outbox.frames(), outbox.bytes()),
+            (2, 2 + 2 * size_of::<Bytes>())
+        );
         let mut text = Vec::new();
         let mut ended = false;
         outbox.drain(|frame| text.extend_from_slice(&frame), || ended = true);
@@ -177,17 +187,27 @@ mod tests {
     #[test]
     fn unsent_replies_count_towards_the_limit() {
         let outbox = Outbox::default();
-        let limit = OutputBufferLimit { hard_bytes: 200, ..NO_LIMIT };
+        let limit = OutputBufferLimit {
+            hard_bytes: 200,
+            ..NO_LIMIT
+        };
         let frame = || Bytes::from_static(&[b'x'; 50]);
         assert_eq!(outbox.push(frame, 100, limit, 0), EnqueueOutcome::First);
-        assert_eq!(outbox.push(frame, 100, limit, 0), EnqueueOutcome::LimitExceeded);
+        assert_eq!(
+            outbox.push(frame, 100, limit, 0),
+            EnqueueOutcome::LimitExceeded
+        );
         assert_eq!((outbox.frames(), outbox.bytes()), (0, 0));
     }
 
     #[test]
     fn the_soft_limit_needs_uninterrupted_time() {
         let outbox = Outbox::default();
-        let limit = OutputBufferLimit { hard_bytes: 0, soft_bytes: 10, soft_ms: 1_000 };
+        let limit = OutputBufferLimit {
+            hard_bytes: 0,
+            soft_bytes: 10,
+            soft_ms: 1_000,
+        };
         assert!(!outbox.exceeds(50, limit, 5_000));
         assert!(!outbox.exceeds(50, limit, 6_000));
         assert!(!outbox.exceeds(5, limit, 6_500));

@@ -67,7 +67,9 @@ impl Clients {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         let room = self
             .connected
-            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, |count| (count < limit).then_some(count + 1));
+            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, |count| {
+                (count < limit).then_some(count + 1)
+            });
         if room.is_err() {
             return None;
         }
@@ -123,12 +125,19 @@ impl Clients {
 
     /// The client with this id; `None` once it is killed, even if its task still runs.
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
-        self.by_id.get(&id).map(|entry| Arc::clone(entry.value())).filter(|client| !client.is_killed())
+        self.by_id
+            .get(&id)
+            .map(|entry| Arc::clone(entry.value()))
+            .filter(|client| !client.is_killed())
     }
 
     /// All clients that are not killed, oldest first.
     pub fn list(&self) -> Vec<Arc<Client>> {
-        let mut all: Vec<_> = self.by_id.iter().map(|entry| Arc::clone(entry.value())).collect();
+        let mut all: Vec<_> = self
+            .by_id
+            .iter()
+            .map(|entry| Arc::clone(entry.value()))
+            .collect();
         all.retain(|client| !client.is_killed());
         all.sort_unstable_by_key(|client| client.id);
         all
@@ -136,7 +145,10 @@ impl Clients {
 
     /// The clients that have not authenticated and are not killed, oldest first.
     pub(crate) fn strangers(&self) -> Vec<Arc<Client>> {
-        let found = self.by_id.iter().filter(|client| client.has(flag::STRANGER) && !client.is_killed());
+        let found = self
+            .by_id
+            .iter()
+            .filter(|client| client.has(flag::STRANGER) && !client.is_killed());
         let mut strangers: Vec<_> = found.map(|entry| Arc::clone(entry.value())).collect();
         strangers.sort_unstable_by_key(|client| client.id);
         strangers
@@ -144,7 +156,11 @@ impl Clients {
 
     /// The clients that are killed, and have not disconnected yet.
     pub(crate) fn killed(&self) -> Vec<Arc<Client>> {
-        self.by_id.iter().filter(|entry| entry.is_killed()).map(|entry| Arc::clone(entry.value())).collect()
+        self.by_id
+            .iter()
+            .filter(|entry| entry.is_killed())
+            .map(|entry| Arc::clone(entry.value()))
+            .collect()
     }
 
     pub fn connected(&self) -> usize {
@@ -210,8 +226,8 @@ impl Clients {
         }
     }
 
-    /// CLIENT PAUSE: delays commands until `until_ms` (Unix time). An existing pause can only become longer and
-    /// stricter.
+    /// CLIENT PAUSE: delays commands until `until_ms` (Unix time). An existing pause can only
+    /// become longer and stricter.
     pub fn pause(&self, kind: PauseKind, until_ms: u64, now_ms: u64) {
         let mut pause = self.pause.lock();
         let merged = match *pause {
@@ -234,7 +250,11 @@ impl Clients {
     /// The pause at `now_ms` and its end; one relaxed load if there is none.
     #[inline]
     pub fn paused(&self, now_ms: u64) -> Option<(PauseKind, u64)> {
-        if self.paused.load(Ordering::Relaxed) { self.check_pause(now_ms) } else { None }
+        if self.paused.load(Ordering::Relaxed) {
+            self.check_pause(now_ms)
+        } else {
+            None
+        }
     }
 
     #[cold]
@@ -268,7 +288,11 @@ mod tests {
         }
     }
 
-    const NO_LIMIT: OutputBufferLimit = OutputBufferLimit { hard_bytes: 0, soft_bytes: 0, soft_ms: 0 };
+    const NO_LIMIT: OutputBufferLimit = OutputBufferLimit {
+        hard_bytes: 0,
+        soft_bytes: 0,
+        soft_ms: 0,
+    };
 
     #[test]
     fn the_limit_counts_and_leaving_makes_room() {

@@ -1,8 +1,10 @@
-//! Wakes many clients in small steps: one queue per worker, for clients with frames in their outbox.
+//! Wakes many clients in small steps: one queue per worker, for clients with frames in their
+//! outbox.
 //!
-//! A message to 1,000 subscribers causes 1,000 writes. If all their tasks were woken at once, the worker would
-//! serve no other client before the last write. So each worker wakes a few, then polls its sockets. Later messages
-//! are added to the outboxes and leave in the same write, so the cost per message falls with the load.
+//! A message to 1,000 subscribers causes 1,000 writes. If all their tasks were woken at once, the
+//! worker would serve no other client before the last write. So each worker wakes a few, then polls
+//! its sockets. Later messages are added to the outboxes and leave in the same write, so the cost
+//! per message falls with the load.
 //!
 //! A client is in the queue at most once.
 
@@ -85,15 +87,28 @@ mod tests {
         for client in &clients {
             client.set_waker(Waker::from(Arc::clone(&client_wakes)));
             let message = || Bytes::from_static(b"x");
-            assert_eq!(client.push_without_wake(|_| message(), limit, 0), PushOutcome::NeedsWake);
-            assert_eq!(client.push_without_wake(|_| message(), limit, 0), PushOutcome::Queued);
+            assert_eq!(
+                client.push_without_wake(|_| message(), limit, 0),
+                PushOutcome::NeedsWake
+            );
+            assert_eq!(
+                client.push_without_wake(|_| message(), limit, 0),
+                PushOutcome::Queued
+            );
             // The client's task has emptied its outbox, and more frames follow.
             assert_eq!(client.take_signals(), signal::OUTBOX);
             client.clear_outbox();
-            assert_eq!(client.push_without_wake(|_| message(), limit, 0), PushOutcome::Queued);
+            assert_eq!(
+                client.push_without_wake(|_| message(), limit, 0),
+                PushOutcome::Queued
+            );
             queue.push(vec![Arc::clone(client)]);
         }
-        assert_eq!(worker_wakes.0.load(Ordering::Relaxed), 1, "the worker is woken once");
+        assert_eq!(
+            worker_wakes.0.load(Ordering::Relaxed),
+            1,
+            "the worker is woken once"
+        );
         assert_eq!(queue.poll_wake(&cx, 2), Poll::Ready(()));
         assert_eq!(client_wakes.0.load(Ordering::Relaxed), 2);
         assert_eq!(queue.poll_wake(&cx, 2), Poll::Ready(()));
@@ -109,10 +124,19 @@ mod tests {
         let client_wakes = Arc::new(Woken::default());
         client.set_waker(Waker::from(Arc::clone(&client_wakes)));
         let large = || Bytes::from(vec![0; 10_000]);
-        assert_eq!(client.push_without_wake(|_| large(), limit, 0), PushOutcome::NeedsWake);
+        assert_eq!(
+            client.push_without_wake(|_| large(), limit, 0),
+            PushOutcome::NeedsWake
+        );
         assert_eq!(client_wakes.0.load(Ordering::Relaxed), 0);
-        assert_eq!(client.push_without_wake(|_| large(), limit, 0), PushOutcome::Queued);
-        assert_eq!(client.push_without_wake(|_| large(), limit, 0), PushOutcome::Queued);
+        assert_eq!(
+            client.push_without_wake(|_| large(), limit, 0),
+            PushOutcome::Queued
+        );
+        assert_eq!(
+            client.push_without_wake(|_| large(), limit, 0),
+            PushOutcome::Queued
+        );
         assert_eq!(client_wakes.0.load(Ordering::Relaxed), 1);
     }
 }

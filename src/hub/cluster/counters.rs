@@ -1,5 +1,6 @@
-//! Counters of the cluster and of the gateway, over all workers. Those that ordinary requests change are in
-//! [`WorkerStats`](crate::stats::workers::WorkerStats) instead, so that workers do not write to the same memory.
+//! Counters of the cluster and of the gateway, over all workers. Those that ordinary requests
+//! change are in [`WorkerStats`](crate::stats::workers::WorkerStats) instead, so that workers do
+//! not write to the same memory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -74,7 +75,8 @@ pub struct GatewayCounters {
     pub errors: AtomicU64,
     /// Invalidations that this gateway has delivered after their clients had left.
     pub abandoned_writes: AtomicU64,
-    /// Keys that this node has evicted, because a late write could not take its place in their order.
+    /// Keys that this node has evicted, because a late write could not take its place in their
+    /// order.
     pub late_evictions: AtomicU64,
 }
 

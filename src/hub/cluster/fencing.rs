@@ -1,10 +1,11 @@
 //! Fencing of gateways: a node that was declared dead does nothing more for its old clients (R21).
 //!
-//! They have given up, and have gone on at another node. So the owners end the links of that node, with their blocked
-//! commands. When the node itself learns of its death, it ends the connections of its gateway and all its links.
+//! They have given up, and have gone on at another node. So the owners end the links of that node,
+//! with their blocked commands. When the node itself learns of its death, it ends the connections
+//! of its gateway and all its links.
 //!
-//! Each of them has a [`Fence`], which it checks before it acts. All of one process share it, so the work of the control
-//! thread does not depend on their number.
+//! Each of them has a [`Fence`], which it checks before it acts. All of one process share it, so
+//! the work of the control thread does not depend on their number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,8 @@ impl Fence {
     }
 }
 
-/// The fences in use: at most one for each process with a link to this node, and one for this node's gateway.
+/// The fences in use: at most one for each process with a link to this node, and one for this
+/// node's gateway.
 #[derive(Debug, Default)]
 pub struct Fences {
     /// `None` stands for this node's gateway.
@@ -41,7 +43,8 @@ impl Fences {
         self.find_or_add(None)
     }
 
-    /// The fence for a link from this process. The caller must check afterwards that the process is not dead already.
+    /// The fence for a link from this process. The caller must check afterwards that the process is
+    /// not dead already.
     pub fn of_link(&self, from: NodeProcess) -> Fence {
         self.find_or_add(Some(from))
     }
@@ -59,21 +62,26 @@ impl Fences {
 
     /// Closes the fence of a `dead` process, or all fences if that is this node's `own` process.
     pub fn close(&self, dead: NodeProcess, own: NodeProcess) {
-        for (_, fence) in self.open.lock().extract_if(.., |(known, _)| dead == own || *known == Some(dead)) {
+        for (_, fence) in self
+            .open
+            .lock()
+            .extract_if(.., |(known, _)| dead == own || *known == Some(dead))
+        {
             fence.0.store(true, Ordering::Release);
             self.has_closed.notify_one();
         }
     }
 
-    /// Waits until a fence was closed since the last call. For one task, which wakes the connections.
+    /// Waits until a fence was closed since the last call. For one task, which wakes the
+    /// connections.
     pub async fn wait_for_closing(&self) {
         self.has_closed.notified().await;
     }
 }
 
 impl Hub {
-    /// Whether the gateway may send a write to another node. Without a lease, this node may be dead without knowing it,
-    /// unless it has stopped or left by itself.
+    /// Whether the gateway may send a write to another node. Without a lease, this node may be dead
+    /// without knowing it, unless it has stopped or left by itself.
     #[inline]
     pub fn may_forward_writes(&self, has_lease: bool) -> bool {
         has_lease || self.cluster.router.is_stopped() || self.pubsub.has_departed()

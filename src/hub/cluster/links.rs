@@ -1,7 +1,8 @@
 //! The gateway's links, on their way from the node's tasks to the workers.
 //!
-//! A link begins at the peer port, with the handshake of all connections between nodes. Then each side passes its
-//! socket and its cipher to a worker, which encrypts and decrypts all further traffic itself.
+//! A link begins at the peer port, with the handshake of all connections between nodes. Then each
+//! side passes its socket and its cipher to a worker, which encrypts and decrypts all further
+//! traffic itself.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,16 +17,16 @@ use larder_net::transport::Transport;
 
 /// Encryption of one link. Any error ends the link.
 pub trait LinkCipher: Send {
-    /// Encrypts the start of `plaintext`, and appends it to `output`. Returns the number of bytes used, which is 0 only if
-    /// `plaintext` is empty.
+    /// Encrypts the start of `plaintext`, and appends it to `output`. Returns the number of bytes
+    /// used, which is 0 only if `plaintext` is empty.
     fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> io::Result<usize>;
 
-    /// Decrypts the complete frames at the start of `input`, and appends them to `plaintext`. Returns the number of bytes
-    /// used.
+    /// Decrypts the complete frames at the start of `input`, and appends them to `plaintext`.
+    /// Returns the number of bytes used.
     fn decrypt(&mut self, input: &[u8], plaintext: &mut Vec<u8>) -> io::Result<usize>;
 
-    /// Handles a change of the cluster's secrets, and wakes the task at the next one. It may append to `output`. Fails
-    /// if the other node has no secret that is still accepted.
+    /// Handles a change of the cluster's secrets, and wakes the task at the next one. It may append
+    /// to `output`. Fails if the other node has no secret that is still accepted.
     fn follow_secrets(&mut self, cx: &mut Context<'_>, output: &mut Vec<u8>) -> io::Result<()>;
 }
 
@@ -80,12 +81,14 @@ impl GatewayLinks {
         link.await.map_err(|_| io::ErrorKind::NotConnected)?
     }
 
-    /// Sets the peer addresses that have refused or ignored all connections for longer than a failover takes.
+    /// Sets the peer addresses that have refused or ignored all connections for longer than a
+    /// failover takes.
     pub fn set_unreachable(&self, addresses: Vec<SocketAddr>) {
         *self.unreachable.lock() = addresses;
     }
 
-    /// Whether this is one of those addresses. A silent link to it does not wait for a slow script, but is broken.
+    /// Whether this is one of those addresses. A silent link to it does not wait for a slow script,
+    /// but is broken.
     pub fn is_unreachable(&self, address: SocketAddr) -> bool {
         self.unreachable.lock().contains(&address)
     }

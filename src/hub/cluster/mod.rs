@@ -1,7 +1,8 @@
-//! The cluster as commands and metrics see it: slot routing, node status, counters, and requests of operators.
+//! The cluster as commands and metrics see it: slot routing, node status, counters, and requests of
+//! operators.
 //!
-//! The tasks in the crate `peer` publish the status and execute the requests. Without cluster support all of it is
-//! empty.
+//! The tasks in the crate `peer` publish the status and execute the requests. Without cluster
+//! support all of it is empty.
 //!
 //! - `counters`: the counters of the cluster and of the gateway
 //! - `forecast`: the inputs of the forecast for a drain or a stop
@@ -121,7 +122,8 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// Reason for the state, for operators; may be empty.
     pub reason: String,
-    /// The part of `reason` that says why this node cannot vote; empty if it can. It holds with and without a lease.
+    /// The part of `reason` that says why this node cannot vote; empty if it can. It holds with and
+    /// without a lease.
     pub vote_failure: String,
     pub leader: Option<NodeId>,
     pub voters: Vec<NodeId>,
@@ -139,9 +141,11 @@ pub struct NodeStatus {
     pub reachable: Vec<NodeId>,
     /// The live nodes, this one included, that cannot write their state file.
     pub unable_to_vote: Vec<NodeId>,
-    /// Longest time for which a replica of this node has made no progress although there are changes.
+    /// Longest time for which a replica of this node has made no progress although there are
+    /// changes.
     pub replica_lag_ms: u64,
-    /// Rejected connections and messages of other nodes, by reason; the list of reasons is constant.
+    /// Rejected connections and messages of other nodes, by reason; the list of reasons is
+    /// constant.
     pub dropped: Vec<(&'static str, u64)>,
 }
 
@@ -151,8 +155,8 @@ impl NodeStatus {
         self.state == NodeState::Serving && self.awaited.is_none()
     }
 
-    /// The state and its reason, corrected by whether the node holds a lease now: the lease may have changed since
-    /// this status was published.
+    /// The state and its reason, corrected by whether the node holds a lease now: the lease may
+    /// have changed since this status was published.
     pub fn state(&self, is_leased: bool) -> (NodeState, &str) {
         match self.state {
             NodeState::Discovering | NodeState::Joining | NodeState::LeaseExpired if is_leased => {
@@ -181,7 +185,8 @@ pub enum AdminRequest {
     SetReplicas(u8),
     /// Makes a member the target of the database with this slot.
     MoveDatabase { slot: Slot, to: NodeId },
-    /// Changes agreed settings; see [`ClusterHandle::begin_submission`]. The node has the result when the request ends.
+    /// Changes agreed settings; see [`ClusterHandle::begin_submission`]. The node has the result
+    /// when the request ends.
     SetSettings(Arc<SettingChanges>),
 }
 
@@ -237,7 +242,9 @@ impl fmt::Display for AdminError {
             Self::NoDrainTarget => f.write_str("no other node can take the slots"),
             Self::NoLeader => f.write_str("no leader responded; the change may still be applied"),
             Self::Rejected(refusal) => write!(f, "{refusal}"),
-            Self::HasLeader => f.write_str("the cluster has a leader, so there is nothing to recover from"),
+            Self::HasLeader => {
+                f.write_str("the cluster has a leader, so there is nothing to recover from")
+            }
             Self::Recovery(why) => f.write_str(why),
             Self::Stopping => f.write_str("the node is shutting down"),
         }
@@ -324,7 +331,8 @@ impl ClusterHandle {
         Arc::clone(&self.status.read())
     }
 
-    /// Whether this node has a gateway that cannot serve all slots, because its link to a running owner is broken.
+    /// Whether this node has a gateway that cannot serve all slots, because its link to a running
+    /// owner is broken.
     pub fn is_gateway_cut_off(&self) -> bool {
         let view = self.router.view();
         view.table.is_gateway_cut_off(view.node_id)
@@ -342,13 +350,20 @@ impl ClusterHandle {
         };
         let mut rebalance = self.rebalance.lock();
         if !rebalance.as_ref().is_some_and(continues) {
-            *rebalance = Some(Rebalance { first: Arc::clone(view), started_ms: now_ms });
+            *rebalance = Some(Rebalance {
+                first: Arc::clone(view),
+                started_ms: now_ms,
+            });
         }
     }
 
-    /// Slot table at the start of the current or last rebalance, and the Unix time of the start in ms.
+    /// Slot table at the start of the current or last rebalance, and the Unix time of the start in
+    /// ms.
     pub fn rebalance_start(&self) -> Option<(Arc<RoutingView>, u64)> {
-        self.rebalance.lock().as_ref().map(|known| (Arc::clone(&known.first), known.started_ms))
+        self.rebalance
+            .lock()
+            .as_ref()
+            .map(|known| (Arc::clone(&known.first), known.started_ms))
     }
 
     /// Records the duration of a migration's final pause.
@@ -363,10 +378,12 @@ impl ClusterHandle {
         times
     }
 
-    /// Registers a client that waits for a paused slot. The client also retries after a while, in case a wake is
-    /// missed.
+    /// Registers a client that waits for a paused slot. The client also retries after a while, in
+    /// case a wake is missed.
     pub fn wake_when_resumed(&self, client: &Arc<Client>) {
-        self.clients_awaiting_slots.lock().insert(client.id, Arc::clone(client));
+        self.clients_awaiting_slots
+            .lock()
+            .insert(client.id, Arc::clone(client));
     }
 
     /// Forgets a client that has disconnected, and may have waited for a paused slot.
@@ -387,8 +404,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Asks the node's tasks to place the database with this slot, if it is unused. The attempt may fail, so call it before
-    /// each retry of a command.
+    /// Asks the node's tasks to place the database with this slot, if it is unused. The attempt may
+    /// fail, so call it before each retry of a command.
     #[cold]
     pub fn request_placement(&self, slot: Slot) {
         if self.router.view().table.is_unused_database(slot) {
@@ -424,10 +441,13 @@ impl ClusterHandle {
     }
 }
 
-/// The memory of this node, for the forecast of a drain. Reusable memory counts as free: new keys fill it first.
+/// The memory of this node, for the forecast of a drain. Reusable memory counts as free: new keys
+/// fill it first.
 pub fn node_memory(keyspace: &Keyspace) -> NodeMemory {
     NodeMemory {
-        used_bytes: keyspace.used_bytes().saturating_sub(keyspace.reusable_bytes()),
+        used_bytes: keyspace
+            .used_bytes()
+            .saturating_sub(keyspace.reusable_bytes()),
         limit_bytes: keyspace.limit_bytes(),
     }
 }

@@ -1,7 +1,8 @@
 //! The gateway that the Sentinel port names as the master, and the announcement of a switch.
 //!
-//! All nodes name the same gateway, because they derive it from the slot table. Clients rely on that: some compare the
-//! answers of several Sentinels, and some leave a dead master only when another Sentinel announces it.
+//! All nodes name the same gateway, because they derive it from the slot table. Clients rely on
+//! that: some compare the answers of several Sentinels, and some leave a dead master only when
+//! another Sentinel announces it.
 
 use crate::Hub;
 use crate::clients::{Client, flag};
@@ -14,8 +15,8 @@ const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// State of the Sentinel port.
 #[derive(Default)]
 pub struct Sentinel {
-    /// Apart from the subscriptions of other ports, so that applications cannot forge a switch, and their messages do not
-    /// reach this port.
+    /// Apart from the subscriptions of other ports, so that applications cannot forge a switch, and
+    /// their messages do not reach this port.
     subscriptions: PubSub,
     master: Mutex<Option<Member>>,
 }
@@ -30,11 +31,16 @@ impl Sentinel {
 impl Hub {
     /// The subscriptions to which those of this client belong.
     pub fn subscriptions_of(&self, client: &Client) -> &PubSub {
-        if client.has(flag::SENTINEL_PORT) { &self.sentinel.subscriptions } else { &self.pubsub }
+        if client.has(flag::SENTINEL_PORT) {
+            &self.sentinel.subscriptions
+        } else {
+            &self.pubsub
+        }
     }
 
-    /// Whether this client may look for the master without a password. It still counts as unauthenticated, so the bounds
-    /// on its requests apply, and it makes room for others at `maxclients`.
+    /// Whether this client may look for the master without a password. It still counts as
+    /// unauthenticated, so the bounds on its requests apply, and it makes room for others at
+    /// `maxclients`.
     pub fn allows_anonymous_discovery(&self, client: &Client) -> bool {
         client.has(flag::SENTINEL_PORT) && self.config.load().sentinel_anonymous_discovery
     }
@@ -45,30 +51,50 @@ impl Hub {
         if config.sentinel_port == 0 {
             return;
         }
-        let Some(master) = choose_master(table) else { return };
-        let Some(previous) = self.sentinel.master.lock().replace(master.clone()) else { return };
+        let Some(master) = choose_master(table) else {
+            return;
+        };
+        let Some(previous) = self.sentinel.master.lock().replace(master.clone()) else {
+            return;
+        };
         let old_address = gateway_address(&previous);
         let new_address = gateway_address(master);
         if old_address != new_address {
-            let message = format!("{} {old_address} {new_address}", config.sentinel_master_name);
+            let message = format!(
+                "{} {old_address} {new_address}",
+                config.sentinel_master_name
+            );
             let limits = &config.client_output_buffer_limit;
             let now_ms = self.clock.wall_ms();
-            self.sentinel.subscriptions.publish(SWITCH_CHANNEL, message.as_bytes(), limits, now_ms);
+            self.sentinel
+                .subscriptions
+                .publish(SWITCH_CHANNEL, message.as_bytes(), limits, now_ms);
         }
     }
 }
 
-/// The member with a gateway that has been present for the longest time, so a node that joins or returns causes no switch.
-/// A member that is about to stop, or that cannot reach all slots, is the last choice.
+/// The member with a gateway that has been present for the longest time, so a node that joins or
+/// returns causes no switch. A member that is about to stop, or that cannot reach all slots, is the
+/// last choice.
 fn choose_master(table: &SlotTable) -> Option<&Member> {
-    let is_candidate = |member: &&Member| member.is_present() && member.client_address.gateway_port != 0;
+    let is_candidate =
+        |member: &&Member| member.is_present() && member.client_address.gateway_port != 0;
     let candidates = table.members.iter().filter(is_candidate);
     candidates.min_by_key(|member| {
-        (table.is_gateway_cut_off(member.id), !member.is_active(), member.joined_at, member.id)
+        (
+            table.is_gateway_cut_off(member.id),
+            !member.is_active(),
+            member.joined_at,
+            member.id,
+        )
     })
 }
 
 /// Host and port as a switch has them, with a space between.
 fn gateway_address(member: &Member) -> String {
-    format!("{} {}", member.client_address.name_or_host(), member.client_address.gateway_port)
+    format!(
+        "{} {}",
+        member.client_address.name_or_host(),
+        member.client_address.gateway_port
+    )
 }

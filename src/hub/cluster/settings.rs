@@ -1,5 +1,5 @@
-//! The users, rules, parameters and functions that all nodes share: the way of a change to the leader, and the way from a
-//! new slot table to the parts that use them.
+//! The users, rules, parameters and functions that all nodes share: the way of a change to the
+//! leader, and the way from a new slot table to the parts that use them.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,9 @@ use crate::cluster::{AdminOutcome, AdminRequest, ClusterHandle};
 
 /// The changes of settings that this node is submitting to the leader.
 ///
-/// There is at most one of each kind, and a second one would fail its compare-and-set anyway. Further commands wait at their
-/// workers. So no number of clients can occupy the control thread, or fill the queue that an operator's requests need.
+/// There is at most one of each kind, and a second one would fail its compare-and-set anyway.
+/// Further commands wait at their workers. So no number of clients can occupy the control thread,
+/// or fill the queue that an operator's requests need.
 #[derive(Debug, Default)]
 pub(super) struct Submissions {
     kinds: BTreeSet<String>,
@@ -31,11 +32,15 @@ impl ClusterHandle {
         self.submissions.lock().without_leader
     }
 
-    /// Sends a change of settings to the node's tasks. Returns `None` while another one of its kind is being submitted.
+    /// Sends a change of settings to the node's tasks. Returns `None` while another one of its kind
+    /// is being submitted.
     ///
     /// # Errors
     /// Those of [`Self::request`].
-    pub fn begin_submission(&self, changes: SettingChanges) -> Result<Option<AdminOutcome>, &'static str> {
+    pub fn begin_submission(
+        &self,
+        changes: SettingChanges,
+    ) -> Result<Option<AdminOutcome>, &'static str> {
         let mut submissions = self.submissions.lock();
         if submissions.kinds.contains(&changes.kind) {
             return Ok(None);
@@ -56,12 +61,14 @@ impl ClusterHandle {
     }
 }
 
-/// Puts the settings of a slot table into effect. The crate `peer` receives the tables, but only `command` knows what the
-/// settings mean, and neither crate depends on the other.
+/// Puts the settings of a slot table into effect. The crate `peer` receives the tables, but only
+/// `command` knows what the settings mean, and neither crate depends on the other.
 pub trait SettingsInstaller: Sync {
-    /// Takes over the settings of a new slot table. Runs on the control thread, so it must not take long.
+    /// Takes over the settings of a new slot table. Runs on the control thread, so it must not take
+    /// long.
     fn install(&self, hub: &Hub, before: &SlotTable, table: &SlotTable);
 
-    /// Records that the table has the present users and rules of the cluster, because the leader has granted a lease for it.
+    /// Records that the table has the present users and rules of the cluster, because the leader
+    /// has granted a lease for it.
     fn confirm(&self, hub: &Hub, table: &SlotTable);
 }

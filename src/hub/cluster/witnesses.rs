@@ -1,7 +1,9 @@
-//! Questions of the gateway to the [witnesses](larder_cluster::slot_table::witnesses), and their statements.
+//! Questions of the gateway to the [witnesses](larder_cluster::slot_table::witnesses), and their
+//! statements.
 //!
-//! Questions are numbered. The control thread asks each member on behalf of all questions so far, so one statement
-//! serves many reads. A statement counts only for the questions that were put before the member was asked.
+//! Questions are numbered. The control thread asks each member on behalf of all questions so far,
+//! so one statement serves many reads. A statement counts only for the questions that were put
+//! before the member was asked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +29,10 @@ pub struct Statements(BTreeMap<NodeId, (u64, Statement)>);
 impl Statements {
     /// The statement of a member, if it counts for this question.
     pub fn of(&self, id: NodeId, question: u64) -> Option<&Statement> {
-        self.0.get(&id).filter(|(last, _)| *last >= question).map(|(_, statement)| statement)
+        self.0
+            .get(&id)
+            .filter(|(last, _)| *last >= question)
+            .map(|(_, statement)| statement)
     }
 }
 
@@ -79,14 +84,18 @@ impl Witnesses {
     /// The time for which a member has owed a statement.
     pub fn silence_of(&self, id: NodeId, now_ns: u64) -> Duration {
         Duration::from_nanos(
-            self.asked_ns.lock().get(&id).map_or(0, |asked_ns| now_ns.saturating_sub(*asked_ns)),
+            self.asked_ns
+                .lock()
+                .get(&id)
+                .map_or(0, |asked_ns| now_ns.saturating_sub(*asked_ns)),
         )
     }
 
     /// Records the statement of a member that was asked after `question`.
     pub fn record(&self, id: NodeId, question: u64, statement: Statement) {
         self.asked_ns.lock().remove(&id);
-        self.statements.send_modify(|statements| drop(statements.0.insert(id, (question, statement))));
+        self.statements
+            .send_modify(|statements| drop(statements.0.insert(id, (question, statement))));
     }
 
     /// Forgets the statements of former members.

@@ -1,7 +1,8 @@
 //! Actions: the commands of clients that are events, and the limits that cut clients off.
 //!
-//! An application may purge a thousand times a second. So only the first actions of each cause in a minute are events
-//! of their own, and one more event has the sum of the others. A flood that lasts gives one event a minute.
+//! An application may purge a thousand times a second. So only the first actions of each cause in a
+//! minute are events of their own, and one more event has the sum of the others. A flood that lasts
+//! gives one event a minute.
 
 use std::collections::BTreeMap;
 
@@ -52,11 +53,31 @@ impl Cause {
             Self::AclDelUser => (EventKind::Changed, "ACL DELUSER", "removed", "user"),
             Self::AclLoad => (EventKind::Changed, "ACL LOAD", "read", "file"),
             Self::ClientKill => (EventKind::ClientCutOff, "CLIENT KILL", "cut off", "client"),
-            Self::OutputLimit => (EventKind::ClientCutOff, "client-output-buffer-limit", "cut off", "client"),
-            Self::QueryLimit => (EventKind::ClientCutOff, "client-query-buffer-limit", "cut off", "client"),
-            Self::ClientsMemory => (EventKind::ClientCutOff, "maxmemory-clients", "cut off", "client"),
+            Self::OutputLimit => (
+                EventKind::ClientCutOff,
+                "client-output-buffer-limit",
+                "cut off",
+                "client",
+            ),
+            Self::QueryLimit => (
+                EventKind::ClientCutOff,
+                "client-query-buffer-limit",
+                "cut off",
+                "client",
+            ),
+            Self::ClientsMemory => (
+                EventKind::ClientCutOff,
+                "maxmemory-clients",
+                "cut off",
+                "client",
+            ),
         };
-        Wording { kind, name, verb, noun }
+        Wording {
+            kind,
+            name,
+            verb,
+            noun,
+        }
     }
 
     pub(super) fn kind(self) -> EventKind {
@@ -65,7 +86,10 @@ impl Cause {
 
     /// Whether the server has acted, and not a client.
     pub(super) fn is_limit(self) -> bool {
-        matches!(self, Self::OutputLimit | Self::QueryLimit | Self::ClientsMemory)
+        matches!(
+            self,
+            Self::OutputLimit | Self::QueryLimit | Self::ClientsMemory
+        )
     }
 }
 
@@ -82,14 +106,26 @@ pub struct Action {
 impl Action {
     /// An action without a duration.
     pub fn new(cause: Cause, affected: usize) -> Self {
-        Self { cause, affected: affected as u64, took_ms: None }
+        Self {
+            cause,
+            affected: affected as u64,
+            took_ms: None,
+        }
     }
 
     /// The text of its event at this node.
     pub(super) fn text(self, node: &str) -> String {
-        let Wording { name, verb, noun, .. } = self.cause.wording();
-        let took = self.took_ms.map(|ms| format!(" in {}", duration(ms.max(1)))).unwrap_or_default();
-        format!("{name} at {node} {verb} {}{took}", counted(self.affected, noun))
+        let Wording {
+            name, verb, noun, ..
+        } = self.cause.wording();
+        let took = self
+            .took_ms
+            .map(|ms| format!(" in {}", duration(ms.max(1))))
+            .unwrap_or_default();
+        format!(
+            "{name} at {node} {verb} {}{took}",
+            counted(self.affected, noun)
+        )
     }
 }
 
@@ -106,19 +142,30 @@ pub(super) struct Period {
 
 impl Period {
     fn new(cause: Cause, began_ms: u64, single_events_left: u64) -> Self {
-        Self { cause, began_ms, single_events_left, omitted: 0, affected: 0 }
+        Self {
+            cause,
+            began_ms,
+            single_events_left,
+            omitted: 0,
+            affected: 0,
+        }
     }
 
     /// The text of the event with the sum of the omitted actions.
     pub(super) fn text(self, node: &str, now_ms: u64) -> String {
-        let Wording { name, verb, noun, .. } = self.cause.wording();
+        let Wording {
+            name, verb, noun, ..
+        } = self.cause.wording();
         let span = duration(now_ms.saturating_sub(self.began_ms));
         let calls = if self.cause.is_limit() {
             String::new()
         } else {
             format!(", in {}", counted(self.omitted, "more call"))
         };
-        format!("{name} at {node} {verb} {} in the last {span}{calls}", counted(self.affected, noun))
+        format!(
+            "{name} at {node} {verb} {} in the last {span}{calls}",
+            counted(self.affected, noun)
+        )
     }
 }
 
@@ -127,10 +174,14 @@ impl Period {
 pub(super) struct FloodLimit(BTreeMap<Cause, Period>);
 
 impl FloodLimit {
-    /// Returns whether the action is an event of its own. Otherwise it counts for the sum of its period.
+    /// Returns whether the action is an event of its own. Otherwise it counts for the sum of its
+    /// period.
     pub(super) fn admit(&mut self, action: Action, now_ms: u64) -> bool {
-        let period =
-            self.0.entry(action.cause).or_insert(Period::new(action.cause, now_ms, SINGLE_EVENTS_MAX));
+        let period = self.0.entry(action.cause).or_insert(Period::new(
+            action.cause,
+            now_ms,
+            SINGLE_EVENTS_MAX,
+        ));
         if period.single_events_left > 0 {
             period.single_events_left -= 1;
             return true;
@@ -165,16 +216,36 @@ mod tests {
         let mut limit = FloodLimit::default();
         let mut minute = |number: u64, purges: usize| {
             let began_ms = number * PERIOD_MS;
-            let single = (0..purges).filter(|_| limit.admit(Action::new(Cause::Purge, 2), began_ms)).count();
-            assert!(limit.admit(Action::new(Cause::FlushAll, 0), began_ms), "another cause");
+            let single = (0..purges)
+                .filter(|_| limit.admit(Action::new(Cause::Purge, 2), began_ms))
+                .count();
+            assert!(
+                limit.admit(Action::new(Cause::FlushAll, 0), began_ms),
+                "another cause"
+            );
             assert_eq!(limit.end_periods(began_ms + PERIOD_MS - 1, false), []);
             let ended = limit.end_periods(began_ms + PERIOD_MS, false);
-            (single, ended.iter().map(|period| period.text("a", began_ms + PERIOD_MS)).collect::<String>())
+            (
+                single,
+                ended
+                    .iter()
+                    .map(|period| period.text("a", began_ms + PERIOD_MS))
+                    .collect::<String>(),
+            )
         };
         let sum = |text: &str| format!("PURGE at a removed {text}");
-        assert_eq!(minute(0, 1000), (10, sum("1,980 keys in the last 60 s, in 990 more calls")));
-        assert_eq!(minute(1, 1000), (0, sum("2,000 keys in the last 60 s, in 1,000 more calls")));
-        assert_eq!(minute(2, 1), (0, sum("2 keys in the last 60 s, in 1 more call")));
+        assert_eq!(
+            minute(0, 1000),
+            (10, sum("1,980 keys in the last 60 s, in 990 more calls"))
+        );
+        assert_eq!(
+            minute(1, 1000),
+            (0, sum("2,000 keys in the last 60 s, in 1,000 more calls"))
+        );
+        assert_eq!(
+            minute(2, 1),
+            (0, sum("2 keys in the last 60 s, in 1 more call"))
+        );
         assert_eq!(minute(3, 10), (10, String::new()));
     }
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of events about nodes and their slots in the event log.
 const NODE_EVENTS_MAX: usize = 100;
-/// The same for each other kind of event. The limits are separate, so no client can push the failure of a node
-/// out of the log.
+/// The same for each other kind of event. The limits are separate, so no client can push the
+/// failure of a node out of the log.
 const EVENTS_PER_KIND_MAX: usize = 25;
 
 /// The kind of an event. The JSON form is in snake case.
@@ -45,7 +45,8 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Whether the log bounds this kind separately: it can come in floods, or is too important to be displaced by others.
+    /// Whether the log bounds this kind separately: it can come in floods, or is too important to
+    /// be displaced by others.
     fn has_own_limit(self) -> bool {
         matches!(
             self,
@@ -66,7 +67,8 @@ impl EventKind {
 /// One line of the event log. Its `Display` text has the details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Identifies the event in the whole cluster: all nodes that record the same event give it the same id.
+    /// Identifies the event in the whole cluster: all nodes that record the same event give it the
+    /// same id.
     pub id: String,
     /// Unix time.
     pub at_ms: u64,
@@ -75,16 +77,26 @@ pub struct Event {
     pub is_warning: bool,
     /// Name of the node that it is about; empty for the whole cluster.
     pub node: String,
-    /// One line without a final period, which includes the name of the node. It names no key, client or user.
+    /// One line without a final period, which includes the name of the node. It names no key,
+    /// client or user.
     pub text: String,
-    /// The names of keys, clients and users that belong to it; may be empty. Viewers show it after the text.
+    /// The names of keys, clients and users that belong to it; may be empty. Viewers show it after
+    /// the text.
     pub details: String,
 }
 
 impl Event {
     /// An event of the whole cluster that is no warning, and has no details.
     pub fn new(id: String, at_ms: u64, kind: EventKind, text: String) -> Self {
-        Self { id, at_ms, kind, is_warning: false, node: String::new(), text, details: String::new() }
+        Self {
+            id,
+            at_ms,
+            kind,
+            is_warning: false,
+            node: String::new(),
+            text,
+            details: String::new(),
+        }
     }
 }
 
@@ -100,7 +112,8 @@ impl fmt::Display for Event {
 /// One bounded log from the events of several: each id once, the oldest first.
 pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
     let mut events: Vec<(usize, &Event)> = events.enumerate().collect();
-    // Several nodes record the same event. One that has missed a slot table has fewer details, so the longest text stays.
+    // Several nodes record the same event. One that has missed a slot table has fewer details, so
+    // the longest text stays.
     events.sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
     let mut ids = HashSet::new();
     events.retain(|&(_, event)| ids.insert(&event.id));
@@ -125,9 +138,19 @@ mod tests {
 
     #[test]
     fn each_id_stays_once_with_its_longest_text() {
-        let event = |id: &str, at_ms, text: &str| Event::new(id.into(), at_ms, EventKind::Left, text.into());
-        let logs = [event("b", 5, "b"), event("c", 7, "c"), event("b", 7, "b later"), event("a", 1, "a")];
-        let texts: Vec<String> = merge(logs.iter()).into_iter().map(|event| event.text).collect();
+        let event = |id: &str, at_ms, text: &str| {
+            Event::new(id.into(), at_ms, EventKind::Left, text.into())
+        };
+        let logs = [
+            event("b", 5, "b"),
+            event("c", 7, "c"),
+            event("b", 7, "b later"),
+            event("a", 1, "a"),
+        ];
+        let texts: Vec<String> = merge(logs.iter())
+            .into_iter()
+            .map(|event| event.text)
+            .collect();
         assert_eq!(texts, ["a", "c", "b later"]);
     }
 
@@ -138,11 +161,16 @@ mod tests {
             200 => EventKind::Flushed,
             _ => EventKind::Purged,
         };
-        let event = |number: u64| Event::new(number.to_string(), number, kind(number), String::new());
+        let event =
+            |number: u64| Event::new(number.to_string(), number, kind(number), String::new());
         let merged = merge((0..1000).map(event).collect::<Vec<_>>().iter());
         assert_eq!(merged.len(), NODE_EVENTS_MAX + 1 + EVENTS_PER_KIND_MAX);
         assert_eq!(
-            [merged[0].at_ms, merged[NODE_EVENTS_MAX].at_ms, merged[merged.len() - 1].at_ms],
+            [
+                merged[0].at_ms,
+                merged[NODE_EVENTS_MAX].at_ms,
+                merged[merged.len() - 1].at_ms
+            ],
             [100, 200, 999]
         );
     }

@@ -1,7 +1,8 @@
 //! The estimated keys of each slot, for the texts of events.
 //!
-//! A node knows only its own keys, and those of a failed node are gone with it. So each node announces its numbers of
-//! keys, and the others estimate that those of database 0 are spread evenly over its hash slots.
+//! A node knows only its own keys, and those of a failed node are gone with it. So each node
+//! announces its numbers of keys, and the others estimate that those of database 0 are spread
+//! evenly over its hash slots.
 
 use std::collections::BTreeMap;
 
@@ -27,19 +28,36 @@ pub struct KeyEstimates(Vec<f32>);
 impl KeyEstimates {
     /// Continues with the result of [`Self::to_runs`]. Slots behind the last run have no estimate.
     pub fn from_runs(runs: &[KeyRun]) -> Self {
-        let known = runs.iter().flat_map(|run| std::iter::repeat_n(run.keys_per_slot, run.slots));
-        Self(known.chain(std::iter::repeat(0.0)).take(ALL_SLOTS_COUNT).collect())
+        let known = runs
+            .iter()
+            .flat_map(|run| std::iter::repeat_n(run.keys_per_slot, run.slots));
+        Self(
+            known
+                .chain(std::iter::repeat(0.0))
+                .take(ALL_SLOTS_COUNT)
+                .collect(),
+        )
     }
 
     /// All estimates, from slot 0 on.
     pub fn to_runs(&self) -> Vec<KeyRun> {
         let runs = self.0.chunk_by(|left, right| left == right);
-        runs.map(|run| KeyRun { slots: run.len(), keys_per_slot: run[0] }).collect()
+        runs.map(|run| KeyRun {
+            slots: run.len(),
+            keys_per_slot: run[0],
+        })
+        .collect()
     }
 
-    /// Records the keys that a member has announced for database 0 and for the other `databases`, by their numbers.
-    /// Counts are left out if the slots of the member have changed since then.
-    pub fn note(&mut self, table: &SlotTable, id: NodeId, count: KeyCount, databases: &BTreeMap<usize, u64>) {
+    /// Records the keys that a member has announced for database 0 and for the other `databases`,
+    /// by their numbers. Counts are left out if the slots of the member have changed since then.
+    pub fn note(
+        &mut self,
+        table: &SlotTable,
+        id: NodeId,
+        count: KeyCount,
+        databases: &BTreeMap<usize, u64>,
+    ) {
         let owned = table.owned_slots(id);
         let hash_slots = owned.hash_part();
         if hash_slots.len() as u64 == count.slots {
@@ -61,11 +79,14 @@ impl KeyEstimates {
 
     /// The estimate for all these slots.
     pub fn sum(&self, slots: impl Iterator<Item = Slot>) -> u64 {
-        slots.map(|slot| f64::from(self.0[usize::from(slot.number())])).sum::<f64>().round() as u64
+        slots
+            .map(|slot| f64::from(self.0[usize::from(slot.number())]))
+            .sum::<f64>()
+            .round() as u64
     }
 
-    /// Slots as in `5 slots with about 1,200 keys and database 1 with about 30 keys`. Those without an estimate are
-    /// followed by `if_unknown`.
+    /// Slots as in `5 slots with about 1,200 keys and database 1 with about 30 keys`. Those without
+    /// an estimate are followed by `if_unknown`.
     pub fn describe(&self, slots: &SlotSet, if_unknown: &str) -> String {
         let with_keys = |subject: String, keys: u64| match keys {
             0 => format!("{subject}{if_unknown}"),
@@ -74,10 +95,16 @@ impl KeyEstimates {
         let hash_slots = slots.hash_part();
         let mut parts = Vec::new();
         if !hash_slots.is_empty() || slots.is_empty() {
-            parts.push(with_keys(counted(hash_slots.len() as u64, "slot"), self.sum(hash_slots.iter())));
+            parts.push(with_keys(
+                counted(hash_slots.len() as u64, "slot"),
+                self.sum(hash_slots.iter()),
+            ));
         }
         for slot in slots.database_part().iter() {
-            parts.push(with_keys(format!("database {}", slot.database()), self.sum([slot].into_iter())));
+            parts.push(with_keys(
+                format!("database {}", slot.database()),
+                self.sum([slot].into_iter()),
+            ));
         }
         parts.join(" and ")
     }

@@ -8,22 +8,35 @@ use larder_cluster::slot_table::{Member, SlotTable};
 pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {
     let event = |link: &BrokenLink<'_>, kind: EventKind, text: String| {
         let is_warning = kind == EventKind::LinkBroken;
-        let id =
-            format!("{}-{}-{}", if is_warning { "broken" } else { "restored" }, link.name(), link.version);
-        Event { is_warning, node: link.from.name.clone(), ..Event::new(id, now_ms, kind, text) }
+        let id = format!(
+            "{}-{}-{}",
+            if is_warning { "broken" } else { "restored" },
+            link.name(),
+            link.version
+        );
+        Event {
+            is_warning,
+            node: link.from.name.clone(),
+            ..Event::new(id, now_ms, kind, text)
+        }
     };
     let mut events = Vec::new();
     for link in after.broken_links() {
         let BrokenLink { from, to, .. } = link;
         if !before.is_link_broken(from.id, to.id) {
-            let text =
-                format!("{} cannot reach the cluster-port of {} ({})", from.name, to.name, to.peer_address);
+            let text = format!(
+                "{} cannot reach the cluster-port of {} ({})",
+                from.name, to.name, to.peer_address
+            );
             events.push(event(&link, EventKind::LinkBroken, text));
         }
     }
     // A report also ends when one of its members stops, which has an event of its own.
-    let has_stayed =
-        |old: &Member| after.present().any(|new| new.id == old.id && new.joined_at == old.joined_at);
+    let has_stayed = |old: &Member| {
+        after
+            .present()
+            .any(|new| new.id == old.id && new.joined_at == old.joined_at)
+    };
     for link in before.broken_links() {
         let BrokenLink { from, to, .. } = link;
         if !after.is_link_broken(from.id, to.id) && has_stayed(from) && has_stayed(to) {

@@ -19,7 +19,8 @@ use larder_resp::args::Args;
 /// Names of parameters, users or tags in the details of one event.
 const NAMES_MAX: usize = 6;
 
-/// A bounded log of events. No other lock is taken under its locks, except those of shards with a timeout.
+/// A bounded log of events. No other lock is taken under its locks, except those of shards with a
+/// timeout.
 #[derive(Default)]
 pub struct EventLog {
     events: Mutex<Vec<Event>>,
@@ -42,7 +43,8 @@ impl EventLog {
         *events = merge(events.iter().chain([event]));
         drop(events);
         if event.kind == EventKind::KeysLost {
-            self.losses.send_modify(|record| record.losses = merge(record.losses.iter().chain([event])));
+            self.losses
+                .send_modify(|record| record.losses = merge(record.losses.iter().chain([event])));
         }
     }
 
@@ -58,7 +60,8 @@ impl EventLog {
 
     /// Replaces the estimates in the record of the losses.
     pub fn set_key_estimates(&self, keys: Vec<KeyRun>) {
-        self.losses.send_if_modified(|record| std::mem::replace(&mut record.keys, keys) != record.keys);
+        self.losses
+            .send_if_modified(|record| std::mem::replace(&mut record.keys, keys) != record.keys);
     }
 
     /// Continues with the record of an earlier process.
@@ -88,20 +91,25 @@ pub struct Removal<'a> {
 impl Hub {
     /// An event about this node that happens now, and is no warning. `text` gets the node's name.
     pub fn own_event(&self, kind: EventKind, text: impl FnOnce(&str) -> String) -> Event {
-        let id =
-            format!("{:.16}-{}", self.process.run_id, self.events.own_events.fetch_add(1, Ordering::Relaxed));
+        let id = format!(
+            "{:.16}-{}",
+            self.process.run_id,
+            self.events.own_events.fetch_add(1, Ordering::Relaxed)
+        );
         let node = self.node_name();
         let event = Event::new(id, self.clock.wall_ms(), kind, text(&node));
         Event { node, ..event }
     }
 
-    /// Adds the start of this process. The server's log has a line of its own for that, with the settings.
+    /// Adds the start of this process. The server's log has a line of its own for that, with the
+    /// settings.
     pub fn record_start(&self) {
         let text = |node: &str| format!("{node} started with version {}", version::with_commit());
         self.events.add(&self.own_event(EventKind::Started, text));
     }
 
-    /// Records an action of a client. `names` gives its objects, such as users, and is not called during a flood.
+    /// Records an action of a client. `names` gives its objects, such as users, and is not called
+    /// during a flood.
     pub fn record_action<N: AsRef<[u8]>, I: IntoIterator<Item = N>>(
         &self,
         client: &Client,
@@ -110,8 +118,11 @@ impl Hub {
     ) {
         self.record_unless_flood(action, || {
             let mut names = names().into_iter();
-            let mut parts: Vec<String> =
-                names.by_ref().take(NAMES_MAX).map(|name| printable(name.as_ref())).collect();
+            let mut parts: Vec<String> = names
+                .by_ref()
+                .take(NAMES_MAX)
+                .map(|name| printable(name.as_ref()))
+                .collect();
             if let others @ 1.. = names.count() {
                 parts.push(format!("{others} more"));
             }
@@ -122,21 +133,41 @@ impl Hub {
 
     /// Records a flush or a purge that has ended. Other requests are ignored.
     pub fn record_removal(&self, client: &Client, removal: Removal<'_>) {
-        let Removal { request, db, keys, began_ms } = removal;
-        let causes = [("flushall", Cause::FlushAll), ("flushdb", Cause::FlushDb), ("purge", Cause::Purge)];
-        let is_requested = |(name, _): &(&str, Cause)| request[0].eq_ignore_ascii_case(name.as_bytes());
-        let Some((_, cause)) = causes.into_iter().find(is_requested) else { return };
+        let Removal {
+            request,
+            db,
+            keys,
+            began_ms,
+        } = removal;
+        let causes = [
+            ("flushall", Cause::FlushAll),
+            ("flushdb", Cause::FlushDb),
+            ("purge", Cause::Purge),
+        ];
+        let is_requested =
+            |(name, _): &(&str, Cause)| request[0].eq_ignore_ascii_case(name.as_bytes());
+        let Some((_, cause)) = causes.into_iter().find(is_requested) else {
+            return;
+        };
         let took_ms = Some(self.clock.wall_ms().saturating_sub(began_ms));
-        self.record_action(client, Action { cause, affected: keys, took_ms }, || {
-            let database =
-                (db != 0 && cause != Cause::FlushAll).then(|| format!("database {db}").into_bytes());
-            // The arguments of PURGE are the kind of its targets, and then these.
-            let targets = request
-                .iter()
-                .skip(2)
-                .map(move |target| [&request[1].to_ascii_uppercase(), target].join(&b' '));
-            database.into_iter().chain(targets)
-        });
+        self.record_action(
+            client,
+            Action {
+                cause,
+                affected: keys,
+                took_ms,
+            },
+            || {
+                let database = (db != 0 && cause != Cause::FlushAll)
+                    .then(|| format!("database {db}").into_bytes());
+                // The arguments of PURGE are the kind of its targets, and then these.
+                let targets = request
+                    .iter()
+                    .skip(2)
+                    .map(move |target| [&request[1].to_ascii_uppercase(), target].join(&b' '));
+                database.into_iter().chain(targets)
+            },
+        );
     }
 
     /// Records that a limit cuts off a client that holds these bytes.
@@ -146,33 +177,64 @@ impl Hub {
     }
 
     fn record_unless_flood(&self, action: Action, details: impl FnOnce() -> String) {
-        if self.events.flood_limit.lock().admit(action, self.monotonic_ms()) {
+        if self
+            .events
+            .flood_limit
+            .lock()
+            .admit(action, self.monotonic_ms())
+        {
             let event = self.own_event(action.cause.kind(), |node| action.text(node));
-            let bare = Event { is_warning: action.cause.is_limit(), ..event };
-            let event = Event { details: details(), ..bare.clone() };
-            print(if self.config.load().hide_user_data_from_log { &bare } else { &event });
+            let bare = Event {
+                is_warning: action.cause.is_limit(),
+                ..event
+            };
+            let event = Event {
+                details: details(),
+                ..bare.clone()
+            };
+            print(if self.config.load().hide_user_data_from_log {
+                &bare
+            } else {
+                &event
+            });
             self.events.add(&event);
         }
     }
 
-    /// Records the sums of the actions that had no events: of the periods that are over, or of all if the process ends.
+    /// Records the sums of the actions that had no events: of the periods that are over, or of all
+    /// if the process ends.
     pub fn record_floods(&self, is_last: bool) {
         let now_ms = self.monotonic_ms();
         let periods = self.events.flood_limit.lock().end_periods(now_ms, is_last);
         for period in periods {
             let event = self.own_event(period.cause.kind(), |node| period.text(node, now_ms));
-            self.events.record(Event { is_warning: period.cause.is_limit(), ..event });
+            self.events.record(Event {
+                is_warning: period.cause.is_limit(),
+                ..event
+            });
         }
     }
 
-    /// Records the begin and the end of the eviction of young keys. Takes the keys evicted since the last call.
+    /// Records the begin and the end of the eviction of young keys. Takes the keys evicted since
+    /// the last call.
     pub(crate) fn record_evictions(&self, evicted: u64) {
         let databases = 0..self.config.load().databases as usize;
-        let keys = || databases.map(|db| self.keyspace.entries_unless_busy(db)).sum();
-        let change = self.events.young_keys.lock().update(evicted, self.monotonic_ms(), keys);
+        let keys = || {
+            databases
+                .map(|db| self.keyspace.entries_unless_busy(db))
+                .sum()
+        };
+        let change = self
+            .events
+            .young_keys
+            .lock()
+            .update(evicted, self.monotonic_ms(), keys);
         if let Some(change) = change {
             let event = self.own_event(EventKind::EvictingYoungKeys, |node| change.text(node));
-            self.events.record(Event { is_warning: matches!(change, Change::Began { .. }), ..event });
+            self.events.record(Event {
+                is_warning: matches!(change, Change::Began { .. }),
+                ..event
+            });
         }
     }
 
@@ -188,14 +250,19 @@ fn print(event: &Event) {
     }
 }
 
-/// A client as in `the user ann from 10.0.0.7:5120, named web`. For a gateway's link, this is the client of the gateway.
+/// A client as in `the user ann from 10.0.0.7:5120, named web`. For a gateway's link, this is the
+/// client of the gateway.
 fn describe(client: &Client) -> String {
     let labels = client.labels();
     let (user, address) = match &labels.caller {
         Some(caller) => (&caller.user, &caller.address),
         None => (&labels.user, &client.peer),
     };
-    let mut text = format!("the user {} from {}", printable(user.as_bytes()), printable(address.as_bytes()));
+    let mut text = format!(
+        "the user {} from {}",
+        printable(user.as_bytes()),
+        printable(address.as_bytes())
+    );
     if labels.caller.is_none() && !labels.name.is_empty() {
         text += &format!(", named {}", printable(labels.name.as_bytes()));
     }

@@ -1,7 +1,7 @@
 //! Slots that lose their keys, and the record of such losses.
 //!
-//! Every node sees in the slot table which slots start empty. The new owner also reports the slots that it serves empty
-//! although the table says that their keys continue.
+//! Every node sees in the slot table which slots start empty. The new owner also reports the slots
+//! that it serves empty although the table says that their keys continue.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use larder_cluster::slot_table::SlotTable;
 /// Time for which a loss of keys is shown to operators.
 const LOSS_SHOWN_MS: u64 = 24 * 3_600_000;
 
-/// The state that a node keeps over a restart, to report earlier losses and to count the keys of later ones. Its JSON
-/// form is a file.
+/// The state that a node keeps over a restart, to report earlier losses and to count the keys of
+/// later ones. Its JSON form is a file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LossRecord {
@@ -29,23 +29,41 @@ pub struct LossRecord {
 /// Finds the losses in a sequence of slot tables.
 #[derive(Default)]
 pub struct LossWatch {
-    /// The earliest epoch of a hash slot in any table. The first placement starts all slots empty, too, and loses none.
+    /// The earliest epoch of a hash slot in any table. The first placement starts all slots empty,
+    /// too, and loses none.
     first_epoch: Option<u64>,
 }
 
 impl LossWatch {
-    /// The used slots that have started empty after the version `since`, by the version that has caused it.
-    pub fn losses(&mut self, before: &SlotTable, after: &SlotTable, since: u64) -> BTreeMap<u64, SlotSet> {
-        let epochs = after.hash_ranges().iter().map(|range| range.epoch).filter(|epoch| *epoch != 0);
+    /// The used slots that have started empty after the version `since`, by the version that has
+    /// caused it.
+    pub fn losses(
+        &mut self,
+        before: &SlotTable,
+        after: &SlotTable,
+        since: u64,
+    ) -> BTreeMap<u64, SlotSet> {
+        let epochs = after
+            .hash_ranges()
+            .iter()
+            .map(|range| range.epoch)
+            .filter(|epoch| *epoch != 0);
         self.first_epoch = epochs.chain(self.first_epoch).min();
         let mut losses: BTreeMap<u64, SlotSet> = BTreeMap::new();
-        for range in after.ranges.iter().filter(|range| range.epoch > since && range.continues == 0) {
+        for range in after
+            .ranges
+            .iter()
+            .filter(|range| range.epoch > since && range.continues == 0)
+        {
             let was_used = match range.is_database() {
                 true => before.range_containing(range.start).is_some(),
                 false => Some(range.epoch) > self.first_epoch,
             };
             if was_used {
-                losses.entry(range.epoch).or_default().insert_range(range.start, range.end);
+                losses
+                    .entry(range.epoch)
+                    .or_default()
+                    .insert_range(range.start, range.end);
             }
         }
         // A recovery may continue from a table that is older than a database.
@@ -61,8 +79,9 @@ impl LossWatch {
 /// One line on the latest loss of the last day among the events, which are ordered by time.
 pub fn describe_recent(events: &[Event], now_ms: u64) -> Option<String> {
     let age_ms = |event: &Event| now_ms.saturating_sub(event.at_ms);
-    let mut losses =
-        events.iter().filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
+    let mut losses = events
+        .iter()
+        .filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
     let latest = losses.next_back()?;
     let mut finding = format!("{} ago, {}", duration(age_ms(latest)), latest.text);
     if let earlier @ 1.. = losses.count() as u64 {
@@ -85,13 +104,25 @@ mod tests {
         let mut second = first.clone();
         lose(&mut second, 1);
         let lost = first.owned_slots(member(1).id);
-        assert!(watch.losses(&first, &second, first.version).into_values().eq([lost.clone()]));
+        assert!(
+            watch
+                .losses(&first, &second, first.version)
+                .into_values()
+                .eq([lost.clone()])
+        );
         let at_start = LossWatch::default().losses(&SlotTable::default(), &second, first.version);
-        assert!(at_start.into_values().eq([lost]), "the first table of a process shows it, too");
+        assert!(
+            at_start.into_values().eq([lost]),
+            "the first table of a process shows it, too"
+        );
 
         let first = replicated(2, 1);
         let mut second = first.clone();
         fail(&mut second, &[1]);
-        assert!(LossWatch::default().losses(&first, &second, first.version).is_empty());
+        assert!(
+            LossWatch::default()
+                .losses(&first, &second, first.version)
+                .is_empty()
+        );
     }
 }

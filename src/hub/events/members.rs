@@ -1,6 +1,7 @@
 //! Nodes that join, leave, fail or return, from the difference between two slot tables.
 //!
-//! A node may miss tables. So an id names the member and the version of its join, and not that of a table at hand.
+//! A node may miss tables. So an id names the member and the version of its join, and not that of a
+//! table at hand.
 
 use crate::events::event::{Event, EventKind};
 use larder_base::text::{counted, duration};
@@ -13,13 +14,24 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
     if after.recoveries() > before.recoveries() {
         let id = format!("recovered-{}", after.recoveries());
         let text = "an operator recovered the cluster after the loss of its quorum".to_owned();
-        events.push(Event { is_warning: true, ..Event::new(id, now_ms, EventKind::Recovered, text) });
+        events.push(Event {
+            is_warning: true,
+            ..Event::new(id, now_ms, EventKind::Recovered, text)
+        });
     }
     for old in &before.members {
         match after.member(old.id).map(|new| new.absence) {
             None => events.push(removal(before, old, now_ms)),
-            Some(Some(absence)) if old.absence.is_none_or(|known| known.version != absence.version) => {
-                events.extend(after.member(old.id).map(|new| departure(before, new, absence, now_ms)));
+            Some(Some(absence))
+                if old
+                    .absence
+                    .is_none_or(|known| known.version != absence.version) =>
+            {
+                events.extend(
+                    after
+                        .member(old.id)
+                        .map(|new| departure(before, new, absence, now_ms)),
+                );
             }
             Some(_) => {}
         }
@@ -28,9 +40,16 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
         match before.member(new.id) {
             None => events.push(join(after, new, now_ms)),
             Some(old) if has_crashed(before, after, old, new) => {
-                let restart =
-                    about(new, EventKind::Restarted, now_ms, "restarted after a crash, without its keys");
-                events.push(Event { is_warning: true, ..restart });
+                let restart = about(
+                    new,
+                    EventKind::Restarted,
+                    now_ms,
+                    "restarted after a crash, without its keys",
+                );
+                events.push(Event {
+                    is_warning: true,
+                    ..restart
+                });
             }
             Some(old) if old.joined_at != new.joined_at => events.push(comeback(old, new, now_ms)),
             Some(_) => {}
@@ -46,7 +65,10 @@ fn about(member: &Member, kind: EventKind, now_ms: u64, predicate: &str) -> Even
         _ => "up",
     };
     let id = format!("{step}-{}-{}", member.id.short(), member.joined_at);
-    let text = format!("{} ({}) {predicate}", member.name, member.client_address.host);
+    let text = format!(
+        "{} ({}) {predicate}",
+        member.name, member.client_address.host
+    );
     Event {
         is_warning: kind == EventKind::Failed,
         node: member.name.clone(),
@@ -56,24 +78,38 @@ fn about(member: &Member, kind: EventKind, now_ms: u64, predicate: &str) -> Even
 
 fn join(after: &SlotTable, member: &Member, now_ms: u64) -> Event {
     let nodes = counted(after.present().count() as u64, "node");
-    about(member, EventKind::Joined, now_ms, &format!("joined; the cluster has {nodes}"))
+    about(
+        member,
+        EventKind::Joined,
+        now_ms,
+        &format!("joined; the cluster has {nodes}"),
+    )
 }
 
 /// A member has become absent.
 fn departure(before: &SlotTable, member: &Member, absence: Absence, now_ms: u64) -> Event {
-    let SlotCounts { owned, unreplicated, .. } = SlotCounts::of(before, member.id);
+    let SlotCounts {
+        owned,
+        unreplicated,
+        ..
+    } = SlotCounts::of(before, member.id);
     let was_active = before.member(member.id).is_some_and(Member::is_active);
     let (kind, mut text) = match member.state {
         MembershipState::Active => (EventKind::Failed, "failed".to_owned()),
-        // After a time without a quorum, the leader waits for a silent member as if it had announced a restart.
-        MembershipState::Restarting if was_active => {
-            (EventKind::Failed, "failed, or stopped while there was no quorum".to_owned())
-        }
+        // After a time without a quorum, the leader waits for a silent member as if it had
+        // announced a restart.
+        MembershipState::Restarting if was_active => (
+            EventKind::Failed,
+            "failed, or stopped while there was no quorum".to_owned(),
+        ),
         MembershipState::Restarting => (EventKind::Stopped, "stopped for a restart".to_owned()),
         MembershipState::Draining => (EventKind::Stopped, "stopped during its drain".to_owned()),
     };
     if owned > unreplicated {
-        text += &format!("; replicas take over {}", counted(owned - unreplicated, "slot"));
+        text += &format!(
+            "; replicas take over {}",
+            counted(owned - unreplicated, "slot")
+        );
     }
     if unreplicated > 0 && absence.wait_s > 0 {
         let wait = duration(u64::from(absence.wait_s) * 1000);
@@ -98,15 +134,18 @@ fn removal(before: &SlotTable, member: &Member, now_ms: u64) -> Event {
             )
         }
         // A failed member is forgotten at once if a new node has its place already.
-        None if member.is_active() && !before.owned_slots(member.id).is_empty() => {
-            about(member, EventKind::Failed, now_ms, "failed, and a new node replaces it")
-        }
+        None if member.is_active() && !before.owned_slots(member.id).is_empty() => about(
+            member,
+            EventKind::Failed,
+            now_ms,
+            "failed, and a new node replaces it",
+        ),
         None => about(member, EventKind::Left, now_ms, "left the cluster"),
     }
 }
 
-/// Whether a new process has replaced a member before its failure was noticed. After a stop without a quorum, which
-/// cannot be announced either, it would have kept its slots.
+/// Whether a new process has replaced a member before its failure was noticed. After a stop without
+/// a quorum, which cannot be announced either, it would have kept its slots.
 fn has_crashed(before: &SlotTable, after: &SlotTable, old: &Member, new: &Member) -> bool {
     if !old.is_active() || old.incarnation == new.incarnation {
         return false;
@@ -117,10 +156,17 @@ fn has_crashed(before: &SlotTable, after: &SlotTable, old: &Member, new: &Member
 
 /// A known member has joined again.
 fn comeback(old: &Member, new: &Member, now_ms: u64) -> Event {
-    let mut text = if new.incarnation == old.incarnation { "is back" } else { "restarted" }.to_owned();
+    let mut text = if new.incarnation == old.incarnation {
+        "is back"
+    } else {
+        "restarted"
+    }
+    .to_owned();
     if let Some(absence) = old.absence {
-        text +=
-            &format!(", {} after it was declared down", duration(now_ms.saturating_sub(absence.since_ms)));
+        text += &format!(
+            ", {} after it was declared down",
+            duration(now_ms.saturating_sub(absence.since_ms))
+        );
     }
     about(new, EventKind::Restarted, now_ms, &text)
 }
@@ -135,19 +181,25 @@ mod tests {
     };
     use larder_cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
-    /// Applies a change 3 s after the begin of all absences. Returns the texts, with `!` before a warning.
+    /// Applies a change 3 s after the begin of all absences. Returns the texts, with `!` before a
+    /// warning.
     fn tell(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) -> String {
         let before = table.clone();
         commit(table, &change(&before));
         let events = changes(&before, table, 3000).into_iter();
-        events.map(|event| format!("{}{}", if event.is_warning { "!" } else { "" }, event.text)).collect()
+        events
+            .map(|event| format!("{}{}", if event.is_warning { "!" } else { "" }, event.text))
+            .collect()
     }
 
     #[test]
     fn a_failure_warns_and_says_what_happens_to_the_slots() {
         let failure = |table: &SlotTable| absent(table, &[1], MembershipState::Active, 10);
         let told = tell(&mut replicated(2, 1), failure);
-        assert_eq!(told, "!node-1 (127.0.0.1) failed; replicas take over 8,192 slots");
+        assert_eq!(
+            told,
+            "!node-1 (127.0.0.1) failed; replicas take over 8,192 slots"
+        );
         let mut table = new_cluster(2, 0);
         let told = tell(&mut table, failure);
         assert_eq!(
@@ -155,29 +207,55 @@ mod tests {
             "!node-1 (127.0.0.1) failed; the cluster waits 10 s for its 8,192 slots without a replica"
         );
         let told = tell(&mut table, |_| TableChange::Join(member(1)));
-        assert_eq!(told, "node-1 (127.0.0.1) is back, 3 s after it was declared down");
+        assert_eq!(
+            told,
+            "node-1 (127.0.0.1) is back, 3 s after it was declared down"
+        );
     }
 
     #[test]
     fn a_restart_that_was_not_announced_is_a_failure() {
-        let told = tell(&mut replicated(2, 1), |table| absent(table, &[1], MembershipState::Restarting, 30));
-        assert!(told.starts_with("!node-1 (127.0.0.1) failed, or stopped while"), "{told}");
+        let told = tell(&mut replicated(2, 1), |table| {
+            absent(table, &[1], MembershipState::Restarting, 30)
+        });
+        assert!(
+            told.starts_with("!node-1 (127.0.0.1) failed, or stopped while"),
+            "{told}"
+        );
     }
 
     #[test]
     fn a_crash_warns_also_if_the_node_is_back_before_its_failover() {
-        let new_process = TableChange::Join(Member { incarnation: 2, ..member(1) });
+        let new_process = TableChange::Join(Member {
+            incarnation: 2,
+            ..member(1)
+        });
         let told = tell(&mut replicated(2, 1), |_| new_process);
-        assert_eq!(told, "!node-1 (127.0.0.1) restarted after a crash, without its keys");
-        assert_eq!(tell(&mut replicated(2, 1), |table| resumed(table, 1)), "node-1 (127.0.0.1) restarted");
+        assert_eq!(
+            told,
+            "!node-1 (127.0.0.1) restarted after a crash, without its keys"
+        );
+        assert_eq!(
+            tell(&mut replicated(2, 1), |table| resumed(table, 1)),
+            "node-1 (127.0.0.1) restarted"
+        );
     }
 
     #[test]
     fn routine_work_does_not_warn() {
         let mut table = replicated(2, 1);
-        assert_eq!(tell(&mut table, |table| new_state(table, 1, MembershipState::Restarting)), "");
+        assert_eq!(
+            tell(&mut table, |table| new_state(
+                table,
+                1,
+                MembershipState::Restarting
+            )),
+            ""
+        );
         run_primaries(&mut table, &BTreeSet::new());
-        let told = tell(&mut table, |table| absent(table, &[1], MembershipState::Restarting, 10));
+        let told = tell(&mut table, |table| {
+            absent(table, &[1], MembershipState::Restarting, 10)
+        });
         assert_eq!(told, "node-1 (127.0.0.1) stopped for a restart");
         assert_eq!(
             tell(&mut table, |table| resumed(table, 1)),
@@ -185,8 +263,11 @@ mod tests {
         );
         let told = tell(&mut table, |_| TableChange::Join(member(2)));
         assert_eq!(told, "node-2 (127.0.0.1) joined; the cluster has 3 nodes");
-        let told =
-            tell(&mut table, |_| TableChange::Leave { id: member(2).id, incarnation: 1, may_return: false });
+        let told = tell(&mut table, |_| TableChange::Leave {
+            id: member(2).id,
+            incarnation: 1,
+            may_return: false,
+        });
         assert_eq!(told, "node-2 (127.0.0.1) left the cluster");
     }
 
@@ -194,9 +275,15 @@ mod tests {
     fn a_node_that_misses_tables_gives_the_same_id() {
         let first = replicated(3, 1);
         let mut second = first.clone();
-        commit(&mut second, &absent(&first, &[1], MembershipState::Active, 10));
+        commit(
+            &mut second,
+            &absent(&first, &[1], MembershipState::Active, 10),
+        );
         let mut third = second.clone();
         commit(&mut third, &resumed(&second, 1));
-        assert_eq!(changes(&first, &third, 1)[0].id, changes(&second, &third, 2)[0].id);
+        assert_eq!(
+            changes(&first, &third, 1)[0].id,
+            changes(&second, &third, 2)[0].id
+        );
     }
 }

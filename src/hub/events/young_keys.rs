@@ -1,13 +1,15 @@
-//! Notices that keys are evicted soon after their write, which means that the cache is too small to be of use.
+//! Notices that keys are evicted soon after their write, which means that the cache is too small to
+//! be of use.
 //!
-//! Keys carry no time of their write. But in a full cache, the mean stay of a key is the number of keys divided by the
-//! evictions per second.
+//! Keys carry no time of their write. But in a full cache, the mean stay of a key is the number of
+//! keys divided by the evictions per second.
 
 use larder_base::text::{count, counted, duration};
 
 /// Keys count as young if, on average, they are evicted sooner than this after their write.
 const YOUNG_MS: u64 = 60_000;
-/// The time for which young keys are evicted before an episode begins. A lower `maxmemory` alone begins none.
+/// The time for which young keys are evicted before an episode begins. A lower `maxmemory` alone
+/// begins none.
 const BEGIN_MS: u64 = 5_000;
 /// The time without young keys that ends an episode.
 const END_MS: u64 = 60_000;
@@ -25,7 +27,10 @@ impl Change {
     /// The text of its event at this node.
     pub(super) fn text(self, node: &str) -> String {
         match self {
-            Self::Began { per_second, stay_ms } => format!(
+            Self::Began {
+                per_second,
+                stay_ms,
+            } => format!(
                 "{node} evicts young keys: {} a second, after about {} each; raise maxmemory",
                 count(per_second),
                 duration(stay_ms)
@@ -57,7 +62,8 @@ pub(super) struct YoungKeys {
 }
 
 impl YoungKeys {
-    /// Takes the evictions since the last call. `keys` counts the keys if that is needed; `None` defers the count.
+    /// Takes the evictions since the last call. `keys` counts the keys if that is needed; `None`
+    /// defers the count.
     pub(super) fn update(
         &mut self,
         evicted: u64,
@@ -77,9 +83,13 @@ impl YoungKeys {
         self.sample_began_ms = Some(now_ms);
         let evicted = std::mem::take(&mut self.sample_evicted);
         if stay_ms >= YOUNG_MS {
-            let ended =
-                self.episode.take_if(|episode| !episode.is_reported || now_ms >= episode.last_ms + END_MS)?;
-            let change = Change::Ended { took_ms: ended.last_ms - ended.first_ms, evicted: ended.evicted };
+            let ended = self
+                .episode
+                .take_if(|episode| !episode.is_reported || now_ms >= episode.last_ms + END_MS)?;
+            let change = Change::Ended {
+                took_ms: ended.last_ms - ended.first_ms,
+                evicted: ended.evicted,
+            };
             return ended.is_reported.then_some(change);
         }
         let episode = self.episode.get_or_insert(Episode {
@@ -94,7 +104,10 @@ impl YoungKeys {
             return None;
         }
         episode.is_reported = true;
-        Some(Change::Began { per_second: (evicted * 1000).div_ceil(sample_ms), stay_ms })
+        Some(Change::Began {
+            per_second: (evicted * 1000).div_ceil(sample_ms),
+            stay_ms,
+        })
     }
 }
 
@@ -102,19 +115,25 @@ impl YoungKeys {
 mod tests {
     use super::YoungKeys;
 
-    /// The events of a cache with 10,000 keys, for phases of some seconds with some evictions in each.
+    /// The events of a cache with 10,000 keys, for phases of some seconds with some evictions in
+    /// each.
     fn events(phases: &[(usize, u64)]) -> Vec<String> {
         let mut watch = YoungKeys::default();
-        let evictions = phases.iter().flat_map(|&(seconds, evicted)| vec![evicted; seconds]);
+        let evictions = phases
+            .iter()
+            .flat_map(|&(seconds, evicted)| vec![evicted; seconds]);
         let seconds = (0..).zip([0].into_iter().chain(evictions));
-        let changes =
-            seconds.filter_map(|(second, evicted)| watch.update(evicted, second * 1000, || Some(10_000)));
+        let changes = seconds
+            .filter_map(|(second, evicted)| watch.update(evicted, second * 1000, || Some(10_000)));
         changes.map(|change| change.text("a")).collect()
     }
 
     #[test]
     fn slow_or_brief_eviction_is_no_event() {
-        assert_eq!(events(&[(600, 100), (4, 5_000), (1, 0), (4, 5_000), (600, 0)]), [""; 0]);
+        assert_eq!(
+            events(&[(600, 100), (4, 5_000), (1, 0), (4, 5_000), (600, 0)]),
+            [""; 0]
+        );
     }
 
     #[test]

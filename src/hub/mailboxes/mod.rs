@@ -1,4 +1,5 @@
-//! Requests of commands to the threads of higher crates, and the progress that those threads report.
+//! Requests of commands to the threads of higher crates, and the progress that those threads
+//! report.
 //!
 //! - [`persistence`]: snapshots, and replication with Redis
 //! - [`replica_feed`]: messages and WAIT for a Redis that replicates this server

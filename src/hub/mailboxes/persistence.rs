@@ -1,8 +1,8 @@
-//! State of snapshots and of replication with Redis. Commands leave their requests here, and background threads their
-//! progress.
+//! State of snapshots and of replication with Redis. Commands leave their requests here, and
+//! background threads their progress.
 //!
-//! While no snapshot is loaded or saved and the server replicates no other, this costs one load for each batch of
-//! requests. The holder of the lock never locks a shard.
+//! While no snapshot is loaded or saved and the server replicates no other, this costs one load for
+//! each batch of requests. The holder of the lock never locks a shard.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use larder_config::Config;
 use larder_rdb::version::RdbVersion;
 use larder_store::capture::field_ttls::FieldTtlKeys;
 
-/// Time for which the next attempt expects field TTLs, after one has ended at them. A replica retries each second.
+/// Time for which the next attempt expects field TTLs, after one has ended at them. A replica
+/// retries each second.
 const FIELD_TTLS_EXPECTED_MS: u64 = 5_000;
 
 /// A condition that commands must check.
@@ -51,7 +52,8 @@ pub struct Persistence {
     /// Held during a walk over the keys, of which only one may run.
     pub walk_turn: Mutex<()>,
     pub replica_feed: ReplicaFeed,
-    /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version lacks.
+    /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version
+    /// lacks.
     met_field_ttl_ms: AtomicU64,
 }
 
@@ -96,9 +98,14 @@ impl LoadStatus {
 
     /// Seconds until the end, at the speed so far; at least 1.
     pub fn eta_seconds(&self, now_ms: u64) -> u64 {
-        let left = self.total_bytes.saturating_sub(self.loaded_bytes) as f64 / self.loaded_bytes as f64;
+        let left =
+            self.total_bytes.saturating_sub(self.loaded_bytes) as f64 / self.loaded_bytes as f64;
         let seconds = now_ms.saturating_sub(self.started_ms) as f64 / 1e3 * left;
-        if seconds.is_finite() { (seconds.ceil() as u64).max(1) } else { 1 }
+        if seconds.is_finite() {
+            (seconds.ceil() as u64).max(1)
+        } else {
+            1
+        }
     }
 }
 
@@ -129,7 +136,8 @@ pub struct SaveStatus {
     /// Number of changes since the server's start that the last snapshot has.
     pub saved_changes: u64,
     pub file_bytes: u64,
-    /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one at full speed.
+    /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one
+    /// at full speed.
     pub longest_step_ns: u64,
     /// FLUSHALL has run since the last snapshot began.
     pub is_flushed: bool,
@@ -212,16 +220,22 @@ impl Hub {
 
     /// Sets whether a client repeats the commands of another server.
     ///
-    /// These commands arrive late, and may still prolong or read a key that has expired here. So the server removes no
-    /// expired key or hash field while it has such a client. The source sends the removals, as to any replica.
+    /// These commands arrive late, and may still prolong or read a key that has expired here. So
+    /// the server removes no expired key or hash field while it has such a client. The source sends
+    /// the removals, as to any replica.
     pub fn set_import_source(&self, client: &Client, is_on: bool) {
         if client.has(flag::IMPORT_SOURCE) == is_on {
             return;
         }
         client.set(flag::IMPORT_SOURCE, is_on);
         let mut status = self.persistence.status();
-        status.import_sources = if is_on { status.import_sources + 1 } else { status.import_sources - 1 };
-        self.persistence.set(Restriction::Importing, status.import_sources > 0);
+        status.import_sources = if is_on {
+            status.import_sources + 1
+        } else {
+            status.import_sources - 1
+        };
+        self.persistence
+            .set(Restriction::Importing, status.import_sources > 0);
         self.keyspace.set_keeps_expired(status.import_sources > 0);
     }
 }
@@ -230,8 +244,13 @@ impl Persistence {
     /// The reason why the replication of a primary has stopped for good, if it has.
     pub fn replication_failure(&self) -> Option<String> {
         let primary = self.status().primary.clone()?;
-        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else { return None };
-        Some(format!("the replication of {} has stopped: {why}", primary.host))
+        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else {
+            return None;
+        };
+        Some(format!(
+            "the replication of {} has stopped: {why}",
+            primary.host
+        ))
     }
 
     /// Whether commands must check a [`Restriction`].
@@ -247,14 +266,22 @@ impl Persistence {
     /// Begins or ends a restriction. Workers notice it with their next batch of requests.
     pub fn set(&self, restriction: Restriction, is_on: bool) {
         match is_on {
-            true => self.restrictions.fetch_or(restriction as u8, Ordering::AcqRel),
-            false => self.restrictions.fetch_and(!(restriction as u8), Ordering::AcqRel),
+            true => self
+                .restrictions
+                .fetch_or(restriction as u8, Ordering::AcqRel),
+            false => self
+                .restrictions
+                .fetch_and(!(restriction as u8), Ordering::AcqRel),
         };
     }
 
     /// Begins a load of this many bytes; 0 if the size is unknown.
     pub fn begin_load(&self, total_bytes: u64, now_ms: u64) {
-        self.status().load = LoadStatus { started_ms: now_ms, total_bytes, ..LoadStatus::default() };
+        self.status().load = LoadStatus {
+            started_ms: now_ms,
+            total_bytes,
+            ..LoadStatus::default()
+        };
         self.set_loaded_slots(0);
         self.set(Restriction::Loading, true);
     }
@@ -285,14 +312,20 @@ impl Persistence {
     /// The RDB version for an unknown reader: the lowest of Redis that holds these keys.
     pub fn lowest_version(&self, keys: &FieldTtlKeys, now_ms: u64) -> RdbVersion {
         // Short TTLs come and go. They must not end one attempt after the other.
-        let has_met = now_ms < self.met_field_ttl_ms.load(Ordering::Relaxed) + FIELD_TTLS_EXPECTED_MS;
-        if keys.is_empty() && !has_met { RdbVersion::Redis70 } else { RdbVersion::Redis74 }
+        let has_met =
+            now_ms < self.met_field_ttl_ms.load(Ordering::Relaxed) + FIELD_TTLS_EXPECTED_MS;
+        if keys.is_empty() && !has_met {
+            RdbVersion::Redis70
+        } else {
+            RdbVersion::Redis74
+        }
     }
 
     /// Checks that a reader of this version can be sent these keys.
     ///
     /// # Errors
-    /// One that names the keys, of the kind [`io::ErrorKind::Interrupted`]: [`Self::lowest_version`] now holds them.
+    /// One that names the keys, of the kind [`io::ErrorKind::Interrupted`]:
+    /// [`Self::lowest_version`] now holds them.
     pub fn check_version(
         &self,
         version: RdbVersion,
@@ -323,11 +356,13 @@ impl Persistence {
     /// Waits for [`Self::notify`], at most for `limit`.
     pub fn wait_for_request(&self, limit: Duration) {
         let mut has_request = self.has_request.lock();
-        self.requested.wait_while_for(&mut has_request, |has_request| !*has_request, limit);
+        self.requested
+            .wait_while_for(&mut has_request, |has_request| !*has_request, limit);
         *has_request = false;
     }
 
-    /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is running.
+    /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is
+    /// running.
     pub fn request_save(&self, pace: SavePace, now_ms: u64) -> Option<u64> {
         let save = &mut self.status().save;
         if save.running.is_some() {
@@ -341,8 +376,13 @@ impl Persistence {
 
     /// Begins to replicate the server at this host and port, or ends the replication.
     pub fn set_primary(&self, address: Option<(String, u16)>) {
-        let link = address
-            .map(|(host, port)| Arc::new(PrimaryLink { host, port, progress: ImportProgress::default() }));
+        let link = address.map(|(host, port)| {
+            Arc::new(PrimaryLink {
+                host,
+                port,
+                progress: ImportProgress::default(),
+            })
+        });
         let mut status = self.status();
         self.set(Restriction::ReadOnly, link.is_some());
         if let Some(earlier) = std::mem::replace(&mut status.primary, link) {

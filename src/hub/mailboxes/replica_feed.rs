@@ -1,14 +1,17 @@
-//! State for a Redis that replicates this server: the messages that it must publish, and the progress for WAIT.
+//! State for a Redis that replicates this server: the messages that it must publish, and the
+//! progress for WAIT.
 //!
-//! The replica gets the values of changed keys in rounds, so a write has no offset in its stream. WAIT takes a ticket
-//! instead. A round that begins later covers all earlier writes, and its acknowledgement confirms the ticket.
+//! The replica gets the values of changed keys in rounds, so a write has no offset in its stream.
+//! WAIT takes a ticket instead. A round that begins later covers all earlier writes, and its
+//! acknowledgement confirms the ticket.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::lock::Mutex;
 use larder_resp::args::OwnedArgs;
 
-/// Bytes of messages that wait for the replica. Further ones are dropped, because a new snapshot would lose them, too.
+/// Bytes of messages that wait for the replica. Further ones are dropped, because a new snapshot
+/// would lose them, too.
 const MESSAGES_MAX_BYTES: usize = 32 << 20;
 
 /// The state for the one replica; see the module.

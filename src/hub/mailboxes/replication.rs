@@ -1,11 +1,12 @@
 //! Progress of the replicas, by which replies to writes wait until the replicas have the writes.
 //!
-//! Each shard numbers the changesets of its replication log, and a replica acknowledges them in order. The replicas of
-//! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
-//! `src/cluster/README.md`).
+//! Each shard numbers the changesets of its replication log, and a replica acknowledges them in
+//! order. The replicas of a slot that count are those in sync, and new ones before this node
+//! proposes them as in sync (R7 in `src/cluster/README.md`).
 //!
-//! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write to its slot *misses*
-//! it, and replies in that slot then wait until the slot table no longer lists it (R6).
+//! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write
+//! to its slot *misses* it, and replies in that slot then wait until the slot table no longer lists
+//! it (R6).
 //!
 //! While no node replicates slots of this one, this costs one relaxed load for each command.
 
@@ -44,7 +45,8 @@ pub struct WritePosition {
 pub struct Replication {
     is_active: AtomicBool,
     is_lagging: AtomicBool,
-    /// Slots for which replies would wait for a replica that does not respond, and whether there are any.
+    /// Slots for which replies would wait for a replica that does not respond, and whether there
+    /// are any.
     unresponsive: SharedSlotSet,
     has_unresponsive: AtomicBool,
     /// Whether `shortage` has any entry.
@@ -68,7 +70,8 @@ struct Shortage {
     uncopied: SlotSet,
 }
 
-/// The replicas of some slots. Few sets are in use, so the check of a write stays within the processor's cache.
+/// The replicas of some slots. Few sets are in use, so the check of a write stays within the
+/// processor's cache.
 #[derive(Debug, Default)]
 struct ReplicaSet {
     nodes: SmallVec<[NodeId; 1]>,
@@ -83,12 +86,14 @@ struct ReplicaSet {
 struct ShardProgress {
     /// For each node the last changeset that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
-    /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
-    /// it is a list indexed by `LocalSlot`. The list is empty until a slot has a replica.
+    /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is
+    /// looked up here, so it is a list indexed by `LocalSlot`. The list is empty until a slot has a
+    /// replica.
     set_of_slot: Vec<Option<u16>>,
     shard_map: ShardMap,
     sets: Vec<ReplicaSet>,
-    /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
+    /// Number of replicas that slots had when they left this node. WAIT may still ask for their
+    /// writes.
     departed: HashMap<Slot, u8, RandomState>,
     /// Slots in which a write has missed a detached copy.
     missed: HashSet<Slot, RandomState>,
@@ -117,7 +122,9 @@ impl Replication {
             shortage: RwLock::default(),
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
-            shards: (0..shard_map.shards()).map(|shard| Mutex::new(progress(shard))).collect(),
+            shards: (0..shard_map.shards())
+                .map(|shard| Mutex::new(progress(shard)))
+                .collect(),
             flush_requests: Notify::new(),
             detached: SharedSlotSet::default(),
             has_missed: Notify::new(),
@@ -130,13 +137,17 @@ impl Replication {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the slots of this node have replicas, or should have some. Set it before the first replica counts.
-    /// It stays set while a copy is detached.
+    /// Sets whether the slots of this node have replicas, or should have some. Set it before the
+    /// first replica counts. It stays set while a copy is detached.
     pub fn set_active(&self, is_active: bool) {
-        self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
+        self.is_active.store(
+            is_active || !self.detached.load().is_empty(),
+            Ordering::Relaxed,
+        );
     }
 
-    /// Whether a replica whose acknowledgements are required lags so far that even SETs of new keys wait for them.
+    /// Whether a replica whose acknowledgements are required lags so far that even SETs of new keys
+    /// wait for them.
     #[inline]
     pub fn is_lagging(&self) -> bool {
         self.is_lagging.load(Ordering::Relaxed)
@@ -156,7 +167,8 @@ impl Replication {
         self.has_unresponsive.load(Ordering::Relaxed)
     }
 
-    /// Whether a write to the slot cannot be acknowledged soon, because a replica that counts does not respond.
+    /// Whether a write to the slot cannot be acknowledged soon, because a replica that counts does
+    /// not respond.
     pub fn is_unresponsive(&self, slot: Slot) -> bool {
         self.unresponsive.contains(slot)
     }
@@ -165,7 +177,8 @@ impl Replication {
     pub fn set_unresponsive(&self, slots: &SlotSet) {
         if self.has_unresponsive() || !slots.is_empty() {
             self.unresponsive.store(slots);
-            self.has_unresponsive.store(!slots.is_empty(), Ordering::Relaxed);
+            self.has_unresponsive
+                .store(!slots.is_empty(), Ordering::Relaxed);
         }
     }
 
@@ -175,10 +188,13 @@ impl Replication {
         self.lacks_room.load(Ordering::Relaxed)
     }
 
-    /// Whether one of the in-sync `replicas` of a slot has room for more. Without any, it is whether a new one may have.
+    /// Whether one of the in-sync `replicas` of a slot has room for more. Without any, it is
+    /// whether a new one may have.
     pub fn has_room(&self, slot: Slot, replicas: impl Iterator<Item = NodeId>) -> bool {
         let shortage = self.shortage.read();
-        let has_room = replicas.map(|node| !shortage.full_nodes.contains(&node)).max();
+        let has_room = replicas
+            .map(|node| !shortage.full_nodes.contains(&node))
+            .max();
         has_room.unwrap_or(!shortage.uncopied.contains(slot))
     }
 
@@ -199,8 +215,9 @@ impl Replication {
         }
     }
 
-    /// Records that the new replicas of the `refused` slots have no room. Slots stay in that state as long as they are
-    /// `awaiting` a replica, so that an attempt at another node does not admit writes before it has succeeded.
+    /// Records that the new replicas of the `refused` slots have no room. Slots stay in that state
+    /// as long as they are `awaiting` a replica, so that an attempt at another node does not admit
+    /// writes before it has succeeded.
     pub fn set_uncopied(&self, refused: &SlotSet, awaiting: &SlotSet) {
         if self.lacks_room() || !refused.is_empty() {
             self.change_shortage(|shortage| {
@@ -212,8 +229,10 @@ impl Replication {
     fn change_shortage(&self, change: impl FnOnce(&mut Shortage)) {
         let mut shortage = self.shortage.write();
         change(&mut shortage);
-        self.lacks_room
-            .store(!shortage.full_nodes.is_empty() || !shortage.uncopied.is_empty(), Ordering::Relaxed);
+        self.lacks_room.store(
+            !shortage.full_nodes.is_empty() || !shortage.uncopied.is_empty(),
+            Ordering::Relaxed,
+        );
     }
 
     /// Forgets the progress of a node that is no replica any more.
@@ -229,8 +248,9 @@ impl Replication {
     /// Sets the replicas of a slot that count. Replies to its writes wait for all of them.
     pub fn set_replicas(&self, slot: Slot, nodes: &[NodeId]) {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
-        let has_fewer =
-            progress.replicas(slot).is_some_and(|set| set.nodes.iter().any(|node| !nodes.contains(node)));
+        let has_fewer = progress
+            .replicas(slot)
+            .is_some_and(|set| set.nodes.iter().any(|node| !nodes.contains(node)));
         progress.set_replicas(slot, nodes);
         if has_fewer {
             progress.wake_ready();
@@ -257,14 +277,16 @@ impl Replication {
         self.detached.contains(slot)
     }
 
-    /// Records a write command on a slot. Returns whether it has missed a detached copy. Expiry and eviction miss none,
-    /// but a command that changes nothing does: it may delete a key that only the copy still has.
+    /// Records a write command on a slot. Returns whether it has missed a detached copy. Expiry and
+    /// eviction miss none, but a command that changes nothing does: it may delete a key that only
+    /// the copy still has.
     #[inline]
     pub fn note_write(&self, slot: Slot) -> bool {
         self.is_detached(slot) && self.note_missed(slot)
     }
 
-    /// Records that a write to a slot has not reached its detached copy. Returns false if there is no such copy any more.
+    /// Records that a write to a slot has not reached its detached copy. Returns false if there is
+    /// no such copy any more.
     #[cold]
     fn note_missed(&self, slot: Slot) -> bool {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
@@ -283,10 +305,16 @@ impl Replication {
         }
     }
 
-    /// The position for which a write to all slots of a shard waits. `changeset` is that of the shard's log, if it has one.
+    /// The position for which a write to all slots of a shard waits. `changeset` is that of the
+    /// shard's log, if it has one.
     pub fn position_of_shard(&self, shard: usize, changeset: Option<u64>) -> Option<WritePosition> {
-        let changeset = changeset.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
-        Some(WritePosition { slot: None, shard: shard as u8, changeset })
+        let changeset =
+            changeset.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
+        Some(WritePosition {
+            slot: None,
+            shard: shard as u8,
+            changeset,
+        })
     }
 
     /// The slots in which a write has missed a detached copy.
@@ -309,16 +337,24 @@ impl Replication {
     pub fn unreplicated(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
         let is_unreplicated = |slot: &Slot| {
             let shard = self.shard_map.shard_of(*slot);
-            let changeset = keyspace.lock(shard).last_logged_change(self.shard_map.slot_in_shard(*slot));
-            let at =
-                changeset.map(|changeset| WritePosition { slot: Some(*slot), shard: shard as u8, changeset });
+            let changeset = keyspace
+                .lock(shard)
+                .last_logged_change(self.shard_map.slot_in_shard(*slot));
+            let at = changeset.map(|changeset| WritePosition {
+                slot: Some(*slot),
+                shard: shard as u8,
+                changeset,
+            });
             let progress = self.shards[shard].lock();
-            at.map_or(progress.missed.contains(slot), |at| !progress.is_applied(at))
+            at.map_or(progress.missed.contains(slot), |at| {
+                !progress.is_applied(at)
+            })
         };
         slots.iter().filter(is_unreplicated).collect()
     }
 
-    /// Records that a slot has a new epoch, at this node or another. Call it before its replicas change.
+    /// Records that a slot has a new epoch, at this node or another. Call it before its replicas
+    /// change.
     pub fn record_new_owner(&self, slot: Slot) {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
         match progress.replicas(slot).map(|set| set.nodes.len()) {
@@ -327,9 +363,12 @@ impl Replication {
         };
     }
 
-    /// Records that a node has applied all changesets of a shard up to this one, as far as they have changes for it.
+    /// Records that a node has applied all changesets of a shard up to this one, as far as they
+    /// have changes for it.
     pub fn record_applied(&self, node: NodeId, shard: u8, changeset: u64) {
-        let Some(shard) = self.shards.get(usize::from(shard)) else { return };
+        let Some(shard) = self.shards.get(usize::from(shard)) else {
+            return;
+        };
         let mut progress = shard.lock();
         if !progress.has_changeset(&node, changeset) {
             progress.applied.insert(node, changeset);
@@ -338,8 +377,8 @@ impl Replication {
         }
     }
 
-    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. A client waits for one write
-    /// of each shard at a time.
+    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. A client
+    /// waits for one write of each shard at a time.
     pub fn wake_when_applied(&self, at: WritePosition, client: &Arc<Client>) {
         let mut progress = self.progress_at(at);
         if progress.is_applied(at) {
@@ -350,8 +389,8 @@ impl Replication {
         }
     }
 
-    /// Removes the writes that all replicas have. A long list keeps only the last write of each slot. Returns the
-    /// removed write that the fewest replicas have.
+    /// Removes the writes that all replicas have. A long list keeps only the last write of each
+    /// slot. Returns the removed write that the fewest replicas have.
     pub fn drop_applied(&self, writes: &mut Vec<WritePosition>) -> Option<WritePosition> {
         writes.sort_unstable_by_key(|at| at.shard);
         let mut locked = None;
@@ -400,22 +439,23 @@ impl Replication {
         &self.flush_requests
     }
 
-    /// Number of times that this process lost slots without a hand-over. Another node may then have served them
-    /// without the writes that were not acknowledged before.
+    /// Number of times that this process lost slots without a hand-over. Another node may then have
+    /// served them without the writes that were not acknowledged before.
     #[inline]
     pub fn failovers(&self) -> u32 {
         self.failovers.load(Ordering::Acquire)
     }
 
-    /// Records that this process has lost slots without a hand-over. No command may run in them any more. Clients
-    /// that wait for replicas are disconnected, because the fate of their writes is unknown.
+    /// Records that this process has lost slots without a hand-over. No command may run in them any
+    /// more. Clients that wait for replicas are disconnected, because the fate of their writes is
+    /// unknown.
     pub fn record_failover(&self) {
         self.failovers.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
-    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease they are disconnected
-    /// then, because this node may be cut off from its replicas for long.
+    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease they are
+    /// disconnected then, because this node may be cut off from its replicas for long.
     pub fn wake_all(&self) {
         for shard in &self.shards {
             for (_, (_, client)) in shard.lock().waiting.drain() {
@@ -431,7 +471,9 @@ impl Replication {
 
 impl ShardProgress {
     fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
-        let index = (*self.set_of_slot.get(self.shard_map.slot_in_shard(slot).index())?)?;
+        let index = (*self
+            .set_of_slot
+            .get(self.shard_map.slot_in_shard(slot).index())?)?;
         self.sets.get(usize::from(index))
     }
 
@@ -447,16 +489,25 @@ impl ShardProgress {
         if nodes.is_empty() {
             return;
         }
-        let index =
-            self.sets.iter().position(|set| *set.nodes == *nodes).unwrap_or_else(|| self.add_set(nodes));
+        let index = self
+            .sets
+            .iter()
+            .position(|set| *set.nodes == *nodes)
+            .unwrap_or_else(|| self.add_set(nodes));
         self.sets[index].slots += 1;
-        self.set_of_slot.resize(self.shard_map.slots_per_shard(), None);
+        self.set_of_slot
+            .resize(self.shard_map.slots_per_shard(), None);
         self.set_of_slot[number] = Some(index as u16);
     }
 
-    /// Returns the index of a new set. It replaces a free one, so there are never more sets than slots.
+    /// Returns the index of a new set. It replaces a free one, so there are never more sets than
+    /// slots.
     fn add_set(&mut self, nodes: &[NodeId]) -> usize {
-        let index = self.sets.iter().position(|set| set.slots == 0).unwrap_or(self.sets.len());
+        let index = self
+            .sets
+            .iter()
+            .position(|set| set.slots == 0)
+            .unwrap_or(self.sets.len());
         if index == self.sets.len() {
             self.sets.push(ReplicaSet::default());
         }
@@ -467,18 +518,27 @@ impl ShardProgress {
 
     fn update_sets(&mut self) {
         for set in &mut self.sets {
-            set.applied = set.nodes.iter().map(|node| self.applied.get(node).copied()).min().flatten();
+            set.applied = set
+                .nodes
+                .iter()
+                .map(|node| self.applied.get(node).copied())
+                .min()
+                .flatten();
         }
     }
 
     fn has_changeset(&self, node: &NodeId, changeset: u64) -> bool {
-        self.applied.get(node).is_some_and(|applied| *applied >= changeset)
+        self.applied
+            .get(node)
+            .is_some_and(|applied| *applied >= changeset)
     }
 
     fn is_applied(&self, at: WritePosition) -> bool {
         let have_write = |set: &ReplicaSet| set.applied >= Some(at.changeset);
         match at.slot {
-            Some(slot) => self.replicas(slot).is_none_or(have_write) && !self.missed.contains(&slot),
+            Some(slot) => {
+                self.replicas(slot).is_none_or(have_write) && !self.missed.contains(&slot)
+            }
             None => self.used_sets().all(have_write) && self.missed.is_empty(),
         }
     }
@@ -488,7 +548,10 @@ impl ShardProgress {
             if set.applied >= Some(at.changeset) {
                 set.nodes.len()
             } else {
-                set.nodes.iter().filter(|node| self.has_changeset(node, at.changeset)).count()
+                set.nodes
+                    .iter()
+                    .filter(|node| self.has_changeset(node, at.changeset))
+                    .count()
             }
         };
         match at.slot {

@@ -1,4 +1,5 @@
-//! Shutdown signal: a command, a signal or an error requests a shutdown, and the tasks that perform it wait here.
+//! Shutdown signal: a command, a signal or an error requests a shutdown, and the tasks that perform
+//! it wait here.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -37,8 +38,8 @@ impl ShutdownSignal {
         Self::default()
     }
 
-    /// Requests a shutdown. A repeated request can only make it faster. `source` is for the log: a signal, a
-    /// client or an error.
+    /// Requests a shutdown. A repeated request can only make it faster. `source` is for the log: a
+    /// signal, a client or an error.
     pub fn request(&self, mode: ShutdownMode, source: impl Into<String>) {
         if self.requested().is_none() {
             *self.source.lock() = source.into();
@@ -64,8 +65,10 @@ impl ShutdownSignal {
 
     /// Aborts a graceful shutdown. False if none is requested, or if it can no longer be aborted.
     pub fn abort(&self) -> bool {
-        let aborted =
-            self.level.compare_exchange(GRACEFUL, NONE, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        let aborted = self
+            .level
+            .compare_exchange(GRACEFUL, NONE, Ordering::AcqRel, Ordering::Relaxed)
+            .is_ok();
         self.changed.notify_waiters();
         aborted
     }
@@ -82,7 +85,10 @@ impl ShutdownSignal {
 
     fn raise(&self, least: u8) -> bool {
         let raise = |level: u8| (level != NONE).then_some(level.max(least));
-        let is_requested = self.level.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok();
+        let is_requested = self
+            .level
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, raise)
+            .is_ok();
         self.changed.notify_waiters();
         is_requested
     }

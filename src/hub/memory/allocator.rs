@@ -48,7 +48,8 @@ pub fn bytes() -> AllocatorBytes {
     if epoch::advance().is_err() {
         return AllocatorBytes::default();
     }
-    let number = |read: Result<usize, tikv_jemalloc_ctl::Error>| read.map_or(0, |bytes| bytes as u64);
+    let number =
+        |read: Result<usize, tikv_jemalloc_ctl::Error>| read.map_or(0, |bytes| bytes as u64);
     AllocatorBytes {
         allocated: number(stats::allocated::read()),
         active: number(stats::active::read()),
@@ -73,7 +74,8 @@ pub(crate) struct SparseClasses {
     pub free_bytes: u64,
 }
 
-/// The size classes in which more than one of `share` cells is free. Large allocations have pages of their own, and no slab.
+/// The size classes in which more than one of `share` cells is free. Large allocations have pages
+/// of their own, and no slab.
 pub(crate) fn sparse_classes(share: u64) -> SparseClasses {
     read_sparse_classes(share as usize).unwrap_or_default()
 }
@@ -84,8 +86,12 @@ fn read_sparse_classes(share: usize) -> tikv_jemalloc_ctl::Result<SparseClasses>
     let bins: u32 = "arenas.nbins\0".name().read()?;
     for bin in 0..bins {
         let slab_cells: u32 = format!("arenas.bin.{bin}.nregs\0").name().read()?;
-        let slabs: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curslabs\0").name().read()?;
-        let used_cells: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curregs\0").name().read()?;
+        let slabs: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curslabs\0")
+            .name()
+            .read()?;
+        let used_cells: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curregs\0")
+            .name()
+            .read()?;
         let cells = slabs * slab_cells as usize;
         let free_cells = cells.saturating_sub(used_cells);
         // Fewer free cells than a slab has cannot release one.
@@ -98,17 +104,19 @@ fn read_sparse_classes(share: usize) -> tikv_jemalloc_ctl::Result<SparseClasses>
     Ok(sparse)
 }
 
-/// Lets the calling thread allocate from the one arena that holds all values. Each thread that stores values must call it.
+/// Lets the calling thread allocate from the one arena that holds all values. Each thread that
+/// stores values must call it.
 ///
-/// A thread fills only the free cells of its own arena. A value that defragmentation moves out of another one takes new memory,
-/// long before its old slab is empty. The threads keep their caches, so they seldom take a lock of the arena.
+/// A thread fills only the free cells of its own arena. A value that defragmentation moves out of
+/// another one takes new memory, long before its old slab is empty. The threads keep their caches,
+/// so they seldom take a lock of the arena.
 pub fn use_arena_of_values() {
     // This fails only for an arena that does not exist.
     let _ = "thread.arena\0".name().write(VALUE_ARENA);
 }
 
-/// While it exists, the calling thread allocates directly from the arena of values, which it keeps afterwards. Its cache would
-/// return the cell that it has just freed, in the same sparse slab.
+/// While it exists, the calling thread allocates directly from the arena of values, which it keeps
+/// afterwards. Its cache would return the cell that it has just freed, in the same sparse slab.
 pub(crate) struct UncachedThread {
     had_cache: bool,
 }
@@ -117,7 +125,9 @@ impl UncachedThread {
     pub(crate) fn begin() -> Self {
         use_arena_of_values();
         let is_enabled = "thread.tcache.enabled\0".name();
-        Self { had_cache: is_enabled.read() == Ok(true) && is_enabled.write(false).is_ok() }
+        Self {
+            had_cache: is_enabled.read() == Ok(true) && is_enabled.write(false).is_ok(),
+        }
     }
 }
 
@@ -129,32 +139,41 @@ impl Drop for UncachedThread {
     }
 }
 
-/// Gives the calling thread an arena of its own, whose freed pages return to the system slowly. This is for a thread that
-/// holds little memory, but frees large buffers even at rest. Each of them would wake jemalloc's background thread.
+/// Gives the calling thread an arena of its own, whose freed pages return to the system slowly.
+/// This is for a thread that holds little memory, but frees large buffers even at rest. Each of
+/// them would wake jemalloc's background thread.
 pub fn keep_freed_pages_of_thread() -> tikv_jemalloc_ctl::Result<()> {
     let arena: u32 = "arenas.create\0".name().read()?;
-    format!("arena.{arena}.dirty_decay_ms\0").name().write(KEPT_PAGES_MS)?;
+    format!("arena.{arena}.dirty_decay_ms\0")
+        .name()
+        .write(KEPT_PAGES_MS)?;
     "thread.arena\0".name().write(arena)
 }
 
-/// Frees the allocations that the calling thread has cached. jemalloc does so only during later allocations of the thread, so
-/// one that sleeps for long would keep them.
+/// Frees the allocations that the calling thread has cached. jemalloc does so only during later
+/// allocations of the thread, so one that sleeps for long would keep them.
 pub fn flush_cache_of_thread() -> tikv_jemalloc_ctl::Result<()> {
     let is_enabled = "thread.tcache.enabled\0".name();
     is_enabled.write(false)?;
     is_enabled.write(true)
 }
 
-/// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
+/// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the
+/// setting.
 pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
     let _alone = DECAY_TIMES.lock();
     (0..arenas::narenas::read()?).try_for_each(purge_arena)
 }
 
-/// Sets whether the pages of large allocations return to the system as soon as they are freed, or after the usual time.
+/// Sets whether the pages of large allocations return to the system as soon as they are freed, or
+/// after the usual time.
 pub(crate) fn set_immediate_release(is_immediate: bool) -> tikv_jemalloc_ctl::Result<()> {
     let _alone = DECAY_TIMES.lock();
-    let decay_ms: isize = if is_immediate { 0 } else { "opt.dirty_decay_ms\0".name().read()? };
+    let decay_ms: isize = if is_immediate {
+        0
+    } else {
+        "opt.dirty_decay_ms\0".name().read()?
+    };
     // The number of their arena follows those of the threads' arenas.
     let name = format!("arena.{}.dirty_decay_ms\0", opt::narenas::read()?);
     name.name().write(decay_ms)
@@ -164,7 +183,9 @@ fn purge_arena(arena: u32) -> tikv_jemalloc_ctl::Result<()> {
     let name = format!("arena.{arena}.dirty_decay_ms\0");
     let name = name.name();
     // An arena that does not exist yet has no setting.
-    let Ok(before_ms) = Access::<isize>::read(name) else { return Ok(()) };
+    let Ok(before_ms) = Access::<isize>::read(name) else {
+        return Ok(());
+    };
     // A decay time of 0 purges dirty pages immediately; the former value is restored afterwards.
     let purged = Access::<isize>::write(name, 0);
     Access::<isize>::write(name, before_ms).and(purged)
@@ -176,7 +197,12 @@ mod tests {
 
     #[test]
     fn jemalloc_answers() {
-        assert!(read_sparse_classes(32).expect("statistics").sizes.is_sorted());
+        assert!(
+            read_sparse_classes(32)
+                .expect("statistics")
+                .sizes
+                .is_sorted()
+        );
         purge().expect("purged");
         let now = bytes();
         assert!(now.resident >= now.active && now.active >= now.allocated);

@@ -1,13 +1,16 @@
 //! The memory of all clients together (`maxmemory-clients`).
 //!
-//! A connection reports its size whenever it waits with a buffer, and the workers' periodic checks report the rest. The timer
-//! reports what clients share: cached scripts and tracked keys. Those have bounds of their own.
+//! A connection reports its size whenever it waits with a buffer, and the workers' periodic checks
+//! report the rest. The timer reports what clients share: cached scripts and tracked keys. Those
+//! have bounds of their own.
 //!
-//! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in flight*, up to their share. If
-//! the sum passes its bound all the same, clients are evicted: first those that have not authenticated, then the largest ones.
+//! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in
+//! flight*, up to their share. If the sum passes its bound all the same, clients are evicted: first
+//! those that have not authenticated, then the largest ones.
 //!
-//! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
-//! are limited before they are built, and links are spared until they alone exceed the limit by half.
+//! The eviction of a link from a gateway would fail the requests of all its clients. So the replies
+//! of all links together are limited before they are built, and links are spared until they alone
+//! exceed the limit by half.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -33,7 +36,8 @@ pub struct ClientBounds {
     pub request_max: i64,
 }
 
-/// The memory of a long change while it arrives from its primary. It counts until this value is dropped.
+/// The memory of a long change while it arrives from its primary. It counts until this value is
+/// dropped.
 #[derive(Debug, Default)]
 pub struct ArrivingChange {
     account: Option<Arc<AtomicUsize>>,
@@ -43,7 +47,9 @@ pub struct ArrivingChange {
 impl ArrivingChange {
     /// Counts more bytes, for which keys are evicted at the ceiling. The caller holds no shard.
     pub fn add(&mut self, hub: &Hub, bytes: usize) {
-        let account = self.account.get_or_insert_with(|| Arc::clone(&hub.clients.memory.arriving_bytes));
+        let account = self
+            .account
+            .get_or_insert_with(|| Arc::clone(&hub.clients.memory.arriving_bytes));
         account.fetch_add(bytes, Relaxed);
         self.bytes += bytes;
         hub.balance_clients(&hub.config.load());
@@ -70,7 +76,10 @@ impl Hub {
         let clients = self.clients.memory.bytes().cast_signed();
         if config.maxmemory_clients == ClientsLimit::Auto {
             // Lua has its own bound, and no client is evicted for it.
-            let budget = Budget { clients, ..self.keyspace.ledger.budget() };
+            let budget = Budget {
+                clients,
+                ..self.keyspace.ledger.budget()
+            };
             return ClientBounds {
                 max: budget.clients_max(),
                 room: budget.room_for_clients(),
@@ -78,7 +87,11 @@ impl Hub {
             };
         }
         let max = Budget::of(config.clients_limit_bytes()).limit;
-        ClientBounds { max, room: max / 2 - clients, request_max: max }
+        ClientBounds {
+            max,
+            room: max / 2 - clients,
+            request_max: max,
+        }
     }
 
     /// The most memory for the replies of a client that has not asked first; 0 for no limit.
@@ -88,15 +101,19 @@ impl Hub {
         if bytes == 0 || config.maxmemory_clients != ClientsLimit::Auto {
             return bytes;
         }
-        let budget =
-            Budget { clients: self.clients.memory.bytes().cast_signed(), ..self.keyspace.ledger.budget() };
+        let budget = Budget {
+            clients: self.clients.memory.bytes().cast_signed(),
+            ..self.keyspace.ledger.budget()
+        };
         (budget.room_without_asking().clamp(0, UNLIMITED) as usize).max(bytes / 2)
     }
 
-    /// As [`Self::reply_limit_bytes`], for the gateway and its links, which subtract the replies that they have.
+    /// As [`Self::reply_limit_bytes`], for the gateway and its links, which subtract the replies
+    /// that they have.
     #[inline]
     pub fn forwarded_limit_bytes(&self, config: &Config) -> usize {
-        self.reply_limit_bytes(config).max(config.clients_limit_bytes() as usize)
+        self.reply_limit_bytes(config)
+            .max(config.clients_limit_bytes() as usize)
     }
 
     /// The most heap for a script that begins now.
@@ -107,13 +124,15 @@ impl Hub {
             return limit_bytes;
         }
         // The ledger may still have the heap of the last script.
-        let budget =
-            Budget { clients: self.clients.memory.bytes().cast_signed(), ..self.keyspace.ledger.budget() };
+        let budget = Budget {
+            clients: self.clients.memory.bytes().cast_signed(),
+            ..self.keyspace.ledger.budget()
+        };
         limit_bytes.min(budget.heap_max() as usize)
     }
 
-    /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a share. The caller holds
-    /// no lock.
+    /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a
+    /// share. The caller holds no lock.
     pub fn count_client_memory(&self, client: &Client, config: &Config) -> bool {
         let before = client.counted_bytes();
         let bytes = self.clients.memory.count(client);
@@ -123,8 +142,9 @@ impl Hub {
         bytes != 0
     }
 
-    /// Makes room for a long request or reply before it is allocated, which may evict keys, this client or others. The connection
-    /// clears [`Client::reserved_bytes`] once it has the buffer. The caller holds no lock.
+    /// Makes room for a long request or reply before it is allocated, which may evict keys, this
+    /// client or others. The connection clears [`Client::reserved_bytes`] once it has the buffer.
+    /// The caller holds no lock.
     ///
     /// Returns false, and reserves nothing, if the client would not fit even alone.
     #[cold]
@@ -142,8 +162,8 @@ impl Hub {
         true
     }
 
-    /// Takes a client's input buffer out of the ledger, because it becomes a value. If it counted twice, the value could be
-    /// evicted for itself. The caller may hold shards.
+    /// Takes a client's input buffer out of the ledger, because it becomes a value. If it counted
+    /// twice, the value could be evicted for itself. The caller may hold shards.
     #[cold]
     pub fn hand_over_input(&self, client: &Client, config: &Config) {
         if client.counted_bytes() > READ_BYTES {
@@ -176,12 +196,14 @@ impl Hub {
         } else {
             0
         };
-        self.keyspace
-            .ledger
-            .set_clients(bytes + threads_bytes.cast_signed() + arriving, in_flight + arriving);
+        self.keyspace.ledger.set_clients(
+            bytes + threads_bytes.cast_signed() + arriving,
+            in_flight + arriving,
+        );
     }
 
-    /// Publishes the sum, and evicts keys for its part in flight. Returns the bound that then holds for the sum.
+    /// Publishes the sum, and evicts keys for its part in flight. Returns the bound that then holds
+    /// for the sum.
     fn make_room_for_clients(&self, config: &Config) -> i64 {
         self.publish_clients(config);
         let budget = self.keyspace.ledger.budget();
@@ -202,16 +224,22 @@ impl Hub {
         if self.clients.paused(self.clock.wall_ms()).is_some() {
             return false;
         }
-        let Ok(freed_bytes) = self.keyspace.reclaimer(0).for_clients() else { return false };
+        let Ok(freed_bytes) = self.keyspace.reclaimer(0).for_clients() else {
+            return false;
+        };
         // The pages of the keys must return to the system as fast as the buffers take new ones.
-        self.process.resident.count_incoming(&self.keyspace, freed_bytes as usize);
+        self.process
+            .resident
+            .count_incoming(&self.keyspace, freed_bytes as usize);
         true
     }
 
     #[cold]
     fn evict_largest(&self, max_bytes: i64) {
         let memory = &self.clients.memory;
-        let Some(_alone) = memory.eviction.try_lock() else { return };
+        let Some(_alone) = memory.eviction.try_lock() else {
+            return;
+        };
         let mut clients = self.clients.list();
         let links = clients.iter().filter(|client| client.is_shared_link());
         let link_bytes = links.map(|link| memory.freed_by(link)).sum::<i64>();
@@ -221,10 +249,17 @@ impl Hub {
             excess_bytes -= link_bytes;
         }
         // Earlier victims count until their buffers are freed, but need no successors.
-        excess_bytes -= self.clients.killed().iter().map(|client| memory.freed_by(client)).sum::<i64>();
+        excess_bytes -= self
+            .clients
+            .killed()
+            .iter()
+            .map(|client| memory.freed_by(client))
+            .sum::<i64>();
 
         clients.retain(|client| excess_bytes > 0 && memory.freed_by(client) > 0);
-        clients.sort_by_cached_key(|client| Reverse((client.has(flag::STRANGER), memory.freed_by(client))));
+        clients.sort_by_cached_key(|client| {
+            Reverse((client.has(flag::STRANGER), memory.freed_by(client)))
+        });
         for client in &clients {
             if excess_bytes <= 0 {
                 break;

@@ -1,8 +1,9 @@
-//! Divides the limit of a cluster node among the primaries of the slots that it holds, itself included.
+//! Divides the limit of a cluster node among the primaries of the slots that it holds, itself
+//! included.
 //!
-//! Only the primary of a slot evicts its keys. So when a node is above its limit, each primary that has more than its grant there
-//! has a debt, which the node reports to it as *pressure*. Thus a node with many writes displaces its own keys, and not those of
-//! its neighbours.
+//! Only the primary of a slot evicts its keys. So when a node is above its limit, each primary that
+//! has more than its grant there has a debt, which the node reports to it as *pressure*. Thus a
+//! node with many writes displaces its own keys, and not those of its neighbours.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ pub struct Grants {
     all_surpluses: i64,
     evictable_bytes: i64,
     is_settled: bool,
-    /// The version of the view, the data and the limit that were divided. An idle node need not do it again.
+    /// The version of the view, the data and the limit that were divided. An idle node need not do
+    /// it again.
     basis: (u64, i64, i64),
 }
 
@@ -38,9 +40,18 @@ impl Hub {
         };
         if self.cluster.router.is_clustered() {
             let view = self.cluster.router.view();
-            // A division visits all slots. Far from the limit nobody has a debt, so a rough result is enough.
-            let step = if budget.is_nearly_full() { 1 } else { budget.allowance() };
-            let basis = (self.cluster.router.view_version(), budget.data / step * step, budget.limit);
+            // A division visits all slots. Far from the limit nobody has a debt, so a rough result
+            // is enough.
+            let step = if budget.is_nearly_full() {
+                1
+            } else {
+                budget.allowance()
+            };
+            let basis = (
+                self.cluster.router.view_version(),
+                budget.data / step * step,
+                budget.limit,
+            );
             let is_known = self.process.grants.lock().basis == basis;
             let divided = if is_known { None } else { self.divide(&view) };
             let mut grants = self.process.grants.lock();
@@ -62,7 +73,8 @@ impl Hub {
         ledger.tick(budget, situation);
     }
 
-    /// Estimates the holdings from the mean entry of each shard; `None` while a long command holds one.
+    /// Estimates the holdings from the mean entry of each shard; `None` while a long command holds
+    /// one.
     fn divide(&self, view: &RoutingView) -> Option<Grants> {
         let keyspace = &self.keyspace;
         let members = &view.table.members;
@@ -74,16 +86,22 @@ impl Hub {
         for number in 0..keyspace.shards() {
             let map = keyspace.shard_map().of_shard(number);
             let shard = keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT)?;
-            let Some((_, db)) = shard.dbs().next() else { continue };
+            let Some((_, db)) = shard.dbs().next() else {
+                continue;
+            };
             grants.evictable_bytes += db.evictable_bytes() as i64;
             let entry_bytes = db.mean_entry_bytes();
             for local in map.local_slots() {
-                let Some(slot) = map.slot_at(number, local) else { continue };
-                let owner =
-                    owners.get(usize::from(slot.number())).map_or(usize::MAX, |owner| usize::from(*owner));
+                let Some(slot) = map.slot_at(number, local) else {
+                    continue;
+                };
+                let owner = owners
+                    .get(usize::from(slot.number()))
+                    .map_or(usize::MAX, |owner| usize::from(*owner));
                 let bytes = (entry_bytes * db.stored_slot_entries(local)) as i64;
-                let Some(holding) =
-                    holdings.get_mut(owner).filter(|_| owner == own || db.is_replica_slot(local))
+                let Some(holding) = holdings
+                    .get_mut(owner)
+                    .filter(|_| owner == own || db.is_replica_slot(local))
                 else {
                     stray_bytes += bytes;
                     continue;
@@ -98,47 +116,69 @@ impl Hub {
         }
         let bytes = |holding: &Holding| holding.hash_bytes + holding.database_bytes;
         keyspace.ledger.set_stray(stray_bytes);
-        keyspace.ledger.set_copies(holdings.iter().map(bytes).sum::<i64>() - bytes(&holdings[own]));
+        keyspace
+            .ledger
+            .set_copies(holdings.iter().map(bytes).sum::<i64>() - bytes(&holdings[own]));
         grants.surpluses = members
             .iter()
             .map(|member| member.id)
             .zip(keyspace.ledger.budget().surpluses(&holdings))
             .collect();
-        grants.all_surpluses = grants.surpluses.values().map(|surplus| surplus.max(&0)).sum();
+        grants.all_surpluses = grants
+            .surpluses
+            .values()
+            .map(|surplus| surplus.max(&0))
+            .sum();
         grants.own_surplus = grants.surpluses.remove(&view.node_id)?;
         Some(grants)
     }
 
-    /// The bytes that a primary should free for this node. A replica reports them at least ten times a second while there are any.
+    /// The bytes that a primary should free for this node. A replica reports them at least ten
+    /// times a second while there are any.
     pub fn pressure_bytes(&self, primary: NodeId) -> u64 {
         let budget = self.keyspace.ledger.budget();
         if budget.excess() <= 0 || self.keyspace.is_making_room_by_compression() {
             return 0;
         }
         let grants = self.process.grants.lock();
-        let debt = budget.debt(grants.surpluses.get(&primary).copied().unwrap_or(0), grants.all_surpluses);
-        // While the excess may go away by itself, the least pressure stops the primary's growth, and costs it no key.
+        let debt = budget.debt(
+            grants.surpluses.get(&primary).copied().unwrap_or(0),
+            grants.all_surpluses,
+        );
+        // While the excess may go away by itself, the least pressure stops the primary's growth,
+        // and costs it no key.
         let is_due = grants.is_settled || grants.evictable_bytes < budget.overdraft();
         (if is_due { debt } else { debt.min(1) }).cast_unsigned()
     }
 
     /// The sum of [`Self::pressure_bytes`] over all primaries.
     pub fn total_pressure_bytes(&self) -> u64 {
-        self.cluster.router.view().table.members.iter().map(|member| self.pressure_bytes(member.id)).sum()
+        self.cluster
+            .router
+            .view()
+            .table
+            .members
+            .iter()
+            .map(|member| self.pressure_bytes(member.id))
+            .sum()
     }
 
-    /// Whether this node would soon drop the copies that grow further, so that their primaries should refuse writes.
+    /// Whether this node would soon drop the copies that grow further, so that their primaries
+    /// should refuse writes.
     pub fn is_full_as_replica(&self) -> bool {
         let budget = self.keyspace.ledger.budget();
         let is_full = budget.excess() > 0
             && budget.is_full_as_replica(
-                self.keyspace.evicts().then(|| self.process.grants.lock().evictable_bytes),
+                self.keyspace
+                    .evicts()
+                    .then(|| self.process.grants.lock().evictable_bytes),
             );
         if !is_full {
             return false;
         }
         // Half of the overdraft gives compression the time to make room.
-        let is_compressing = self.keyspace.hurry_sweep() || self.keyspace.is_making_room_by_compression();
+        let is_compressing =
+            self.keyspace.hurry_sweep() || self.keyspace.is_making_room_by_compression();
         !is_compressing || budget.excess() > budget.overdraft() / 2
     }
 }

@@ -1,5 +1,5 @@
-//! Detects an import that does not fit into memory: keys arrive by RESTORE while others are evicted. The tool that
-//! sends them sees no error, so the log has a warning.
+//! Detects an import that does not fit into memory: keys arrive by RESTORE while others are
+//! evicted. The tool that sends them sees no error, so the log has a warning.
 
 use larder_base::text::counted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,8 +24,8 @@ impl ImportMonitor {
         }
     }
 
-    /// The warning to log, if there is one. `evicted` is the number of keys evicted since the last check. Call it
-    /// from one thread, a few times per second.
+    /// The warning to log, if there is one. `evicted` is the number of keys evicted since the last
+    /// check. Call it from one thread, a few times per second.
     pub fn check(&self, evicted: u64, now_ms: u64) -> Option<String> {
         let has_restored = self.has_restored.swap(false, Ordering::Relaxed);
         let since_ms = now_ms.saturating_sub(self.warned_ms.load(Ordering::Relaxed));
@@ -54,8 +54,15 @@ mod tests {
         assert_eq!(monitor.check(0, NOW_MS), None);
         assert_eq!(monitor.check(5, NOW_MS), None);
         monitor.note_restore();
-        assert!(monitor.check(5, NOW_MS).is_some_and(|warning| warning.starts_with("evicted 5 keys")));
-        for (later_ms, warns) in [(WARNING_INTERVAL_MS - 1, false), (WARNING_INTERVAL_MS, true)] {
+        assert!(
+            monitor
+                .check(5, NOW_MS)
+                .is_some_and(|warning| warning.starts_with("evicted 5 keys"))
+        );
+        for (later_ms, warns) in [
+            (WARNING_INTERVAL_MS - 1, false),
+            (WARNING_INTERVAL_MS, true),
+        ] {
             monitor.note_restore();
             assert_eq!(monitor.check(5, NOW_MS + later_ms).is_some(), warns);
         }

@@ -1,4 +1,5 @@
-//! The memory of the process as a whole. The store's ledger has the accounts, and `docs/memory.md` explains the model.
+//! The memory of the process as a whole. The store's ledger has the accounts, and `docs/memory.md`
+//! explains the model.
 //!
 //! - [`clients`]: the bound on the memory of all clients
 //! - [`grants`]: the division of a node's limit among the primaries
@@ -26,21 +27,37 @@ impl Hub {
         self.keyspace.tick_compression(now_ms);
         let share_bytes = config.shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
-        // One large script may exceed the share until the next one arrives. Other clients must not be evicted for it.
-        let script_bytes =
-            self.scripting.cache.bytes().min(if share_bytes == 0 { u64::MAX } else { share_bytes });
-        self.clients.memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
+        // One large script may exceed the share until the next one arrives. Other clients must not
+        // be evicted for it.
+        let script_bytes = self.scripting.cache.bytes().min(if share_bytes == 0 {
+            u64::MAX
+        } else {
+            share_bytes
+        });
+        self.clients
+            .memory
+            .set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
         let threads_bytes = self.scripting.lua_bytes() + self.keyspace.hot_values_bytes();
-        self.clients.memory.threads_bytes.store(threads_bytes, Ordering::Relaxed);
-        self.clients.memory.awaits_victims.store(false, Ordering::Relaxed);
+        self.clients
+            .memory
+            .threads_bytes
+            .store(threads_bytes, Ordering::Relaxed);
+        self.clients
+            .memory
+            .awaits_victims
+            .store(false, Ordering::Relaxed);
         self.balance_clients(&config);
         if !self.persistence.has(Restriction::Loading) {
             self.tick_ledger();
         }
-        let Some(removals) = self.keyspace.removals_unless_busy() else { return };
-        let evicted = removals
-            .evicted
-            .saturating_sub(self.process.checked_evictions.swap(removals.evicted, Ordering::Relaxed));
+        let Some(removals) = self.keyspace.removals_unless_busy() else {
+            return;
+        };
+        let evicted = removals.evicted.saturating_sub(
+            self.process
+                .checked_evictions
+                .swap(removals.evicted, Ordering::Relaxed),
+        );
         self.record_evictions(evicted);
         if let Some(warning) = self.process.import_monitor.check(evicted, now_ms) {
             tracing::warn!("{warning}");

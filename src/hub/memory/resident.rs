@@ -2,12 +2,14 @@
 //!
 //! jemalloc holds two kinds of unused memory:
 //!
-//! - **Free pages** return to the system within a second, and at once while resident memory is above its target. In a full
-//!   cache, those of large allocations always do.
-//! - **Free cells** stay resident while their slab has one allocation. If there are many, a [pass](RelocationPass) allocates all
-//!   values in the sparse size classes anew. jemalloc always fills its oldest slab that has room, so the other slabs become empty.
+//! - **Free pages** return to the system within a second, and at once while resident memory is
+//!   above its target. In a full cache, those of large allocations always do.
+//! - **Free cells** stay resident while their slab has one allocation. If there are many, a
+//!   [pass](RelocationPass) allocates all values in the sparse size classes anew. jemalloc always
+//!   fills its oldest slab that has room, so the other slabs become empty.
 //!
-//! The timer runs the pass. While resident memory grows above its target all the same, writers must work on it, too.
+//! The timer runs the pass. While resident memory grows above its target all the same, writers must
+//! work on it, too.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +29,8 @@ const STEPS_PER_TICK: usize = 128;
 #[derive(Debug)]
 pub struct ResidentMemory {
     baseline_bytes: u64,
-    /// Writers do nothing before the first tick. So a hub that shares its process with others can leave it alone.
+    /// Writers do nothing before the first tick. So a hub that shares its process with others can
+    /// leave it alone.
     has_ticked: AtomicBool,
     is_release_immediate: Mutex<bool>,
     /// Its holder waits only briefly for a shard, so the holder of a shard may wait for it.
@@ -51,13 +54,14 @@ impl ResidentMemory {
         }
     }
 
-    /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is fragmentation. Without the
-    /// program's share, an almost empty server would seem fragmented.
+    /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is
+    /// fragmentation. Without the program's share, an almost empty server would seem fragmented.
     pub fn accounted_bytes(&self, used_bytes: u64) -> u64 {
         self.baseline_bytes + used_bytes
     }
 
-    /// Purges and defragments if that is needed. Call it from one thread, about ten times per second.
+    /// Purges and defragments if that is needed. Call it from one thread, about ten times per
+    /// second.
     pub fn tick(&self, keyspace: &Keyspace) {
         self.has_ticked.store(true, Ordering::Relaxed);
         let anonymous_bytes = purge_above(target_bytes(keyspace.limit_bytes()));
@@ -74,13 +78,16 @@ impl ResidentMemory {
         let _uncached = UncachedThread::begin();
         for _ in 0..STEPS_PER_TICK {
             let mut defrag = self.defrag.lock();
-            if !defrag.step(keyspace, Duration::ZERO) && !defrag.step(keyspace, BACKGROUND_LOCK_WAIT) {
+            if !defrag.step(keyspace, Duration::ZERO)
+                && !defrag.step(keyspace, BACKGROUND_LOCK_WAIT)
+            {
                 break;
             }
         }
     }
 
-    /// A buffer that grows frees as much as it keeps, within one command. A full cache has no room for both.
+    /// A buffer that grows frees as much as it keeps, within one command. A full cache has no room
+    /// for both.
     fn choose_release(&self, keyspace: &Keyspace) {
         let budget = keyspace.ledger.budget();
         let is_full = budget.data + budget.clients + budget.margin() > budget.limit;
@@ -91,7 +98,8 @@ impl ResidentMemory {
         }
     }
 
-    /// Counts a write before it takes its memory, and checks resident memory from time to time. The caller may hold shards.
+    /// Counts a write before it takes its memory, and checks resident memory from time to time. The
+    /// caller may hold shards.
     #[inline]
     pub fn count_write(&self, keyspace: &Keyspace, turnover: &mut Turnover, bytes: usize) {
         turnover.remaining_bytes = turnover.remaining_bytes.saturating_sub(bytes);
@@ -100,7 +108,8 @@ impl ResidentMemory {
         }
     }
 
-    /// As [`Self::count_write`], for callers without a countdown, such as the receivers of other nodes' changes.
+    /// As [`Self::count_write`], for callers without a countdown, such as the receivers of other
+    /// nodes' changes.
     pub fn count_incoming(&self, keyspace: &Keyspace, bytes: usize) {
         thread_local! {
             static TURNOVER: RefCell<Turnover> = RefCell::default();
@@ -108,7 +117,8 @@ impl ResidentMemory {
         TURNOVER.with_borrow_mut(|turnover| self.count_write(keyspace, turnover, bytes));
     }
 
-    /// Returns the bytes that the thread may write until its next check, which reads a file of `/proc`.
+    /// Returns the bytes that the thread may write until its next check, which reads a file of
+    /// `/proc`.
     #[cold]
     fn check_for_write(&self, keyspace: &Keyspace, bytes: usize) -> usize {
         let limit_bytes = keyspace.limit_bytes();
@@ -119,7 +129,8 @@ impl ResidentMemory {
         let target_bytes = target_bytes(limit_bytes);
         let anonymous_bytes = purge_above(target_bytes.saturating_sub(bytes as u64));
         if anonymous_bytes <= target_bytes {
-            // Other threads write, too, a value may take far more memory than its request, and the limit may be lowered.
+            // Other threads write, too, a value may take far more memory than its request, and the
+            // limit may be lowered.
             let share_bytes = (target_bytes - anonymous_bytes) / WASTE_SHARE;
             return (share_bytes.min(WASTE_MIN_BYTES) as usize).max(STEP_BYTES);
         }
@@ -130,7 +141,9 @@ impl ResidentMemory {
         }
         let _uncached = UncachedThread::begin();
         for _ in 0..=bytes.saturating_mul(WASTE_SHARE as usize) / STEP_BYTES {
-            if !defrag.step(keyspace, Duration::ZERO) || !defrag.is_behind(anonymous_bytes, target_bytes) {
+            if !defrag.step(keyspace, Duration::ZERO)
+                || !defrag.is_behind(anonymous_bytes, target_bytes)
+            {
                 return STEP_BYTES;
             }
         }
@@ -145,7 +158,8 @@ fn target_bytes(limit_bytes: u64) -> u64 {
     (budget.limit + budget.margin() / 2).cast_unsigned()
 }
 
-/// Returns free pages to the system if anonymous memory exceeds the target. The result is the anonymous memory after that.
+/// Returns free pages to the system if anonymous memory exceeds the target. The result is the
+/// anonymous memory after that.
 fn purge_above(target_bytes: u64) -> u64 {
     let anonymous_bytes = OS.anonymous_bytes();
     if anonymous_bytes <= target_bytes {
@@ -156,7 +170,8 @@ fn purge_above(target_bytes: u64) -> u64 {
     OS.anonymous_bytes()
 }
 
-/// The waste that is worth a pass. It is half the share, because the classes that are not sparse have free cells, too.
+/// The waste that is worth a pass. It is half the share, because the classes that are not sparse
+/// have free cells, too.
 fn worthwhile_bytes(used_bytes: u64) -> u64 {
     (used_bytes / WASTE_SHARE / 2).max(WASTE_MIN_BYTES)
 }
@@ -170,7 +185,8 @@ struct Usage {
 #[derive(Debug, Default)]
 struct Defragmentation {
     pass: Option<Pass>,
-    /// The memory when the size classes were last examined. That is costly, so it is repeated only after a change.
+    /// The memory when the size classes were last examined. That is costly, so it is repeated only
+    /// after a change.
     examined: Usage,
     backoff: Backoff,
 }
@@ -193,10 +209,16 @@ impl Defragmentation {
         }
         // A background drop frees cells without a change of either number.
         if keyspace.drops_pending() == 0 {
-            self.examined = Usage { anonymous_bytes, used_bytes };
+            self.examined = Usage {
+                anonymous_bytes,
+                used_bytes,
+            };
         }
         let sparse = allocator::sparse_classes(WASTE_SHARE);
-        if self.backoff.allows_pass(sparse.free_bytes, worthwhile_bytes) {
+        if self
+            .backoff
+            .allows_pass(sparse.free_bytes, worthwhile_bytes)
+        {
             self.pass = Some(Pass {
                 relocation: RelocationPass::new(keyspace, &sparse.sizes),
                 initial_anonymous_bytes: anonymous_bytes,
@@ -208,26 +230,33 @@ impl Defragmentation {
     /// Whether resident memory has grown by more than the work of the pass has earned.
     fn is_behind(&self, anonymous_bytes: u64, target_bytes: u64) -> bool {
         let Some(pass) = &self.pass else { return false };
-        let grown_bytes = anonymous_bytes.saturating_sub(pass.initial_anonymous_bytes.max(target_bytes));
+        let grown_bytes =
+            anonymous_bytes.saturating_sub(pass.initial_anonymous_bytes.max(target_bytes));
         grown_bytes * WASTE_SHARE > pass.relocation.work_bytes()
     }
 
     /// Runs a step of the pass. Returns false if the pass is over, or its shards are busy.
     fn step(&mut self, keyspace: &Keyspace, wait: Duration) -> bool {
-        let Some(pass) = &mut self.pass else { return false };
+        let Some(pass) = &mut self.pass else {
+            return false;
+        };
         let has_worked = pass.relocation.step(keyspace, wait);
         if !pass.relocation.is_finished() {
             return has_worked;
         }
-        self.backoff.record_pass(pass.initial_waste_bytes, allocator::sparse_classes(WASTE_SHARE).free_bytes);
+        self.backoff.record_pass(
+            pass.initial_waste_bytes,
+            allocator::sparse_classes(WASTE_SHARE).free_bytes,
+        );
         self.pass = None;
         self.examined = Usage::default();
         false
     }
 }
 
-/// Exponential backoff after passes that do not halve the waste. Such waste may lie between allocations that do not move, such
-/// as those of clients. But it may also have arisen during the pass, so it is not ignored for good.
+/// Exponential backoff after passes that do not halve the waste. Such waste may lie between
+/// allocations that do not move, such as those of clients. But it may also have arisen during the
+/// pass, so it is not ignored for good.
 #[derive(Debug, Default)]
 struct Backoff {
     /// The waste that begins no pass until the delay ends.
@@ -253,7 +282,11 @@ impl Backoff {
     }
 
     fn record_pass(&mut self, before_bytes: u64, after_bytes: u64) {
-        self.delay_ticks = if after_bytes > before_bytes / 2 { 2 * self.delay_ticks + 1 } else { 0 };
+        self.delay_ticks = if after_bytes > before_bytes / 2 {
+            2 * self.delay_ticks + 1
+        } else {
+            0
+        };
         self.remaining_ticks = self.delay_ticks;
         self.ignored_bytes = before_bytes.min(after_bytes);
     }
@@ -280,7 +313,10 @@ mod tests {
 
     #[test]
     fn little_waste_begins_no_pass() {
-        assert_eq!(futile_passes_in_a_day(&mut Backoff::default(), WORTHWHILE_BYTES - 1), 0);
+        assert_eq!(
+            futile_passes_in_a_day(&mut Backoff::default(), WORTHWHILE_BYTES - 1),
+            0
+        );
     }
 
     #[test]

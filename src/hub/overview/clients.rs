@@ -9,8 +9,8 @@ use crate::overview::keys::ROWS_MAX;
 use crate::overview::model::BusyClient;
 use larder_base::text::printable;
 
-/// The rates of clients are those since the previous report, unless that is older than this. Then they are those since
-/// the clients have connected.
+/// The rates of clients are those since the previous report, unless that is older than this. Then
+/// they are those since the clients have connected.
 const RATE_PERIOD_MAX_MS: u64 = 10_000;
 
 /// Measures the commands per second of each client, from one report to the next.
@@ -31,7 +31,12 @@ impl ClientRates {
         let is_recent = now_ms.saturating_sub(before_ms) <= RATE_PERIOD_MAX_MS;
         let mut rates = Vec::new();
         // The requests of a link are counted for their clients, at the node of the gateway.
-        for client in hub.clients.list().into_iter().filter(|client| !client.has(flag::LINK)) {
+        for client in hub
+            .clients
+            .list()
+            .into_iter()
+            .filter(|client| !client.has(flag::LINK))
+        {
             let commands = client.commands.get();
             self.client_commands.insert(client.id, commands);
             let (new_commands, since_ms) = match before.get(&client.id).filter(|_| is_recent) {

@@ -1,4 +1,5 @@
-//! The part of a node's report that needs the locks of the shards: hot keys, prefixes and the largest keys.
+//! The part of a node's report that needs the locks of the shards: hot keys, prefixes and the
+//! largest keys.
 //!
 //! It takes about 3 ms, in which it holds one shard at a time.
 
@@ -48,14 +49,18 @@ pub struct NodeCurve {
 
 impl Default for NodeCurve {
     fn default() -> Self {
-        Self { limit_bytes: 0, prediction: Err(Obstacle::FewReads) }
+        Self {
+            limit_bytes: 0,
+            prediction: Err(Obstacle::FewReads),
+        }
     }
 }
 
 /// A key by its database and name.
 type KeyName = (usize, Name);
 
-/// Examines a new sample of the keys each time. It remembers the largest keys, so their list improves while it is watched.
+/// Examines a new sample of the keys each time. It remembers the largest keys, so their list
+/// improves while it is watched.
 #[derive(Debug)]
 pub struct KeyExaminer {
     rng: Rng,
@@ -64,14 +69,20 @@ pub struct KeyExaminer {
 
 impl KeyExaminer {
     pub fn new(rng: Rng) -> Self {
-        Self { rng, largest: Vec::new() }
+        Self {
+            rng,
+            largest: Vec::new(),
+        }
     }
 
     /// Examines the keys of this node. It waits for each shard, for which a script may take long.
     pub fn examine(&mut self, hub: &Hub) -> KeyUsage {
         let node = hub.node_name();
         let hot = hub.stats.usage.hot_keys(hub.clock.mono_ns() / 1_000_000);
-        let hottest = hot.iter().take(MEASURED_HOT_KEYS_MAX).map(|hot| (hot.db, hot.name.clone()));
+        let hottest = hot
+            .iter()
+            .take(MEASURED_HOT_KEYS_MAX)
+            .map(|hot| (hot.db, hot.name.clone()));
         let measured: BTreeSet<KeyName> = hottest.chain(self.largest.drain(..)).collect();
         let mut sums = Sums::default();
         for (db, name) in &measured {
@@ -79,14 +90,18 @@ impl KeyExaminer {
                 sums.add(entry);
             }
         }
-        // A sampled entry stands for many others. These keys were chosen on purpose, so each stands only for itself.
+        // A sampled entry stands for many others. These keys were chosen on purpose, so each stands
+        // only for itself.
         hub.keyspace.sample_entries(&mut self.rng, |entry| {
-            if entry.key.len() > KEY_MAX_BYTES || !measured.contains(&(entry.db, entry.key.into())) {
+            if entry.key.len() > KEY_MAX_BYTES || !measured.contains(&(entry.db, entry.key.into()))
+            {
                 sums.add(entry);
             }
         });
         let mut usage = KeyUsage {
-            keys: (0..hub.config.load().databases as usize).map(|db| hub.keyspace.entries(db) as u64).sum(),
+            keys: (0..hub.config.load().databases as usize)
+                .map(|db| hub.keyspace.entries(db) as u64)
+                .sum(),
             prefixes: prefix_rows(hub, sums.prefixes),
             curve: NodeCurve {
                 limit_bytes: hub.keyspace.limit_bytes(),
@@ -94,12 +109,26 @@ impl KeyExaminer {
             },
             ..KeyUsage::default()
         };
-        for hot in hot.iter().take(ROWS_MAX).filter(|hot| hot.per_second >= HOT_PER_SECOND_MIN) {
+        for hot in hot
+            .iter()
+            .take(ROWS_MAX)
+            .filter(|hot| hot.per_second >= HOT_PER_SECOND_MIN)
+        {
             let key = printable(&hot.name);
-            usage.hot_keys.push(HotKey { key, db: hot.db, node: node.clone(), per_second: hot.per_second });
+            usage.hot_keys.push(HotKey {
+                key,
+                db: hot.db,
+                node: node.clone(),
+                per_second: hot.per_second,
+            });
         }
         for (bytes, (db, name)) in sums.largest.into_iter().rev() {
-            usage.largest_keys.push(LargeKey { key: printable(&name), db, node: node.clone(), bytes });
+            usage.largest_keys.push(LargeKey {
+                key: printable(&name),
+                db,
+                node: node.clone(),
+                bytes,
+            });
             self.largest.push((db, name));
         }
         usage
@@ -110,7 +139,9 @@ impl KeyExaminer {
 fn measure<'a>(hub: &Hub, db: usize, name: &'a [u8]) -> Option<SampledEntry<'a>> {
     let now_ms = hub.clock.wall_ms();
     hub.keyspace.with_key(db, name, |store, key| {
-        let found = store.peek_live(key, now_ms).filter(|_| hub.cluster.router.serves(key.slot))?;
+        let found = store
+            .peek_live(key, now_ms)
+            .filter(|_| hub.cluster.router.serves(key.slot))?;
         Some(SampledEntry {
             db,
             key: name,
@@ -132,14 +163,21 @@ struct Sums {
 
 impl Sums {
     fn add(&mut self, entry: SampledEntry<'_>) {
-        let row = self.prefixes.entry((entry.db, prefix_of(entry.key))).or_default();
+        let row = self
+            .prefixes
+            .entry((entry.db, prefix_of(entry.key)))
+            .or_default();
         row.keys += entry.weight;
         row.keys_without_ttl += if entry.has_ttl { 0 } else { entry.weight };
         row.bytes += entry.weight * entry.bytes;
         let is_large = self.largest.len() < ROWS_MAX
-            || self.largest.first().is_some_and(|(smallest, _)| entry.bytes > *smallest);
+            || self
+                .largest
+                .first()
+                .is_some_and(|(smallest, _)| entry.bytes > *smallest);
         if is_large && entry.key.len() <= KEY_MAX_BYTES {
-            self.largest.insert((entry.bytes, (entry.db, entry.key.into())));
+            self.largest
+                .insert((entry.bytes, (entry.db, entry.key.into())));
             if self.largest.len() > ROWS_MAX {
                 self.largest.pop_first();
             }
@@ -158,13 +196,21 @@ fn prefix_rows(hub: &Hub, mut sizes: BTreeMap<KeyName, PrefixRow>) -> Vec<Prefix
     let rules = hub.rules.load();
     let mut rows = Vec::new();
     for ((db, prefix), row) in sizes {
-        let is_guarded = rules.find(db, &prefix).is_some_and(|rule| rule.options.guard);
-        rows.push(PrefixRow { prefix: printable(&prefix), db, is_guarded, ..row });
+        let is_guarded = rules
+            .find(db, &prefix)
+            .is_some_and(|rule| rule.options.guard);
+        rows.push(PrefixRow {
+            prefix: printable(&prefix),
+            db,
+            is_guarded,
+            ..row
+        });
     }
     main_prefixes(rows)
 }
 
-/// The prefixes with the most memory, the largest first, and then those of the others with the most misses.
+/// The prefixes with the most memory, the largest first, and then those of the others with the most
+/// misses.
 pub fn main_prefixes(mut rows: Vec<PrefixRow>) -> Vec<PrefixRow> {
     rows.retain(|row| row.keys > 0 || row.misses > 0);
     rows.sort_by_key(|row| Reverse((row.bytes, row.misses)));

@@ -1,5 +1,6 @@
-//! The overview is one model of the state of a server or cluster, for the page and the command line. The crate `monitor`
-//! makes it. This module has its types, and the mailbox through which viewers and other nodes ask for it.
+//! The overview is one model of the state of a server or cluster, for the page and the command
+//! line. The crate `monitor` makes it. This module has its types, and the mailbox through which
+//! viewers and other nodes ask for it.
 //!
 //! - [`model`]: the types of the overview
 //! - [`report`]: the part of one node, as it travels to the others

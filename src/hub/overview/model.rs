@@ -1,8 +1,10 @@
-//! The state of a server or of a whole cluster, as the page, `larder top` and `larder status` show it.
+//! The state of a server or of a whole cluster, as the page, `larder top` and `larder status` show
+//! it.
 //!
-//! The JSON form has the names of these fields. Times that end in `_ms` are Unix times, unless a field says otherwise.
-//! Names of keys, prefixes and clients come from users: a viewer must treat them as text, never as markup. They are
-//! printable already, see [`printable`](larder_base::text::printable).
+//! The JSON form has the names of these fields. Times that end in `_ms` are Unix times, unless a
+//! field says otherwise. Names of keys, prefixes and clients come from users: a viewer must treat
+//! them as text, never as markup. They are printable already, see
+//! [`printable`](larder_base::text::printable).
 
 use serde::{Deserialize, Serialize};
 
@@ -27,14 +29,16 @@ pub struct Overview {
     /// The reason why no node should be stopped now; `None` if the next node of a rollout may stop.
     pub stop_obstacle: Option<String>,
     pub connect: Connect,
-    /// False if the viewer may not see names. Then `hot_keys`, `prefixes`, `waits`, `largest_keys`, `slow_commands`,
-    /// `clients` and the advice on prefixes are empty, and events lack their details.
+    /// False if the viewer may not see names. Then `hot_keys`, `prefixes`, `waits`, `largest_keys`,
+    /// `slow_commands`, `clients` and the advice on prefixes are empty, and events lack their
+    /// details.
     pub has_names: bool,
     /// The sum of all nodes. `keys` counts no replicas, and `p99_us` is that of the slowest node.
     pub total: Load,
     /// The sum of all nodes.
     pub compression: CompressionEffect,
-    /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the nodes.
+    /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the
+    /// nodes.
     pub saved_loads: u64,
     /// The last minutes, in steps of a second.
     pub recent: Series,
@@ -109,8 +113,8 @@ pub struct CompressionEffect {
     pub cores: f64,
 }
 
-/// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which is shorter while
-/// the nodes are young. Counts are those of a whole step, not rates.
+/// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which
+/// is shorter while the nodes are young. Counts are those of a whole step, not rates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Series {
     /// The begin of the first step.
@@ -175,7 +179,8 @@ pub struct NodeRow {
     /// Empty if the node has never answered.
     pub version: String,
     pub condition: Condition,
-    /// The end of a sentence that begins with "It waits for", such as `its share of the slots`; empty for nothing.
+    /// The end of a sentence that begins with "It waits for", such as `its share of the slots`;
+    /// empty for nothing.
     pub waits_for: String,
     pub is_leader: bool,
     /// `None` if the node does not answer, as for `load`.
@@ -189,7 +194,8 @@ pub struct NodeRow {
     pub compression: CompressionEffect,
 }
 
-/// Consecutive hash slots with the same owner and target. Nodes are positions in [`Overview::nodes`].
+/// Consecutive hash slots with the same owner and target. Nodes are positions in
+/// [`Overview::nodes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRun {
     pub start: u16,
@@ -221,7 +227,8 @@ pub struct HotKey {
 /// The keys with a prefix, on all nodes. The numbers are estimates from samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrefixRow {
-    /// As in PREFIX STATS: `*` stands for a number or a hash, and keys without a colon have the empty prefix.
+    /// As in PREFIX STATS: `*` stands for a number or a hash, and keys without a colon have the
+    /// empty prefix.
     pub prefix: String,
     pub db: usize,
     pub keys: u64,
@@ -230,13 +237,15 @@ pub struct PrefixRow {
     /// Since the start of the nodes or PREFIX RESETSTAT, as are the other counts.
     pub hits: u64,
     pub misses: u64,
-    /// Misses of a key that another client had just missed, too. GUARD would have saved their loads.
+    /// Misses of a key that another client had just missed, too. GUARD would have saved their
+    /// loads.
     pub repeated_misses: u64,
     /// Whether a rule or a parameter turns GUARD on for these keys.
     pub is_guarded: bool,
 }
 
-/// The waits under GUARD for the keys with a prefix, since the start of the nodes or PREFIX RESETSTAT.
+/// The waits under GUARD for the keys with a prefix, since the start of the nodes or PREFIX
+/// RESETSTAT.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitRow {
     /// As in [`PrefixRow`].
@@ -285,7 +294,8 @@ pub struct BusyClient {
 /// The result of one check of the setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// `Lost keys`, `Settings`, `Snapshot`, `Disk`, `Certificate` or `Zones`. A check that does not apply is left out.
+    /// `Lost keys`, `Settings`, `Snapshot`, `Disk`, `Certificate` or `Zones`. A check that does not
+    /// apply is left out.
     pub subject: String,
     pub is_ok: bool,
     /// One line without a final period.
@@ -297,11 +307,14 @@ pub struct Check {
 /// The worth of more or less memory, and suggested rules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {
-    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads.
+    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen
+    /// enough reads.
     pub curve: Vec<CurvePoint>,
-    /// The curve in complete sentences, or the reason why there is none yet. The gain of compression follows if that is off.
+    /// The curve in complete sentences, or the reason why there is none yet. The gain of
+    /// compression follows if that is off.
     pub sentences: Vec<String>,
-    /// Whether a node still estimates the gain of compression, so that a later overview will have more sentences.
+    /// Whether a node still estimates the gain of compression, so that a later overview will have
+    /// more sentences.
     pub is_incomplete: bool,
     /// Sentences on the prefixes for which GUARD has had wait timeouts, or has stopped waiting.
     pub waits: Vec<String>,

@@ -14,12 +14,16 @@ pub struct OnDemand<T> {
 
 impl<T> Default for OnDemand<T> {
     fn default() -> Self {
-        Self { latest: watch::Sender::new(None), wanted: Notify::new() }
+        Self {
+            latest: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
     }
 }
 
 impl<T> OnDemand<T> {
-    /// The latest value, if `is_fresh` accepts it. Otherwise asks for a new one, without waiting for it.
+    /// The latest value, if `is_fresh` accepts it. Otherwise asks for a new one, without waiting
+    /// for it.
     pub(crate) fn try_get(&self, is_fresh: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
         let latest = self.latest.borrow().clone();
         let fresh = latest.filter(|value| is_fresh(value));
@@ -49,7 +53,8 @@ impl<T> OnDemand<T> {
         self.wanted.notified().await;
     }
 
-    /// Gives a new value to all who wait. It also answers the requests that have arrived while it was made.
+    /// Gives a new value to all who wait. It also answers the requests that have arrived while it
+    /// was made.
     pub fn publish(&self, value: T) {
         self.wanted.notified().now_or_never();
         self.latest.send_replace(Some(Arc::new(value)));
@@ -69,7 +74,10 @@ mod tests {
         let mut first = Box::pin(value.get(|_| true));
         assert!((&mut first).now_or_never().is_none());
         assert!(value.wanted().now_or_never().is_some());
-        assert!(value.try_get(|_| true).is_none(), "it asks while the value is made");
+        assert!(
+            value.try_get(|_| true).is_none(),
+            "it asks while the value is made"
+        );
         value.publish(7);
         assert_eq!(first.now_or_never().as_deref(), Some(&7));
         assert_eq!(value.try_get(|_| true).as_deref(), Some(&7));

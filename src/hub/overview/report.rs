@@ -1,4 +1,5 @@
-//! The report of one node: its part of the overview, which it sends to the node that a viewer has asked.
+//! The report of one node: its part of the overview, which it sends to the node that a viewer has
+//! asked.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
 use crate::overview::keys::KeyUsage;
-use crate::overview::model::{BusyClient, CompressionEffect, Condition, Load, Series, SlowCommand, WaitRow};
+use crate::overview::model::{
+    BusyClient, CompressionEffect, Condition, Load, Series, SlowCommand, WaitRow,
+};
 use larder_cluster::health::Health;
 use larder_cluster::id::NodeId;
 
@@ -66,7 +69,8 @@ pub struct Storage {
     pub disk: Option<DiskRoom>,
 }
 
-/// The memory that a node would save with compression if that is off, and otherwise the memory that does not shrink.
+/// The memory that a node would save with compression if that is off, and otherwise the memory that
+/// does not shrink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Gain {
     /// The node is less than half full and compresses nothing, or has too few values.

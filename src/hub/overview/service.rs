@@ -1,5 +1,5 @@
-//! The way from a viewer to the overview. Each step keeps its result for almost a second, so the work of the nodes does
-//! not grow with the number of viewers. Without a viewer, no step runs.
+//! The way from a viewer to the overview. Each step keeps its result for almost a second, so the
+//! work of the nodes does not grow with the number of viewers. Without a viewer, no step runs.
 //!
 //! ```text
 //! viewer ── overview ──┬── own_report                                       made by monitor/overview
@@ -22,9 +22,11 @@ use larder_cluster::slot_table::TableVersion;
 
 /// A node that has not answered after this time is shown as unreachable.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
-/// Time for which a result is reused. It is less than a second, so a viewer that asks each second always gets a new one.
+/// Time for which a result is reused. It is less than a second, so a viewer that asks each second
+/// always gets a new one.
 const FRESH_NS: u64 = 900_000_000;
-/// Time for which an overview is reused although the text of the health status has changed, or its collection has taken long.
+/// Time for which an overview is reused although the text of the health status has changed, or its
+/// collection has taken long.
 const FRESH_MIN_NS: u64 = 100_000_000;
 
 /// The steps; see the module.
@@ -67,15 +69,22 @@ pub struct RenderedOverview {
 }
 
 impl RenderedOverview {
-    /// Renders an overview of this state, whose collection has begun at `begun_ns` of the monotonic clock.
+    /// Renders an overview of this state, whose collection has begun at `begun_ns` of the monotonic
+    /// clock.
     pub fn new(hub: &Hub, overview: &Overview, state: ClusterState, begun_ns: u64) -> Self {
         // Types without maps always have a JSON form.
-        let json = |overview: &Overview| Bytes::from(serde_json::to_vec(overview).unwrap_or_default());
+        let json =
+            |overview: &Overview| Bytes::from(serde_json::to_vec(overview).unwrap_or_default());
         let without_names = json(&overview.without_names());
-        // Before its first lease a node may have outdated users, so it cannot tell who may see names.
+        // Before its first lease a node may have outdated users, so it cannot tell who may see
+        // names.
         let is_joining = hub.persistence.has(Restriction::Joining);
         Self {
-            with_names: if is_joining { without_names.clone() } else { json(overview) },
+            with_names: if is_joining {
+                without_names.clone()
+            } else {
+                json(overview)
+            },
             without_names,
             state,
             begun_ns,
@@ -85,17 +94,23 @@ impl RenderedOverview {
 
     /// The text for a viewer who may or may not see the names of keys, clients and users.
     pub fn json(&self, has_names: bool) -> Bytes {
-        if has_names { self.with_names.clone() } else { self.without_names.clone() }
+        if has_names {
+            self.with_names.clone()
+        } else {
+            self.without_names.clone()
+        }
     }
 
     fn is_fresh(&self, hub: &Hub) -> bool {
         let now_ns = hub.clock.mono_ns();
         let state = hub.cluster_state();
-        // However young it is, it must not tell a rollout to stop the next node after one has stopped.
+        // However young it is, it must not tell a rollout to stop the next node after one has
+        // stopped.
         if self.state.table != state.table || self.state.health.status != state.health.status {
             return false;
         }
-        now_ns < self.ended_ns + FRESH_MIN_NS || now_ns < self.begun_ns + FRESH_NS && self.state == state
+        now_ns < self.ended_ns + FRESH_MIN_NS
+            || now_ns < self.begun_ns + FRESH_NS && self.state == state
     }
 }
 
@@ -124,12 +139,17 @@ impl Overview {
 impl Hub {
     /// The overview. It waits for a new one if necessary.
     pub async fn overview(&self) -> Arc<RenderedOverview> {
-        self.overviews.overview.get(|rendered| rendered.is_fresh(self)).await
+        self.overviews
+            .overview
+            .get(|rendered| rendered.is_fresh(self))
+            .await
     }
 
     /// The overview; `None` if a new one is being collected, and the caller must try again.
     pub fn try_overview(&self) -> Option<Arc<RenderedOverview>> {
-        self.overviews.overview.try_get(|rendered| rendered.is_fresh(self))
+        self.overviews
+            .overview
+            .try_get(|rendered| rendered.is_fresh(self))
     }
 
     /// The report of this node. It waits for a new one if necessary.
@@ -142,6 +162,9 @@ impl Hub {
 
     /// The present state of the cluster, or of this server.
     pub fn cluster_state(&self) -> ClusterState {
-        ClusterState { health: self.health(), table: self.cluster.router.view().table.full_version() }
+        ClusterState {
+            health: self.health(),
+            table: self.cluster.router.view().table.full_version(),
+        }
     }
 }

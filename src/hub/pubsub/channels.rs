@@ -1,8 +1,8 @@
 //! Channels and their subscribers, and the rule for creating and removing channels.
 //!
-//! A [`SubscriberSet`] has its own lock. Removing the last subscriber closes it, and only a closed set is removed
-//! from the table. A thread that finds a closed set looks it up again. So the table is never locked while a set
-//! is.
+//! A [`SubscriberSet`] has its own lock. Removing the last subscriber closes it, and only a closed
+//! set is removed from the table. A thread that finds a closed set looks it up again. So the table
+//! is never locked while a set is.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -37,7 +37,10 @@ enum SubscribeOutcome {
 impl SubscriberSet {
     /// A set without subscribers.
     pub(crate) fn new(name: &[u8]) -> Self {
-        Self { name: name.into(), members: RwLock::default() }
+        Self {
+            name: name.into(),
+            members: RwLock::default(),
+        }
     }
 
     /// The channel or pattern.
@@ -103,7 +106,9 @@ pub(crate) trait SubscriptionTable {
 
     /// Removes a subscriber; false if it was not subscribed.
     fn unsubscribe(&self, name: &[u8], id: u64) -> bool {
-        let Some(set) = self.find(name) else { return false };
+        let Some(set) = self.find(name) else {
+            return false;
+        };
         let (was_there, is_last) = set.remove(id);
         if is_last {
             self.remove_set(&set);
@@ -148,7 +153,10 @@ impl Channels {
 
     /// All names, in no particular order.
     pub(crate) fn names(&self) -> Vec<Box<[u8]>> {
-        self.0.iter().map(|entry| entry.key().0.name.clone()).collect()
+        self.0
+            .iter()
+            .map(|entry| entry.key().0.name.clone())
+            .collect()
     }
 }
 
@@ -170,6 +178,7 @@ impl SubscriptionTable for Channels {
     }
 
     fn remove_set(&self, set: &Arc<SubscriberSet>) {
-        self.0.remove_if(&*set.name, |entry| Arc::ptr_eq(&entry.0, set));
+        self.0
+            .remove_if(&*set.name, |entry| Arc::ptr_eq(&entry.0, set));
     }
 }

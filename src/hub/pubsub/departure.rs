@@ -1,6 +1,8 @@
-//! Departure: a node that has left its cluster, or has stopped for a restart, exchanges no messages with the others.
+//! Departure: a node that has left its cluster, or has stopped for a restart, exchanges no messages
+//! with the others.
 //!
-//! Its subscribers would wait in silence. So it disconnects them, and they subscribe again at another node.
+//! Its subscribers would wait in silence. So it disconnects them, and they subscribe again at
+//! another node.
 
 use std::sync::atomic::{Ordering, fence};
 
@@ -19,14 +21,20 @@ impl PubSub {
         if self.has_departed.swap(has_departed, Ordering::Relaxed) || !has_departed {
             return;
         }
-        // A client that subscribes now is either listed here, or sees the departure in `close_if_departed`.
+        // A client that subscribes now is either listed here, or sees the departure in
+        // `close_if_departed`.
         fence(Ordering::SeqCst);
-        for client in clients.list().iter().filter(|client| awaits_messages(client)) {
+        for client in clients
+            .list()
+            .iter()
+            .filter(|client| awaits_messages(client))
+        {
             client.signal(signal::CLOSE);
         }
     }
 
-    /// Disconnects a client that subscribes or has just subscribed, if this node has departed. Returns whether it has.
+    /// Disconnects a client that subscribes or has just subscribed, if this node has departed.
+    /// Returns whether it has.
     pub fn close_if_departed(&self, client: &Client) -> bool {
         fence(Ordering::SeqCst);
         let has_departed = self.has_departed();
@@ -37,10 +45,11 @@ impl PubSub {
     }
 }
 
-/// Whether a client depends on the messages of other nodes. Shard channels of cluster clients end with their slots, and
-/// the messages of `sentinel-port` come from this node.
+/// Whether a client depends on the messages of other nodes. Shard channels of cluster clients end
+/// with their slots, and the messages of `sentinel-port` come from this node.
 fn awaits_messages(client: &Client) -> bool {
-    let has = |kind: SubscriptionKind| client.subscriptions[kind as usize].load(Ordering::Relaxed) > 0;
+    let has =
+        |kind: SubscriptionKind| client.subscriptions[kind as usize].load(Ordering::Relaxed) > 0;
     let has_shard_channels = client.has(flag::GATEWAY) && has(SubscriptionKind::Shard);
     !client.has(flag::SENTINEL_PORT)
         && (has(SubscriptionKind::Channel) || has(SubscriptionKind::Pattern) || has_shard_channels)

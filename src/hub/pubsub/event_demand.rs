@@ -1,17 +1,19 @@
 //! Whether the clients of this node's gateway want the keyspace events of the other nodes.
 //!
-//! A task of the node announces the demand to the other members. A subscription waits for that, so its client misses no
-//! event of a change that follows the reply. The lock is a leaf.
+//! A task of the node announces the demand to the other members. A subscription waits for that, so
+//! its client misses no event of a change that follows the reply. The lock is a leaf.
 
 use tokio::sync::Notify;
 
 use larder_base::lock::Mutex;
 
-/// Time for which a request keeps up the demand without a subscription. It covers the wait of the command, and bounds the
-/// announcements that a client causes when it subscribes and unsubscribes in a loop.
+/// Time for which a request keeps up the demand without a subscription. It covers the wait of the
+/// command, and bounds the announcements that a client causes when it subscribes and unsubscribes
+/// in a loop.
 const REQUEST_LASTS_NS: u64 = 2_000_000_000;
 
-/// Connects the workers, whose clients subscribe, with the task that announces the demand. Times are monotonic.
+/// Connects the workers, whose clients subscribe, with the task that announces the demand. Times
+/// are monotonic.
 #[derive(Debug, Default)]
 pub struct EventDemand {
     state: Mutex<State>,
@@ -28,7 +30,8 @@ struct State {
 }
 
 impl EventDemand {
-    /// Asks for the events ahead of a subscription. Returns whether the other nodes send them already.
+    /// Asks for the events ahead of a subscription. Returns whether the other nodes send them
+    /// already.
     pub fn request(&self, now_ns: u64) -> bool {
         self.change(|state| state.requested_until_ns = now_ns + REQUEST_LASTS_NS)
     }
@@ -49,7 +52,8 @@ impl EventDemand {
         state.is_announced
     }
 
-    /// Waits until there may be a demand that is not announced. The end of a demand does not end the wait. For one task.
+    /// Waits until there may be a demand that is not announced. The end of a demand does not end
+    /// the wait. For one task.
     pub async fn wait_for_rise(&self) {
         self.has_risen.notified().await;
     }

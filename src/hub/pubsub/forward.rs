@@ -1,14 +1,17 @@
-//! Published messages between the nodes of a cluster: PUBLISH on this node reaches the subscribers of all others.
+//! Published messages between the nodes of a cluster: PUBLISH on this node reaches the subscribers
+//! of all others.
 //!
-//! Publishers append to one outgoing queue, which keeps the order of each publisher. Messages from one node are
-//! all delivered by the same worker, in order. They travel in batches, so a message needs neither an allocation
-//! nor a frame of its own. Without other nodes a publisher pays one relaxed load. SPUBLISH only goes to nodes with
-//! a gateway, whose clients may subscribe to shard channels of any slot. Keyspace events only go to the gateways that
+//! Publishers append to one outgoing queue, which keeps the order of each publisher. Messages from
+//! one node are all delivered by the same worker, in order. They travel in batches, so a message
+//! needs neither an allocation nor a frame of its own. Without other nodes a publisher pays one
+//! relaxed load. SPUBLISH only goes to nodes with a gateway, whose clients may subscribe to shard
+//! channels of any slot. Keyspace events only go to the gateways that
 //! [want them](super::event_demand).
 //!
-//! No thread waits for room: a full queue drops the message for the other nodes and counts it. Each queue holds at
-//! most [`PUBSUB_QUEUE_BYTES`], including record headers. A batch holds [`PUBSUB_BATCH_BYTES`] or a single message
-//! of at most [`PUBSUB_MESSAGE_MAX_BYTES`]. The locks are leaves.
+//! No thread waits for room: a full queue drops the message for the other nodes and counts it. Each
+//! queue holds at most [`PUBSUB_QUEUE_BYTES`], including record headers. A batch holds
+//! [`PUBSUB_BATCH_BYTES`] or a single message of at most [`PUBSUB_MESSAGE_MAX_BYTES`]. The locks
+//! are leaves.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,7 +35,8 @@ pub struct ForwardCounts {
     pub received: AtomicU64,
     /// Lost because a node was unreachable or too slow, once per target node.
     pub dropped: AtomicU64,
-    /// Received but not delivered: the queue was full, the sender is not a member, or the message was late.
+    /// Received but not delivered: the queue was full, the sender is not a member, or the message
+    /// was late.
     pub refused: AtomicU64,
 }
 
@@ -42,7 +46,8 @@ pub enum Scope {
     /// Regular channels, which all nodes share.
     Cluster,
     Shard,
-    /// Channels of keyspace notifications, which only the clients of a gateway get from other nodes.
+    /// Channels of keyspace notifications, which only the clients of a gateway get from other
+    /// nodes.
     Events,
 }
 
@@ -80,7 +85,10 @@ struct BoundedQueue<T> {
 
 impl<T> Default for BoundedQueue<T> {
     fn default() -> Self {
-        Self { items: VecDeque::new(), bytes: 0 }
+        Self {
+            items: VecDeque::new(),
+            bytes: 0,
+        }
     }
 }
 
@@ -143,7 +151,9 @@ impl ForwardQueues {
             let was_empty = queue.items.is_empty();
             queue.bytes += length;
             match queue.items.back_mut() {
-                Some(last) if last.scope == scope && last.records.len() + length <= PUBSUB_BATCH_BYTES => {
+                Some(last)
+                    if last.scope == scope && last.records.len() + length <= PUBSUB_BATCH_BYTES =>
+                {
                     last.append(channel, message);
                 }
                 _ => {
@@ -173,7 +183,8 @@ impl ForwardQueues {
 
     /// Sets whether the gateway of another node wants keyspace events.
     pub fn set_has_event_receivers(&self, has_receivers: bool) {
-        self.has_event_receivers.store(has_receivers, Ordering::Relaxed);
+        self.has_event_receivers
+            .store(has_receivers, Ordering::Relaxed);
     }
 
     /// Waits for the next batch for other nodes. For a single task; cancel safe.
@@ -195,11 +206,15 @@ impl ForwardQueues {
 
     /// Queues records from another node for delivery; false if there is no room.
     ///
-    /// `number` selects the worker that delivers them. Pass the same one for all records of a node, to keep their
-    /// order.
+    /// `number` selects the worker that delivers them. Pass the same one for all records of a node,
+    /// to keep their order.
     pub fn receive(&self, number: u64, scope: Scope, records: Bytes) -> bool {
-        let Some(at) = number.checked_rem(self.inboxes.len() as u64) else { return false };
-        let Some(inbox) = self.inboxes.get(at as usize) else { return false };
+        let Some(at) = number.checked_rem(self.inboxes.len() as u64) else {
+            return false;
+        };
+        let Some(inbox) = self.inboxes.get(at as usize) else {
+            return false;
+        };
         {
             let mut queue = inbox.queue.lock();
             if queue.bytes + records.len() > PUBSUB_QUEUE_BYTES {
@@ -212,10 +227,12 @@ impl ForwardQueues {
         true
     }
 
-    /// Waits for records in this worker's inbox. For a single task of the worker; cancel safe. Never completes for
-    /// a worker without an inbox.
+    /// Waits for records in this worker's inbox. For a single task of the worker; cancel safe.
+    /// Never completes for a worker without an inbox.
     pub async fn next_incoming(&self, worker: usize) -> (Scope, Bytes) {
-        let Some(inbox) = self.inboxes.get(worker) else { return std::future::pending().await };
+        let Some(inbox) = self.inboxes.get(worker) else {
+            return std::future::pending().await;
+        };
         loop {
             if let Some(records) = inbox.take() {
                 return records;
@@ -236,21 +253,27 @@ impl Inbox {
 
 impl Batch {
     fn new(scope: Scope) -> Self {
-        Self { scope, messages: 0, records: Vec::new() }
+        Self {
+            scope,
+            messages: 0,
+            records: Vec::new(),
+        }
     }
 
     fn append(&mut self, channel: &[u8], message: &[u8]) {
         // Both lengths are far below 4 GiB, since longer messages are dropped before.
-        self.records.extend_from_slice(&(channel.len() as u32).to_le_bytes());
-        self.records.extend_from_slice(&(message.len() as u32).to_le_bytes());
+        self.records
+            .extend_from_slice(&(channel.len() as u32).to_le_bytes());
+        self.records
+            .extend_from_slice(&(message.len() as u32).to_le_bytes());
         self.records.extend_from_slice(channel);
         self.records.extend_from_slice(message);
         self.messages += 1;
     }
 }
 
-/// Iterates over records as channel and message. Stops at invalid bytes: the sender is authenticated, but may run
-/// another version.
+/// Iterates over records as channel and message. Stops at invalid bytes: the sender is
+/// authenticated, but may run another version.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],
@@ -324,7 +347,10 @@ mod tests {
         queues.set_peers(true, true);
         queues.publish(b"c", b"m");
         queues.publish_shard(b"c", b"m");
-        assert_eq!(now(queues.next_outgoing()).map(|batch| batch.scope), Some(Scope::Cluster));
+        assert_eq!(
+            now(queues.next_outgoing()).map(|batch| batch.scope),
+            Some(Scope::Cluster)
+        );
         assert_eq!(
             now(queues.next_outgoing()).map(|batch| batch.scope),
             Some(Scope::Shard),
@@ -340,12 +366,18 @@ mod tests {
         }
         let mut next = 0u32;
         let mut batches = 0;
-        while let Some(Batch { messages, records, .. }) = now(queues.next_outgoing()) {
+        while let Some(Batch {
+            messages, records, ..
+        }) = now(queues.next_outgoing())
+        {
             assert!(records.len() <= PUBSUB_BATCH_BYTES);
             let mut read = Records::new(&records);
             let before = next;
             for (channel, message) in &mut read {
-                assert_eq!((channel, message), (&b"channel"[..], &next.to_be_bytes()[..]));
+                assert_eq!(
+                    (channel, message),
+                    (&b"channel"[..], &next.to_be_bytes()[..])
+                );
                 next += 1;
             }
             assert!(read.rest().is_empty() && u64::from(next - before) == messages);
@@ -353,7 +385,10 @@ mod tests {
         }
         assert_eq!(next, 50_000);
         let bytes = 50_000 * (RECORD_HEADER_BYTES + 7 + 4);
-        assert!(batches <= bytes / PUBSUB_BATCH_BYTES + 1, "{batches} batches for {bytes} bytes");
+        assert!(
+            batches <= bytes / PUBSUB_BATCH_BYTES + 1,
+            "{batches} batches for {bytes} bytes"
+        );
     }
 
     #[test]
@@ -368,7 +403,10 @@ mod tests {
             queues.publish(b"c", &longest);
         }
         assert_eq!(dropped(), 3, "two had no room");
-        assert_eq!(std::iter::from_fn(|| now(queues.next_outgoing())).count(), room);
+        assert_eq!(
+            std::iter::from_fn(|| now(queues.next_outgoing())).count(),
+            room
+        );
         queues.publish(b"c", &longest);
         assert_eq!(dropped(), 3, "there is room again");
     }
@@ -380,10 +418,20 @@ mod tests {
         let first = Bytes::from_static(b"first");
         assert!(receive(2, first.clone()) && queues.receive(2, Scope::Shard, first.clone()));
         assert_eq!(now(queues.next_incoming(1)), None, "2 is worker 0's");
-        assert_eq!(now(queues.next_incoming(0)), Some((Scope::Cluster, first.clone())));
-        assert_eq!(now(queues.next_incoming(0)), Some((Scope::Shard, first.clone())));
+        assert_eq!(
+            now(queues.next_incoming(0)),
+            Some((Scope::Cluster, first.clone()))
+        );
+        assert_eq!(
+            now(queues.next_incoming(0)),
+            Some((Scope::Shard, first.clone()))
+        );
         assert_eq!(now(queues.next_incoming(0)), None);
-        assert_eq!(now(queues.next_incoming(7)), None, "there is no such worker");
+        assert_eq!(
+            now(queues.next_incoming(7)),
+            None,
+            "there is no such worker"
+        );
         let large = Bytes::from(vec![0; PUBSUB_QUEUE_BYTES]);
         assert!(receive(1, large) && !receive(1, first.clone()));
         assert!(receive(0, first.clone()), "the other inbox has room");
@@ -403,14 +451,19 @@ mod tests {
         );
         for length in 0..batch.records.len() {
             let whole = Records::new(&batch.records[..length]).count();
-            assert_eq!(whole, usize::from(length >= RECORD_HEADER_BYTES + 9), "cut to {length} bytes");
+            assert_eq!(
+                whole,
+                usize::from(length >= RECORD_HEADER_BYTES + 9),
+                "cut to {length} bytes"
+            );
         }
         for _ in 0..2_000 {
             let mut bytes = batch.records.clone();
             let at = rng.below(bytes.len() as u64) as usize;
             bytes[at] = rng.next_u64() as u8;
-            let read: usize =
-                Records::new(&bytes).map(|(c, m)| c.len() + m.len() + RECORD_HEADER_BYTES).sum();
+            let read: usize = Records::new(&bytes)
+                .map(|(c, m)| c.len() + m.len() + RECORD_HEADER_BYTES)
+                .sum();
             assert!(read <= bytes.len());
         }
     }

@@ -1,12 +1,12 @@
 //! Keyspace events: changes by commands, expiry and eviction, and their delivery to listeners.
 //!
-//! Command handlers report events without knowing the listeners. Without listeners, or with an empty
-//! `notify-keyspace-events`, a change costs one check.
+//! Command handlers report events without knowing the listeners. Without listeners, or with an
+//! empty `notify-keyspace-events`, a change costs one check.
 //!
-//! Delivery takes time per subscriber, so it follows after the shards are unlocked. A command takes a ticket from
-//! each shard's queue under the shard's lock, and delivers when its turn comes. So events of a key arrive in the
-//! order of its changes. No thread waits for its turn while it holds a shard lock. A listener must not block, and
-//! must not lock a shard.
+//! Delivery takes time per subscriber, so it follows after the shards are unlocked. A command takes
+//! a ticket from each shard's queue under the shard's lock, and delivers when its turn comes. So
+//! events of a key arrive in the order of its changes. No thread waits for its turn while it holds
+//! a shard lock. A listener must not block, and must not lock a shard.
 
 use std::iter::repeat_with;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -59,7 +59,12 @@ impl From<ShardEvent> for KeyspaceEvent {
             KeyEvent::FieldsExpired => (EventClass::Hash, "hexpired"),
             KeyEvent::LastFieldExpired => (EventClass::Generic, "del"),
         };
-        Self { class, name, db: event.db, key: event.key }
+        Self {
+            class,
+            name,
+            db: event.db,
+            key: event.key,
+        }
     }
 }
 
@@ -83,7 +88,8 @@ struct Queue {
     next: Condvar,
 }
 
-/// Tickets in the queues of several shards. Dropping them lets the next delivery proceed, even after a panic.
+/// Tickets in the queues of several shards. Dropping them lets the next delivery proceed, even
+/// after a panic.
 struct Places<'a> {
     queues: &'a [Queue],
     taken: SmallVec<[(usize, u64); 1]>,
@@ -110,7 +116,8 @@ impl Drop for Places<'_> {
     }
 }
 
-/// Events that are delivered on drop. Drop it after the shards are unlocked and before another one is locked.
+/// Events that are delivered on drop. Drop it after the shards are unlocked and before another one
+/// is locked.
 #[must_use = "dropping it immediately delivers under the shard locks"]
 pub struct Delivery<'a> {
     events: &'a EventDispatcher,
@@ -164,7 +171,9 @@ impl EventDispatcher {
 
     /// Applies `notify-keyspace-events`.
     pub fn configure(&self, keyspace: &Keyspace, events: KeyspaceEvents) {
-        self.update(keyspace, || self.configured_classes.store(events.0, Ordering::Relaxed));
+        self.update(keyspace, || {
+            self.configured_classes.store(events.0, Ordering::Relaxed)
+        });
     }
 
     /// Adds a listener and enables the configured event classes for it.
@@ -173,47 +182,62 @@ impl EventDispatcher {
         self.set_has_subscribers(keyspace, true);
     }
 
-    /// Adds a listener. It gets events while [`set_has_subscribers`](Self::set_has_subscribers) was last called
-    /// with true.
+    /// Adds a listener. It gets events while [`set_has_subscribers`](Self::set_has_subscribers) was
+    /// last called with true.
     pub(crate) fn add_listener(&self, listener: EventListener) {
         self.listeners.write().push(listener);
     }
 
     /// Sets whether any client can receive events.
     pub(crate) fn set_has_subscribers(&self, keyspace: &Keyspace, has_subscribers: bool) {
-        self.update(keyspace, || self.has_subscribers.store(has_subscribers, Ordering::Relaxed));
+        self.update(keyspace, || {
+            self.has_subscribers
+                .store(has_subscribers, Ordering::Relaxed)
+        });
     }
 
-    /// Sets whether the gateway of another node wants events. If so, they are recorded also without a subscriber here.
+    /// Sets whether the gateway of another node wants events. If so, they are recorded also without
+    /// a subscriber here.
     pub fn set_has_remote_receivers(&self, keyspace: &Keyspace, has_receivers: bool) {
-        self.update(keyspace, || self.has_remote_receivers.store(has_receivers, Ordering::Relaxed));
+        self.update(keyspace, || {
+            self.has_remote_receivers
+                .store(has_receivers, Ordering::Relaxed)
+        });
     }
 
     fn update(&self, keyspace: &Keyspace, change: impl FnOnce()) {
         let _guard = self.update_lock.lock();
         change();
-        let has_subscribers =
-            self.has_subscribers.load(Ordering::Relaxed) || self.has_remote_receivers.load(Ordering::Relaxed);
-        let enabled = if has_subscribers { self.configured_classes.load(Ordering::Relaxed) } else { 0 };
+        let has_subscribers = self.has_subscribers.load(Ordering::Relaxed)
+            || self.has_remote_receivers.load(Ordering::Relaxed);
+        let enabled = if has_subscribers {
+            self.configured_classes.load(Ordering::Relaxed)
+        } else {
+            0
+        };
         let before = self.enabled_classes.swap(enabled, Ordering::Relaxed);
         if (before ^ enabled) & STORE_CLASSES != 0 {
             keyspace.set_events_enabled(enabled & STORE_CLASSES != 0);
         }
     }
 
-    /// Delivers the events that the store recorded outside of commands. The caller must hold no shard lock.
+    /// Delivers the events that the store recorded outside of commands. The caller must hold no
+    /// shard lock.
     pub fn publish_store_events(&self, keyspace: &Keyspace) {
         for number in keyspace.take_shards_with_events() {
             self.unlock_and_publish(keyspace.lock(number), Vec::new());
         }
     }
 
-    /// Unlocks a shard, and delivers the events that the store has recorded there, followed by `later`. The caller
-    /// must hold no other shard lock.
+    /// Unlocks a shard, and delivers the events that the store has recorded there, followed by
+    /// `later`. The caller must hold no other shard lock.
     pub(crate) fn unlock_and_publish(&self, mut shard: ShardGuard<'_>, later: Vec<KeyspaceEvent>) {
         let enabled = self.enabled_classes();
         let events = shard.take_events().into_iter().map(KeyspaceEvent::from);
-        let events = events.filter(|event| enabled & event.class as u32 != 0).chain(later).collect();
+        let events = events
+            .filter(|event| enabled & event.class as u32 != 0)
+            .chain(later)
+            .collect();
         let delivery = self.queue(ShardSet::of(shard.number()), events);
         drop(shard);
         drop(delivery);
@@ -223,9 +247,19 @@ impl EventDispatcher {
     pub fn queue(&self, shards: ShardSet, changes: Vec<KeyspaceEvent>) -> Delivery<'_> {
         let mut taken = SmallVec::new();
         for shard in shards {
-            taken.push((shard, self.queues[shard].taken.fetch_add(1, Ordering::Relaxed)));
+            taken.push((
+                shard,
+                self.queues[shard].taken.fetch_add(1, Ordering::Relaxed),
+            ));
         }
-        Delivery { events: self, changes, places: Places { queues: &self.queues, taken } }
+        Delivery {
+            events: self,
+            changes,
+            places: Places {
+                queues: &self.queues,
+                taken,
+            },
+        }
     }
 
     fn publish(&self, changes: &[KeyspaceEvent]) {

@@ -1,10 +1,12 @@
 //! Keyspace notifications: publishes keyspace events to this node's subscribers.
 //!
-//! An event is published to `__keyspace@<db>__:<key>` and `__keyevent@<db>__:<event>`, as `notify-keyspace-events`
-//! selects. While no subscription matches such a channel, no events are recorded.
+//! An event is published to `__keyspace@<db>__:<key>` and `__keyevent@<db>__:<event>`, as
+//! `notify-keyspace-events` selects. While no subscription matches such a channel, no events are
+//! recorded.
 //!
-//! In a cluster, the events also go to the other nodes whose gateways [want them](super::event_demand). A subscriber at
-//! the client port gets only those of its own node, as in Redis Cluster.
+//! In a cluster, the events also go to the other nodes whose gateways
+//! [want them](super::event_demand). A subscriber at the client port gets only those of its own
+//! node, as in Redis Cluster.
 
 use std::sync::Arc;
 
@@ -37,7 +39,9 @@ pub fn create_pubsub(
     let publisher = Arc::clone(&pubsub);
     let config = Arc::clone(config);
     let clock = clock.clone();
-    events.add_listener(Box::new(move |change| publish(&publisher, &config, clock.wall_ms(), change)));
+    events.add_listener(Box::new(move |change| {
+        publish(&publisher, &config, clock.wall_ms(), change)
+    }));
     pubsub
 }
 

@@ -1,13 +1,15 @@
 //! Pub/sub: subscriptions to channels, patterns and shard channels, and the delivery of messages.
 //!
-//! A message is encoded once per protocol and matching pattern. It is queued to each subscriber under the lock of
-//! that channel alone. So a client gets no message after its unsubscription, and other channels are not delayed.
-//! The first few subscribers are woken directly, the others through their workers' queues
-//! ([`crate::clients::wake_queue`]). The cost of a subscription does not depend on the number of subscribers.
+//! A message is encoded once per protocol and matching pattern. It is queued to each subscriber
+//! under the lock of that channel alone. So a client gets no message after its unsubscription, and
+//! other channels are not delayed. The first few subscribers are woken directly, the others through
+//! their workers' queues ([`crate::clients::wake_queue`]). The cost of a subscription does not
+//! depend on the number of subscribers.
 //!
-//! Locks here are leaves, except for that of a client's outbox, so messages may be delivered while a shard of the
-//! store is locked. The exception are subscriptions that enable keyspace events ([`PubSub::may_match_events`]). A
-//! [`Client`] counts its subscriptions, and its session knows their names.
+//! Locks here are leaves, except for that of a client's outbox, so messages may be delivered while
+//! a shard of the store is locked. The exception are subscriptions that enable keyspace events
+//! ([`PubSub::may_match_events`]). A [`Client`] counts its subscriptions, and its session knows
+//! their names.
 //!
 //! - `channels`, `patterns`: subscribers by channel and by pattern
 //! - `departure`: disconnects the subscribers of a node that has left its cluster
@@ -64,8 +66,8 @@ const EVENT_CHANNELS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 /// A channel and its subscribers.
 pub type ChannelSubscribers = (Box<[u8]>, Vec<Arc<Client>>);
 
-/// Called with true when the first subscription matches channels of keyspace notifications, and with false after
-/// the last one has ended.
+/// Called with true when the first subscription matches channels of keyspace notifications, and
+/// with false after the last one has ended.
 pub type EventSubscriberHook = Box<dyn Fn(bool) + Send + Sync>;
 
 /// All subscriptions, and the delivery of messages.
@@ -102,12 +104,19 @@ pub struct PubSubCounts {
 }
 
 impl PubSub {
-    /// A service without subscriptions, with one wake queue per worker. `switch` enables and disables keyspace
-    /// events.
+    /// A service without subscriptions, with one wake queue per worker. `switch` enables and
+    /// disables keyspace events.
     pub fn new(hook: EventSubscriberHook, workers: usize) -> Self {
-        let wake_queues = std::iter::repeat_with(WakeQueue::default).take(workers).collect();
+        let wake_queues = std::iter::repeat_with(WakeQueue::default)
+            .take(workers)
+            .collect();
         let forward = ForwardQueues::new(workers);
-        Self { forward, event_hook: Some(hook), wake_queues, ..Self::default() }
+        Self {
+            forward,
+            event_hook: Some(hook),
+            wake_queues,
+            ..Self::default()
+        }
     }
 
     /// The wake queue of a worker.
@@ -139,10 +148,18 @@ impl PubSub {
         was_there
     }
 
-    /// Queues a message to the subscribers of the channel and of all matching patterns. `now_ms` is Unix time.
+    /// Queues a message to the subscribers of the channel and of all matching patterns. `now_ms` is
+    /// Unix time.
     ///
-    /// Returns the number of deliveries; a client with several matching subscriptions counts for each.
-    pub fn publish(&self, channel: &[u8], message: &[u8], limits: &OutputLimits, now_ms: u64) -> usize {
+    /// Returns the number of deliveries; a client with several matching subscriptions counts for
+    /// each.
+    pub fn publish(
+        &self,
+        channel: &[u8],
+        message: &[u8],
+        limits: &OutputLimits,
+        now_ms: u64,
+    ) -> usize {
         self.publish_to(|_| true, channel, message, limits, now_ms)
     }
 
@@ -159,29 +176,53 @@ impl PubSub {
         let mut receivers = 0;
         if let Some(set) = self.channels.find(channel) {
             let elements: [&[u8]; 3] = [b"message", channel, message];
-            receivers += self.send(&set, is_receiver, &EncodedMessage::new(&elements), limit, now_ms);
+            receivers += self.send(
+                &set,
+                is_receiver,
+                &EncodedMessage::new(&elements),
+                limit,
+                now_ms,
+            );
         }
         if self.patterns.any() {
             let mut matching: SmallVec<[Arc<SubscriberSet>; 8]> = SmallVec::new();
             self.patterns.collect_matching(channel, &mut matching);
             for set in matching {
                 let elements: [&[u8]; 4] = [b"pmessage", set.name(), channel, message];
-                receivers += self.send(&set, is_receiver, &EncodedMessage::new(&elements), limit, now_ms);
+                receivers += self.send(
+                    &set,
+                    is_receiver,
+                    &EncodedMessage::new(&elements),
+                    limit,
+                    now_ms,
+                );
             }
         }
         self.record_delivery(receivers);
         receivers
     }
 
-    /// Queues a message to the subscribers of a shard channel and returns their number. `now_ms` is Unix time.
-    pub fn publish_shard(&self, channel: &[u8], message: &[u8], limits: &OutputLimits, now_ms: u64) -> usize {
+    /// Queues a message to the subscribers of a shard channel and returns their number. `now_ms` is
+    /// Unix time.
+    pub fn publish_shard(
+        &self,
+        channel: &[u8],
+        message: &[u8],
+        limits: &OutputLimits,
+        now_ms: u64,
+    ) -> usize {
         let Some(set) = self.shard_channels.find(channel) else {
             self.record_delivery(0);
             return 0;
         };
         let elements: [&[u8]; 3] = [b"smessage", channel, message];
-        let receivers =
-            self.send(&set, |_| true, &EncodedMessage::new(&elements), limits.pubsub.into(), now_ms);
+        let receivers = self.send(
+            &set,
+            |_| true,
+            &EncodedMessage::new(&elements),
+            limits.pubsub.into(),
+            now_ms,
+        );
         self.record_delivery(receivers);
         receivers
     }
@@ -229,7 +270,8 @@ impl PubSub {
     fn record_delivery(&self, receivers: usize) {
         self.published.fetch_add(1, Ordering::Relaxed);
         if receivers > 0 {
-            self.delivered.fetch_add(receivers as u64, Ordering::Relaxed);
+            self.delivered
+                .fetch_add(receivers as u64, Ordering::Relaxed);
         }
     }
 
@@ -258,7 +300,9 @@ impl PubSub {
 
     /// Whether there are no subscriptions.
     pub fn is_empty(&self) -> bool {
-        SubscriptionKind::ALL.iter().all(|&kind| self.len(kind) == 0)
+        SubscriptionKind::ALL
+            .iter()
+            .all(|&kind| self.len(kind) == 0)
     }
 
     /// The channels or shard channels with subscribers, in no particular order. Empty for patterns.
@@ -297,18 +341,27 @@ impl PubSub {
         }
     }
 
-    /// Whether a subscription to this name can match channels of keyspace notifications. Subscribing and
-    /// unsubscribing may then enable or disable events, so the caller must not hold a shard lock.
+    /// Whether a subscription to this name can match channels of keyspace notifications.
+    /// Subscribing and unsubscribing may then enable or disable events, so the caller must not hold
+    /// a shard lock.
     pub fn may_match_events(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
         match kind {
             SubscriptionKind::Channel => EVENT_CHANNELS.iter().any(|begin| name.starts_with(begin)),
-            SubscriptionKind::Pattern => EVENT_CHANNELS.iter().any(|begin| patterns::may_match(name, begin)),
+            SubscriptionKind::Pattern => EVENT_CHANNELS
+                .iter()
+                .any(|begin| patterns::may_match(name, begin)),
             SubscriptionKind::Shard => false,
         }
     }
 
     /// Counts the subscriptions that match channels of keyspace notifications.
-    fn track_event_subscription(&self, kind: SubscriptionKind, name: &[u8], client: &Client, more: bool) {
+    fn track_event_subscription(
+        &self,
+        kind: SubscriptionKind,
+        name: &[u8],
+        client: &Client,
+        more: bool,
+    ) {
         let Some(hook) = &self.event_hook else { return };
         if !self.may_match_events(kind, name) {
             return;
@@ -318,7 +371,11 @@ impl PubSub {
         }
         // Calling the hook under the lock keeps its calls in order.
         let mut count = self.event_subscriptions.lock();
-        *count = if more { *count + 1 } else { count.saturating_sub(1) };
+        *count = if more {
+            *count + 1
+        } else {
+            count.saturating_sub(1)
+        };
         if *count == usize::from(more) {
             hook(more);
         }

@@ -1,5 +1,5 @@
-//! Pattern subscriptions, indexed by their literal prefix. A channel is compared only with patterns whose literal
-//! prefix it starts with.
+//! Pattern subscriptions, indexed by their literal prefix. A channel is compared only with patterns
+//! whose literal prefix it starts with.
 //!
 //! The index is locked only for the lookup, not while messages are queued.
 
@@ -32,7 +32,9 @@ type SamePrefix = HashMap<Box<[u8]>, Arc<SubscriberSet>, ahash::RandomState>;
 
 /// The pattern up to its first special character.
 fn literal_prefix(pattern: &[u8]) -> &[u8] {
-    let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
+    let end = pattern
+        .iter()
+        .position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
     &pattern[..end.unwrap_or(pattern.len())]
 }
 
@@ -62,7 +64,12 @@ impl Patterns {
     #[cfg(test)]
     pub(crate) fn is_clean(&self) -> bool {
         let index = self.index.read();
-        index.by_prefix.len() == index.by_prefix.values().filter(|alike| !alike.is_empty()).count()
+        index.by_prefix.len()
+            == index
+                .by_prefix
+                .values()
+                .filter(|alike| !alike.is_empty())
+                .count()
             && index.prefix_lengths.values().sum::<usize>() == index.by_prefix.len()
     }
 
@@ -73,9 +80,20 @@ impl Patterns {
         into: &mut SmallVec<A>,
     ) {
         let index = self.index.read();
-        for &length in index.prefix_lengths.keys().take_while(|&&length| length <= channel.len()) {
-            let Some(alike) = index.by_prefix.get(&channel[..length]) else { continue };
-            into.extend(alike.values().filter(|set| glob::matches(set.name(), channel, false)).cloned());
+        for &length in index
+            .prefix_lengths
+            .keys()
+            .take_while(|&&length| length <= channel.len())
+        {
+            let Some(alike) = index.by_prefix.get(&channel[..length]) else {
+                continue;
+            };
+            into.extend(
+                alike
+                    .values()
+                    .filter(|set| glob::matches(set.name(), channel, false))
+                    .cloned(),
+            );
         }
     }
 }
@@ -83,14 +101,21 @@ impl Patterns {
 impl SubscriptionTable for Patterns {
     fn find(&self, name: &[u8]) -> Option<Arc<SubscriberSet>> {
         let index = self.index.read();
-        index.by_prefix.get(literal_prefix(name))?.get(name).cloned()
+        index
+            .by_prefix
+            .get(literal_prefix(name))?
+            .get(name)
+            .cloned()
     }
 
     fn get_or_create(&self, name: &[u8]) -> Arc<SubscriberSet> {
         if let Some(set) = self.find(name) {
             return set;
         }
-        let PatternIndex { by_prefix: by_beginning, prefix_lengths: lengths } = &mut *self.index.write();
+        let PatternIndex {
+            by_prefix: by_beginning,
+            prefix_lengths: lengths,
+        } = &mut *self.index.write();
         let begin = literal_prefix(name);
         let alike = by_beginning.entry(begin.into()).or_default();
         // Another thread may have added it first.
@@ -107,10 +132,18 @@ impl SubscriptionTable for Patterns {
     }
 
     fn remove_set(&self, set: &Arc<SubscriberSet>) {
-        let PatternIndex { by_prefix: by_beginning, prefix_lengths: lengths } = &mut *self.index.write();
+        let PatternIndex {
+            by_prefix: by_beginning,
+            prefix_lengths: lengths,
+        } = &mut *self.index.write();
         let begin = literal_prefix(set.name());
-        let Some(alike) = by_beginning.get_mut(begin) else { return };
-        if !alike.get(set.name()).is_some_and(|known| Arc::ptr_eq(known, set)) {
+        let Some(alike) = by_beginning.get_mut(begin) else {
+            return;
+        };
+        if !alike
+            .get(set.name())
+            .is_some_and(|known| Arc::ptr_eq(known, set))
+        {
             return;
         }
         alike.remove(set.name());

@@ -1,7 +1,8 @@
-//! Slot loss: ends the subscriptions to shard channels whose slots have left this node. Subscribers get an
-//! unsolicited `sunsubscribe`, so that they subscribe again at the new owner.
+//! Slot loss: ends the subscriptions to shard channels whose slots have left this node. Subscribers
+//! get an unsolicited `sunsubscribe`, so that they subscribe again at the new owner.
 //!
-//! Clients of the gateway keep their subscriptions, because every gateway receives all messages of shard channels.
+//! Clients of the gateway keep their subscriptions, because every gateway receives all messages of
+//! shard channels.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +13,8 @@ use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
 use larder_config::types::OutputLimits;
 
 impl PubSub {
-    /// Ends these clients' subscriptions to a shard channel whose slot has left this node. Returns their number.
-    /// `now_ms` is Unix time.
+    /// Ends these clients' subscriptions to a shard channel whose slot has left this node. Returns
+    /// their number. `now_ms` is Unix time.
     pub fn end_shard_subscriptions(
         &self,
         name: &[u8],
@@ -29,7 +30,8 @@ impl PubSub {
                 continue;
             }
             ended += 1;
-            let left = client.subscriptions[SubscriptionKind::Shard as usize].load(Ordering::Relaxed);
+            let left =
+                client.subscriptions[SubscriptionKind::Shard as usize].load(Ordering::Relaxed);
             let elements: [&[u8]; 2] = [b"sunsubscribe", name];
             let message = EncodedMessage::new(&elements).with_number(left.into());
             match client.push_message(&message, limit, now_ms) {
@@ -58,7 +60,9 @@ mod tests {
 
     fn end_shards(pubsub: &PubSub, is_lost: impl Fn(Slot) -> bool, limits: &OutputLimits) -> usize {
         let lost = pubsub.shard_channels(is_lost);
-        lost.iter().map(|(name, clients)| pubsub.end_shard_subscriptions(name, clients, limits, 0)).sum()
+        lost.iter()
+            .map(|(name, clients)| pubsub.end_shard_subscriptions(name, clients, limits, 0))
+            .sum()
     }
 
     #[test]
@@ -83,14 +87,31 @@ mod tests {
         three.set_protocol(3, drop);
         let lost = slot_of(b"{a}");
         assert_eq!(end_shards(&pubsub, |slot| slot == lost, &limits), 3);
-        assert_eq!(pushed(&one), "*3\r\n$12\r\nsunsubscribe\r\n$4\r\n{a}1\r\n:1\r\n");
+        assert_eq!(
+            pushed(&one),
+            "*3\r\n$12\r\nsunsubscribe\r\n$4\r\n{a}1\r\n:1\r\n"
+        );
         let of_two = pushed(&two);
-        assert!(of_two.contains("{a}2") && of_two.contains("{a}3") && of_two.ends_with(":0\r\n"), "{of_two}");
-        assert_eq!((pushed(&three), pushed(&gateway)), (String::new(), String::new()));
+        assert!(
+            of_two.contains("{a}2") && of_two.contains("{a}3") && of_two.ends_with(":0\r\n"),
+            "{of_two}"
+        );
+        assert_eq!(
+            (pushed(&three), pushed(&gateway)),
+            (String::new(), String::new())
+        );
         assert!(!two.has(flag::PUBSUB) && one.has(flag::PUBSUB));
         assert_eq!(pubsub.publish_shard(b"{a}1", b"m", &limits, 0), 0);
-        assert_eq!(pubsub.publish_shard(b"{a}4", b"m", &limits, 0), 1, "the gateway's client");
-        assert_eq!(pubsub.publish(b"{a}1", b"m", &limits, 0), 1, "a channel is no shard channel");
+        assert_eq!(
+            pubsub.publish_shard(b"{a}4", b"m", &limits, 0),
+            1,
+            "the gateway's client"
+        );
+        assert_eq!(
+            pubsub.publish(b"{a}1", b"m", &limits, 0),
+            1,
+            "a channel is no shard channel"
+        );
         assert_eq!(end_shards(&pubsub, |_| true, &limits), 3);
         let of_three = pushed(&three);
         assert!(

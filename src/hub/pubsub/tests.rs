@@ -14,8 +14,16 @@ use larder_base::slot::slot_of;
 use larder_config::types::{OutputLimit, OutputLimits};
 
 const NO_LIMITS: OutputLimits = {
-    const NONE: OutputLimit = OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };
-    OutputLimits { normal: NONE, replica: NONE, pubsub: NONE }
+    const NONE: OutputLimit = OutputLimit {
+        hard_bytes: 0,
+        soft_bytes: 0,
+        soft_seconds: 0,
+    };
+    OutputLimits {
+        normal: NONE,
+        replica: NONE,
+        pubsub: NONE,
+    }
 };
 
 fn clients(count: usize) -> Vec<Arc<Client>> {
@@ -28,7 +36,9 @@ fn clients(count: usize) -> Vec<Arc<Client>> {
         descriptor: -1,
         now_ms: 0,
     };
-    (0..count).filter_map(|_| all.register(new(), count)).collect()
+    (0..count)
+        .filter_map(|_| all.register(new(), count))
+        .collect()
 }
 
 fn text(client: &Client) -> String {
@@ -65,7 +75,10 @@ fn each_protocol_and_pattern_has_its_frame() {
     assert_eq!(pubsub.publish(b"news", b"hi", &NO_LIMITS, 0), 2);
     assert_eq!(text(&clients[0]), "");
     let counts = pubsub.counts();
-    assert_eq!((counts.published, counts.delivered, counts.dropped), (2, 6, 0));
+    assert_eq!(
+        (counts.published, counts.delivered, counts.dropped),
+        (2, 6, 0)
+    );
 }
 
 #[test]
@@ -73,8 +86,15 @@ fn slow_subscribers_are_disconnected() {
     let pubsub = PubSub::default();
     let clients = clients(2);
     let hard_bytes = 1000;
-    let pubsub_limit = OutputLimit { hard_bytes, soft_bytes: 0, soft_seconds: 0 };
-    let limits = OutputLimits { pubsub: pubsub_limit, ..NO_LIMITS };
+    let pubsub_limit = OutputLimit {
+        hard_bytes,
+        soft_bytes: 0,
+        soft_seconds: 0,
+    };
+    let limits = OutputLimits {
+        pubsub: pubsub_limit,
+        ..NO_LIMITS
+    };
     for client in &clients {
         pubsub.subscribe(SubscriptionKind::Shard, b"c", client);
     }
@@ -104,7 +124,10 @@ fn shard_channels_are_found_by_their_slots() {
 fn events_are_enabled_while_a_subscription_matches() {
     let is_enabled = Arc::new(AtomicUsize::new(0));
     let state = Arc::clone(&is_enabled);
-    let pubsub = PubSub::new(Box::new(move |on| state.store(usize::from(on), Ordering::Relaxed)), 1);
+    let pubsub = PubSub::new(
+        Box::new(move |on| state.store(usize::from(on), Ordering::Relaxed)),
+        1,
+    );
     let clients = clients(2);
     let is_enabled = || is_enabled.load(Ordering::Relaxed) == 1;
     let cases: &[(SubscriptionKind, &[u8], bool)] = &[
@@ -140,7 +163,11 @@ fn only_matching_patterns_get_a_message() {
     let clients = clients(1);
     let pattern = |number: usize| format!("{}:{number}:*", "x".repeat(number % 7));
     for number in 0..PATTERNS {
-        assert!(pubsub.subscribe(SubscriptionKind::Pattern, pattern(number).as_bytes(), &clients[0]));
+        assert!(pubsub.subscribe(
+            SubscriptionKind::Pattern,
+            pattern(number).as_bytes(),
+            &clients[0]
+        ));
     }
     assert_eq!(pubsub.len(SubscriptionKind::Pattern), PATTERNS);
     for number in (0..PATTERNS).step_by(97) {
@@ -149,7 +176,11 @@ fn only_matching_patterns_get_a_message() {
         assert!(text(&clients[0]).contains(&pattern(number)));
     }
     for number in 0..PATTERNS {
-        assert!(pubsub.unsubscribe(SubscriptionKind::Pattern, pattern(number).as_bytes(), &clients[0]));
+        assert!(pubsub.unsubscribe(
+            SubscriptionKind::Pattern,
+            pattern(number).as_bytes(),
+            &clients[0]
+        ));
     }
     assert!(pubsub.is_empty() && pubsub.patterns.is_clean());
 }
@@ -195,7 +226,15 @@ const CLIENTS: usize = 4;
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let names = || prop_oneof![Just("a"), Just("ab"), Just("abc"), Just("b"), Just("")];
     let patterns = || {
-        prop_oneof![Just("*"), Just("a*"), Just("ab?"), Just("[ab]*"), Just("ab"), Just("a\\b"), Just("*b")]
+        prop_oneof![
+            Just("*"),
+            Just("a*"),
+            Just("ab?"),
+            Just("[ab]*"),
+            Just("ab"),
+            Just("a\\b"),
+            Just("*b")
+        ]
     };
     let index = || 0..CLIENTS;
     let topic = move || {

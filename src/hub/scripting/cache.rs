@@ -1,7 +1,8 @@
 //! The script cache of EVALSHA, shared by all workers. Each worker compiles the scripts for itself.
 //!
-//! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. Of scripts seen only by EVAL, the [`EVAL_SCRIPTS_MAX`] most
-//! recently used stay, and fewer if memory is short. The lock is a leaf, and workers run scripts that they have compiled without it.
+//! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. Of scripts seen only by EVAL, the
+//! [`EVAL_SCRIPTS_MAX`] most recently used stay, and fewer if memory is short. The lock is a leaf,
+//! and workers run scripts that they have compiled without it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ const EVAL_SCRIPTS_MAX: usize = 500;
 /// Memory of an entry without its body.
 const ENTRY_BYTES: u64 = 200;
 
-/// Resolution of the time of a script's last use. All workers that run a script read its cache line, so each write to
-/// it is expensive.
+/// Resolution of the time of a script's last use. All workers that run a script read its cache
+/// line, so each write to it is expensive.
 const USE_RESOLUTION_NS: u64 = 1_000_000;
 
 /// A script's SHA1 in lower-case hexadecimal.
@@ -101,7 +102,8 @@ impl SharedScriptCache {
         self.cached.lock().scripts.get(digest).map(Arc::clone)
     }
 
-    /// Adds a script, or returns the cached one with the same digest. `loaded` protects it from eviction.
+    /// Adds a script, or returns the cached one with the same digest. `loaded` protects it from
+    /// eviction.
     pub fn insert(&self, script: Script, loaded: bool, now_ns: u64) -> Arc<Script> {
         let mut cached = self.cached.lock();
         let script = match cached.scripts.get(&script.digest) {
@@ -122,8 +124,8 @@ impl SharedScriptCache {
         script
     }
 
-    /// Evicts scripts that only EVAL has sent, until `added_bytes` more fit into `max_bytes`; 0 for no limit. Returns
-    /// whether they fit.
+    /// Evicts scripts that only EVAL has sent, until `added_bytes` more fit into `max_bytes`; 0 for
+    /// no limit. Returns whether they fit.
     pub fn make_room(&self, added_bytes: usize, max_bytes: u64) -> bool {
         let mut cached = self.cached.lock();
         while max_bytes != 0 && cached.bytes() + added_bytes as u64 > max_bytes {
@@ -138,7 +140,9 @@ impl SharedScriptCache {
     fn evict_oldest(&self, cached: &mut CachedScripts) -> bool {
         let eval_only = cached.scripts.values().filter(|script| !script.is_loaded());
         let oldest = eval_only.min_by_key(|script| script.last_used_ns.load(Ordering::Relaxed));
-        let Some(oldest) = oldest.map(Arc::clone) else { return false };
+        let Some(oldest) = oldest.map(Arc::clone) else {
+            return false;
+        };
         oldest.removed.store(true, Ordering::Relaxed);
         cached.scripts.remove(&oldest.digest);
         cached.body_bytes -= oldest.body.len() as u64;
@@ -190,7 +194,8 @@ impl SharedScriptCache {
 
     /// Records that the interpreters use `change_bytes` more memory, or less if it is negative.
     pub fn add_interpreter_bytes(&self, change_bytes: i64) {
-        self.interpreter_bytes.fetch_add(change_bytes, Ordering::Relaxed);
+        self.interpreter_bytes
+            .fetch_add(change_bytes, Ordering::Relaxed);
     }
 
     /// Memory of all interpreters.
@@ -210,7 +215,11 @@ mod tests {
     }
 
     fn evaluate(scripts: &SharedScriptCache, number: usize, now_ms: u64) {
-        scripts.insert(Script::new(digest(number), b"return 1"), false, now_ms * 1_000_000);
+        scripts.insert(
+            Script::new(digest(number), b"return 1"),
+            false,
+            now_ms * 1_000_000,
+        );
     }
 
     #[test]
@@ -225,7 +234,10 @@ mod tests {
         evaluate(&scripts, 7777, 10_001);
         assert!(second.is_removed() && scripts.find(&digest(1)).is_none());
         assert!(scripts.find(&digest(0)).is_some() && scripts.find(&digest(9999)).is_some());
-        assert_eq!((scripts.len(), scripts.evicted()), (EVAL_SCRIPTS_MAX + 1, 1));
+        assert_eq!(
+            (scripts.len(), scripts.evicted()),
+            (EVAL_SCRIPTS_MAX + 1, 1)
+        );
         scripts.insert(Script::new(digest(0), b"return 1"), true, 0);
         for number in 1000..2000 {
             evaluate(&scripts, number, 20_000 + number as u64);

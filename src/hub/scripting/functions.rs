@@ -1,10 +1,12 @@
 //! Function libraries of this node: FUNCTION LOAD adds them, and FCALL finds functions by name.
 //!
-//! Only the source code is shared. Each thread loads a library into its own interpreter when it first needs it. A
-//! library's unique id shows whether the loaded one is current. Readers see the set before or after a change. A change
-//! copies the set only while a reader holds it, so readers do not keep it.
+//! Only the source code is shared. Each thread loads a library into its own interpreter when it
+//! first needs it. A library's unique id shows whether the loaded one is current. Readers see the
+//! set before or after a change. A change copies the set only while a reader holds it, so readers
+//! do not keep it.
 //!
-//! All libraries take at most [`LIBRARIES_MAX_BYTES`]. The lock is a leaf, held while the set changes.
+//! All libraries take at most [`LIBRARIES_MAX_BYTES`]. The lock is a leaf, held while the set
+//! changes.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -45,7 +47,9 @@ pub struct Library {
 impl Library {
     fn bytes(&self) -> usize {
         let functions = self.functions.iter().map(|function| {
-            ENTRY_BYTES + 2 * function.name.len() + function.description.as_ref().map_or(0, Vec::len)
+            ENTRY_BYTES
+                + 2 * function.name.len()
+                + function.description.as_ref().map_or(0, Vec::len)
         });
         ENTRY_BYTES + self.name.len() + self.source.len() + functions.sum::<usize>()
     }
@@ -127,16 +131,28 @@ impl LibrarySet {
         self.by_name.get(name)
     }
 
-    /// Checks whether libraries can be added. The time depends only on these, and on those that they replace.
+    /// Checks whether libraries can be added. The time depends only on these, and on those that
+    /// they replace.
     ///
     /// # Errors
     /// See [`LibraryError`].
-    pub fn check(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<(), LibraryError> {
+    pub fn check(
+        &self,
+        libraries: &[Arc<Library>],
+        policy: RestorePolicy,
+    ) -> Result<(), LibraryError> {
         let empty = Self::default();
-        let kept = if policy == RestorePolicy::Flush { &empty } else { self };
+        let kept = if policy == RestorePolicy::Flush {
+            &empty
+        } else {
+            self
+        };
         let mut bytes = kept.bytes;
         let mut replaced = HashSet::new();
-        for old in libraries.iter().filter_map(|library| kept.get(&library.name)) {
+        for old in libraries
+            .iter()
+            .filter_map(|library| kept.get(&library.name))
+        {
             if policy == RestorePolicy::Append {
                 return Err(LibraryError::Library(old.name.clone()));
             }
@@ -152,8 +168,10 @@ impl LibrarySet {
             }
             for function in &library.functions {
                 let name = function.name.to_ascii_lowercase();
-                let is_taken =
-                    kept.functions.get(&name).is_some_and(|(other, _)| !replaced.contains(&other.id));
+                let is_taken = kept
+                    .functions
+                    .get(&name)
+                    .is_some_and(|(other, _)| !replaced.contains(&other.id));
                 if is_taken || !names.insert(name) {
                     return Err(LibraryError::Function(function.name.clone()));
                 }
@@ -163,7 +181,9 @@ impl LibrarySet {
     }
 
     fn remove(&mut self, name: &str) -> bool {
-        let Some(library) = self.by_name.remove(name) else { return false };
+        let Some(library) = self.by_name.remove(name) else {
+            return false;
+        };
         for function in &library.functions {
             self.functions.remove(&function.name.to_ascii_lowercase());
         }
@@ -174,14 +194,19 @@ impl LibrarySet {
     /// Adds a library that has passed [`Self::check`].
     fn insert(&mut self, library: &Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
-            self.functions.insert(function.name.to_ascii_lowercase(), (Arc::clone(library), at));
+            self.functions.insert(
+                function.name.to_ascii_lowercase(),
+                (Arc::clone(library), at),
+            );
         }
         self.bytes += library.bytes();
-        self.by_name.insert(library.name.clone(), Arc::clone(library));
+        self.by_name
+            .insert(library.name.clone(), Arc::clone(library));
     }
 }
 
-/// Names of the libraries that have changed in the cluster, but not by a command at this node. The oldest are forgotten.
+/// Names of the libraries that have changed in the cluster, but not by a command at this node. The
+/// oldest are forgotten.
 #[derive(Default)]
 pub struct ForeignChanges(Mutex<VecDeque<String>>);
 
@@ -224,7 +249,8 @@ impl FunctionLibraries {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// Number of the changes that may have removed a library; one relaxed load. Other changes leave loaded libraries current.
+    /// Number of the changes that may have removed a library; one relaxed load. Other changes leave
+    /// loaded libraries current.
     #[inline]
     pub fn removals(&self) -> u64 {
         self.removals.load(Ordering::Relaxed)
@@ -245,14 +271,25 @@ impl FunctionLibraries {
     /// # Errors
     /// See [`LibraryError`]; the libraries are unchanged.
     pub fn load(&self, library: Library, replaces: bool) -> Result<(), LibraryError> {
-        self.restore(vec![library], if replaces { RestorePolicy::Replace } else { RestorePolicy::Append })
+        self.restore(
+            vec![library],
+            if replaces {
+                RestorePolicy::Replace
+            } else {
+                RestorePolicy::Append
+            },
+        )
     }
 
     /// Adds all libraries or none.
     ///
     /// # Errors
     /// See [`LibraryError`]; the libraries are unchanged.
-    pub fn restore(&self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), LibraryError> {
+    pub fn restore(
+        &self,
+        libraries: Vec<Library>,
+        policy: RestorePolicy,
+    ) -> Result<(), LibraryError> {
         let libraries: Vec<Arc<Library>> = libraries.into_iter().map(Arc::new).collect();
         self.add(&libraries, policy)
     }
@@ -261,7 +298,11 @@ impl FunctionLibraries {
     ///
     /// # Errors
     /// See [`LibraryError`]; the libraries are unchanged.
-    pub fn add(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<(), LibraryError> {
+    pub fn add(
+        &self,
+        libraries: &[Arc<Library>],
+        policy: RestorePolicy,
+    ) -> Result<(), LibraryError> {
         let mut current = self.current.lock();
         current.check(libraries, policy)?;
         let mut has_removed = policy == RestorePolicy::Flush;
@@ -283,7 +324,9 @@ impl FunctionLibraries {
     /// Removes a library; false if there is none with this name.
     pub fn delete(&self, name: &[u8]) -> bool {
         let mut current = self.current.lock();
-        let Ok(name) = std::str::from_utf8(name) else { return false };
+        let Ok(name) = std::str::from_utf8(name) else {
+            return false;
+        };
         if !current.contains(name) {
             return false;
         }
@@ -301,7 +344,8 @@ impl FunctionLibraries {
 
     /// Records that the interpreters use `change_bytes` more memory, or less if it is negative.
     pub fn add_interpreter_bytes(&self, change_bytes: i64) {
-        self.interpreter_bytes.fetch_add(change_bytes, Ordering::Relaxed);
+        self.interpreter_bytes
+            .fetch_add(change_bytes, Ordering::Relaxed);
     }
 
     /// Memory of all interpreters.
@@ -312,13 +356,16 @@ impl FunctionLibraries {
     /// Call with the lock held, so that a thread that sees the new counts also gets the new set.
     fn count_change(&self, has_removed: bool) {
         self.version.fetch_add(1, Ordering::Relaxed);
-        self.removals.fetch_add(u64::from(has_removed), Ordering::Relaxed);
+        self.removals
+            .fetch_add(u64::from(has_removed), Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Function, FunctionLibraries, LIBRARIES_MAX_BYTES, Library, LibraryError, RestorePolicy};
+    use super::{
+        Function, FunctionLibraries, LIBRARIES_MAX_BYTES, Library, LibraryError, RestorePolicy,
+    };
     use larder_script::functions::flags::ScriptFlags;
 
     fn library(functions: &FunctionLibraries, name: &str, names: &[&str]) -> Library {
@@ -347,26 +394,55 @@ mod tests {
             all.load(library(&all, "two", &["h", "f"]), true),
             Err(LibraryError::Function("f".to_owned()))
         );
-        assert_eq!((all.current().len(), all.current().functions(), all.version()), (1, 2, 1));
+        assert_eq!(
+            (
+                all.current().len(),
+                all.current().functions(),
+                all.version()
+            ),
+            (1, 2, 1)
+        );
         let old = all.current();
         let number = old.find(b"f").unwrap().0.id;
         all.load(library(&all, "one", &["f"]), true).unwrap();
-        assert_eq!(old.find(b"f").unwrap().0.id, number, "what was taken stays as it was");
+        assert_eq!(
+            old.find(b"f").unwrap().0.id,
+            number,
+            "what was taken stays as it was"
+        );
         let now = all.current();
         assert_ne!(now.find(b"F").unwrap().0.id, number);
         assert!(now.find(b"g").is_none());
         assert!(!all.delete(b"two") && all.delete(b"one"));
         let now = all.current();
-        assert_eq!((now.len(), now.functions(), now.bytes(), all.version(), all.removals()), (0, 0, 0, 3, 2));
+        assert_eq!(
+            (
+                now.len(),
+                now.functions(),
+                now.bytes(),
+                all.version(),
+                all.removals()
+            ),
+            (0, 0, 0, 3, 2)
+        );
     }
 
     #[test]
     fn restore_follows_the_policy() {
         let all = FunctionLibraries::default();
-        let names = || all.current().iter().map(|library| library.name.clone()).collect::<Vec<_>>().join(" ");
+        let names = || {
+            all.current()
+                .iter()
+                .map(|library| library.name.clone())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         all.load(library(&all, "a", &["f"]), false).unwrap();
         let new = || vec![library(&all, "b", &["g"]), library(&all, "a", &["h"])];
-        assert_eq!(all.restore(new(), RestorePolicy::Append), Err(LibraryError::Library("a".to_owned())));
+        assert_eq!(
+            all.restore(new(), RestorePolicy::Append),
+            Err(LibraryError::Library("a".to_owned()))
+        );
         assert_eq!(names(), "a");
         all.restore(new(), RestorePolicy::Replace).unwrap();
         assert!(all.current().find(b"f").is_none() && all.current().find(b"h").is_some());
@@ -377,8 +453,12 @@ mod tests {
         );
         assert_eq!(names(), "a b");
         let twice = vec![library(&all, "d", &["x"]), library(&all, "e", &["X"])];
-        assert_eq!(all.restore(twice, RestorePolicy::Flush), Err(LibraryError::Function("X".to_owned())));
-        all.restore(vec![library(&all, "d", &["x"])], RestorePolicy::Flush).unwrap();
+        assert_eq!(
+            all.restore(twice, RestorePolicy::Flush),
+            Err(LibraryError::Function("X".to_owned()))
+        );
+        all.restore(vec![library(&all, "d", &["x"])], RestorePolicy::Flush)
+            .unwrap();
         assert_eq!(names(), "d");
         all.flush();
         assert!(all.current().is_empty());

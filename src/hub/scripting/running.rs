@@ -1,12 +1,13 @@
 //! Long-running scripts: their reserved shards, BUSY replies, and SCRIPT KILL.
 //!
-//! A short script holds the locks of its shards until it ends, and is not registered here. After a while, a longer
-//! one releases the locks and reserves its shards instead ([`Keyspace::reserve_shards`]), so that no thread blocks
-//! on a script. A command that locks a reserved shard unlocks it again and retries later. Once the script exceeds
+//! A short script holds the locks of its shards until it ends, and is not registered here. After a
+//! while, a longer one releases the locks and reserves its shards instead
+//! ([`Keyspace::reserve_shards`]), so that no thread blocks on a script. A command that locks a
+//! reserved shard unlocks it again and retries later. Once the script exceeds
 //! `busy-reply-threshold`, the command gets BUSY.
 //!
-//! The list's lock is a leaf. The thread that runs a script sets and clears its reservations under the locks of
-//! the shards.
+//! The list's lock is a leaf. The thread that runs a script sets and clears its reservations under
+//! the locks of the shards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
@@ -55,7 +56,12 @@ pub struct RunningScript {
 
 impl RunningScript {
     /// A script that has just become long-running.
-    pub fn new(kind: ScriptKind, name: String, command: Vec<Box<[u8]>>, started_ns: u64) -> Arc<Self> {
+    pub fn new(
+        kind: ScriptKind,
+        name: String,
+        command: Vec<Box<[u8]>>,
+        started_ns: u64,
+    ) -> Arc<Self> {
         Arc::new(Self {
             kind,
             name,
@@ -67,7 +73,8 @@ impl RunningScript {
         })
     }
 
-    /// Marks that the script is about to write, after which it cannot be killed. False if it was killed before.
+    /// Marks that the script is about to write, after which it cannot be killed. False if it was
+    /// killed before.
     #[must_use]
     pub fn mark_write(&self) -> bool {
         self.decide(HAS_WRITTEN)
@@ -83,12 +90,19 @@ impl RunningScript {
     }
 
     fn kill(&self) -> Result<(), Error> {
-        if self.decide(KILLED) { Ok(()) } else { Err(Error::Unkillable) }
+        if self.decide(KILLED) {
+            Ok(())
+        } else {
+            Err(Error::Unkillable)
+        }
     }
 
-    /// Decides between the first write and a kill, in one step. Returns whether `wanted` is the decision.
+    /// Decides between the first write and a kill, in one step. Returns whether `wanted` is the
+    /// decision.
     fn decide(&self, wanted: u8) -> bool {
-        let decided = self.decision.compare_exchange(UNDECIDED, wanted, Ordering::Relaxed, Ordering::Relaxed);
+        let decided =
+            self.decision
+                .compare_exchange(UNDECIDED, wanted, Ordering::Relaxed, Ordering::Relaxed);
         decided.is_ok() || decided == Err(wanted)
     }
 }
@@ -105,8 +119,8 @@ pub struct RunningScripts {
 }
 
 impl RunningScripts {
-    /// Opens the queue for [`offload`](Self::offload). The script thread receives the waiters, whose state holds
-    /// session and request.
+    /// Opens the queue for [`offload`](Self::offload). The script thread receives the waiters,
+    /// whose state holds session and request.
     pub fn open_offload_queue(&self) -> Receiver<Arc<Waiter>> {
         let (sender, receiver) = channel();
         *self.offload_queue.lock() = Some(sender);
@@ -118,7 +132,8 @@ impl RunningScripts {
         *self.offload_queue.lock() = None;
     }
 
-    /// Whether a request may be [offloaded](Self::offload). Each worker can exceed the bound by one request.
+    /// Whether a request may be [offloaded](Self::offload). Each worker can exceed the bound by one
+    /// request.
     pub fn has_room_to_offload(&self) -> bool {
         self.offloaded.load(Ordering::Relaxed) < OFFLOADED_SCRIPTS_MAX
     }
@@ -126,7 +141,10 @@ impl RunningScripts {
     /// Queues a request for the script thread; false if the queue is closed.
     pub fn offload(&self, waiter: Arc<Waiter>) -> bool {
         self.offloaded.fetch_add(1, Ordering::Relaxed);
-        self.offload_queue.lock().as_ref().is_some_and(|sender| sender.send(waiter).is_ok())
+        self.offload_queue
+            .lock()
+            .as_ref()
+            .is_some_and(|sender| sender.send(waiter).is_ok())
     }
 
     /// Whether the script thread has a request, which may not be registered yet.
@@ -144,7 +162,8 @@ impl RunningScripts {
         self.scripts.lock().push(Arc::clone(run));
     }
 
-    /// Reserves more shards for a script. The caller holds their locks, and none of them is reserved yet.
+    /// Reserves more shards for a script. The caller holds their locks, and none of them is
+    /// reserved yet.
     pub fn reserve(&self, keyspace: &Keyspace, run: &RunningScript, shards: ShardSet) {
         keyspace.reserve_shards(shards);
         run.reserved_shards.add(shards);
@@ -182,14 +201,15 @@ impl RunningScripts {
         self.over_threshold.load(Ordering::Relaxed) != 0
     }
 
-    /// The BUSY error for a command that needs these shards, if a script over `busy-reply-threshold` has reserved
-    /// one. With [`ShardSet::ALL`], any such script counts.
+    /// The BUSY error for a command that needs these shards, if a script over
+    /// `busy-reply-threshold` has reserved one. With [`ShardSet::ALL`], any such script counts.
     pub fn busy_error(&self, shards: ShardSet) -> Option<Error> {
         self.busy_error_where(|reserved| shards == ShardSet::ALL || reserved.intersects(shards))
     }
 
-    /// As [`Self::busy_error`], for any script in the shards of a database. A script without shards counts as one in the
-    /// hash shards, because a script in a database slot has its shard from the start.
+    /// As [`Self::busy_error`], for any script in the shards of a database. A script without shards
+    /// counts as one in the hash shards, because a script in a database slot has its shard from the
+    /// start.
     pub fn busy_error_in(&self, database: &ShardMap) -> Option<Error> {
         let has_hash_slots = database.database_slot().is_none();
         self.busy_error_where(|reserved| {
@@ -199,12 +219,15 @@ impl RunningScripts {
 
     fn busy_error_where(&self, is_meant: impl Fn(ShardSet) -> bool) -> Option<Error> {
         let runs = self.scripts.lock();
-        let mut slow = runs.iter().filter(|run| run.over_threshold.load(Ordering::Relaxed));
+        let mut slow = runs
+            .iter()
+            .filter(|run| run.over_threshold.load(Ordering::Relaxed));
         let run = slow.find(|run| is_meant(run.reserved_shards.load()))?;
         Some(busy_error_for(run.kind))
     }
 
-    /// Kills the scripts of this kind over `busy-reply-threshold`, or the oldest one if there is none.
+    /// Kills the scripts of this kind over `busy-reply-threshold`, or the oldest one if there is
+    /// none.
     ///
     /// # Errors
     /// No script of this kind runs, or it has written already.
@@ -216,12 +239,24 @@ impl RunningScripts {
             .collect();
         if !slow.is_empty() {
             let outcomes: Vec<Result<(), Error>> = slow.iter().map(|run| run.kill()).collect();
-            return outcomes.iter().find(|outcome| outcome.is_ok()).unwrap_or(&outcomes[0]).clone();
+            return outcomes
+                .iter()
+                .find(|outcome| outcome.is_ok())
+                .unwrap_or(&outcomes[0])
+                .clone();
         }
-        match runs.iter().filter(|run| run.kind == kind).min_by_key(|run| run.started_ns) {
+        match runs
+            .iter()
+            .filter(|run| run.kind == kind)
+            .min_by_key(|run| run.started_ns)
+        {
             Some(run) => run.kill(),
             None => Err(runs.first().map_or(Error::NotBusy, |run| {
-                if run.has_written() { Error::Unkillable } else { busy_error_for(run.kind) }
+                if run.has_written() {
+                    Error::Unkillable
+                } else {
+                    busy_error_for(run.kind)
+                }
             })),
         }
     }
@@ -264,14 +299,23 @@ mod tests {
         running.register(&script);
         running.reserve(&keyspace, &script, ShardSet::from_iter([0, 2]));
         assert_eq!(keyspace.reserved_shards(), ShardSet::from_iter([0, 2]));
-        assert_eq!((running.busy_error(ShardSet::of(2)), running.any_over_threshold()), (None, false));
+        assert_eq!(
+            (
+                running.busy_error(ShardSet::of(2)),
+                running.any_over_threshold()
+            ),
+            (None, false)
+        );
         running.mark_over_threshold(&script);
         running.mark_over_threshold(&script);
         assert_eq!(running.busy_error(ShardSet::of(2)), Some(Error::BusyScript));
         assert_eq!(running.busy_error(ShardSet::of(1)), None);
         assert_eq!(running.busy_error(ShardSet::ALL), Some(Error::BusyScript));
         running.unregister(&keyspace, &script);
-        assert_eq!((keyspace.has_reservations(), running.any_over_threshold()), (false, false));
+        assert_eq!(
+            (keyspace.has_reservations(), running.any_over_threshold()),
+            (false, false)
+        );
     }
 
     #[test]
@@ -285,7 +329,10 @@ mod tests {
         running.register(&second);
         assert_eq!(running.kill(ScriptKind::Function), Err(Error::BusyScript));
         assert_eq!(running.kill(ScriptKind::Script), Ok(()));
-        assert!(first.is_killed() && !second.is_killed(), "the oldest script");
+        assert!(
+            first.is_killed() && !second.is_killed(),
+            "the oldest script"
+        );
         assert!(!first.mark_write());
         assert_eq!(first.kill(), Ok(()), "the rejected write does not count");
         assert!(second.mark_write());
@@ -296,6 +343,10 @@ mod tests {
             "scripts over the threshold come first"
         );
         running.unregister(&keyspace, &first);
-        assert_eq!(running.kill(ScriptKind::Function), Err(Error::Unkillable), "as in Redis");
+        assert_eq!(
+            running.kill(ScriptKind::Function),
+            Err(Error::Unkillable),
+            "as in Redis"
+        );
     }
 }

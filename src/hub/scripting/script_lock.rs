@@ -1,8 +1,10 @@
-//! The script lock: the right of one script at a time to write, to wait for a shard, and to run for long.
+//! The script lock: the right of one script at a time to write, to wait for a shard, and to run for
+//! long.
 //!
-//! A script locks the shards of undeclared keys when it first uses them, in any order. Two scripts could so wait for each
-//! other, and after its first write neither can restart. Therefore only the holder of the script lock ever waits. All other
-//! scripts are read-only and short, and they restart if they meet a reserved shard. Other commands do not need it.
+//! A script locks the shards of undeclared keys when it first uses them, in any order. Two scripts
+//! could so wait for each other, and after its first write neither can restart. Therefore only the
+//! holder of the script lock ever waits. All other scripts are read-only and short, and they
+//! restart if they meet a reserved shard. Other commands do not need it.
 //!
 //! The script lock comes before the shards in the order of locks.
 
@@ -12,8 +14,8 @@ use std::time::Duration;
 use crate::Hub;
 use larder_base::lock::{Mutex, MutexGuard};
 
-/// Longest time for which a thread waits for the script lock. The holder may be within one slow command, and so cannot tell
-/// that it runs for long.
+/// Longest time for which a thread waits for the script lock. The holder may be within one slow
+/// command, and so cannot tell that it runs for long.
 const WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// The script lock, and whether it is worth waiting for.
@@ -26,7 +28,8 @@ pub struct ScriptLock {
 }
 
 impl ScriptLock {
-    /// Records the heap of the holder for the ledger. Other scripts are short, and their interpreters report after the run.
+    /// Records the heap of the holder for the ledger. Other scripts are short, and their
+    /// interpreters report after the run.
     #[inline]
     pub fn report_heap(&self, bytes: usize) {
         self.heap_bytes.store(bytes, Ordering::Relaxed);
@@ -54,7 +57,10 @@ impl<'a> ScriptLockGuard<'a> {
     #[inline]
     pub fn try_take(hub: &'a Hub) -> Option<Self> {
         let guard = hub.scripting.script_lock.mutex.try_lock()?;
-        Some(Self { hub, guard: Some(guard) })
+        Some(Self {
+            hub,
+            guard: Some(guard),
+        })
     }
 
     /// Waits for the script lock while short scripts have it. No shard may be locked.
@@ -69,7 +75,10 @@ impl<'a> ScriptLockGuard<'a> {
             script_lock.mark_long();
             return None;
         };
-        Some(Self { hub, guard: Some(guard) })
+        Some(Self {
+            hub,
+            guard: Some(guard),
+        })
     }
 }
 

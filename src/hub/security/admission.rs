@@ -1,5 +1,6 @@
-//! This module limits the number of unauthenticated connections. At the limit, the IP address with the most connections loses its
-//! oldest one. So neither idle connections nor a flood from one host can lock other hosts out.
+//! This module limits the number of unauthenticated connections. At the limit, the IP address with
+//! the most connections loses its oldest one. So neither idle connections nor a flood from one host
+//! can lock other hosts out.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
@@ -20,7 +21,10 @@ pub type Displaced = oneshot::Receiver<()>;
 
 impl Admission {
     pub fn new(max: usize) -> Self {
-        Self { max, admitted: VecDeque::new() }
+        Self {
+            max,
+            admitted: VecDeque::new(),
+        }
     }
 
     /// Admits one more connection.
@@ -39,11 +43,16 @@ impl Admission {
     }
 }
 
-/// Disconnects a client that has not authenticated, to make room for a new one. Returns whether there was one.
+/// Disconnects a client that has not authenticated, to make room for a new one. Returns whether
+/// there was one.
 pub fn displace_stranger(clients: &Clients) -> bool {
     let strangers = clients.strangers();
-    let hosts = strangers.iter().map(|client| client.peer.rsplit_once(':').map(|(host, _)| host));
-    let Some(oldest) = oldest_of_most(hosts) else { return false };
+    let hosts = strangers
+        .iter()
+        .map(|client| client.peer.rsplit_once(':').map(|(host, _)| host));
+    let Some(oldest) = oldest_of_most(hosts) else {
+        return false;
+    };
     strangers[oldest].kill();
     true
 }

@@ -1,7 +1,7 @@
 //! Audit log: lines in the server's log with a client's address, its user and an event.
 //!
-//! Each kind of event has its own rate limit, so a flood of one kind cannot hide another. Administrative commands have
-//! none, because their sender could use it up first.
+//! Each kind of event has its own rate limit, so a flood of one kind cannot hide another.
+//! Administrative commands have none, because their sender could use it up first.
 
 use std::fmt;
 
@@ -25,7 +25,8 @@ pub enum AuditEvent {
     Denial,
     /// A command that applications may send often, such as PURGE TAG, or one that has failed.
     MinorCommand,
-    /// An administrative command, a flush or purge of keys, or a change of functions. It is never omitted.
+    /// An administrative command, a flush or purge of keys, or a change of functions. It is never
+    /// omitted.
     Command,
 }
 
@@ -38,7 +39,8 @@ struct RateLimit {
 }
 
 impl RateLimit {
-    /// Returns the number of events omitted since the last line, or `None` if this one is omitted, too.
+    /// Returns the number of events omitted since the last line, or `None` if this one is omitted,
+    /// too.
     fn admit(&mut self, second: u64, max: u64) -> Option<u64> {
         if self.second != second {
             self.second = second;
@@ -58,8 +60,8 @@ impl RateLimit {
 pub struct AuditLog([Mutex<RateLimit>; 5]);
 
 impl AuditLog {
-    /// Logs an event. `is_enabled` is the value of `audit-log`. The text must have no secrets and no control
-    /// characters.
+    /// Logs an event. `is_enabled` is the value of `audit-log`. The text must have no secrets and
+    /// no control characters.
     pub fn record(
         &self,
         is_enabled: bool,
@@ -76,7 +78,9 @@ impl AuditLog {
             _ if is_enabled => LINES_PER_SECOND,
             _ => 1,
         };
-        let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
+        let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else {
+            return;
+        };
         let labels = client.labels();
         let (address, user) = match &labels.caller {
             Some(caller) => (&caller.address, &caller.user),
@@ -95,7 +99,13 @@ impl AuditLog {
 impl Hub {
     /// Writes an event of a client to the audit log.
     pub fn audit(&self, client: &Client, event: AuditEvent, text: impl fmt::Display) {
-        self.security.audit.record(self.config.load().audit_log, self.clock.wall_ms(), client, event, text);
+        self.security.audit.record(
+            self.config.load().audit_log,
+            self.clock.wall_ms(),
+            client,
+            event,
+            text,
+        );
     }
 }
 

@@ -75,7 +75,12 @@ impl Denials {
             |entry: &DenialEntry| entry.denial == denial && now_ms < entry.updated_ms + GROUPING_MS;
         let equal = log.entries.iter().take(GROUPING_ENTRIES).position(is_equal);
         let entry = match equal.and_then(|at| log.entries.remove(at)) {
-            Some(entry) => DenialEntry { count: entry.count + 1, client, updated_ms: now_ms, ..entry },
+            Some(entry) => DenialEntry {
+                count: entry.count + 1,
+                client,
+                updated_ms: now_ms,
+                ..entry
+            },
             None => {
                 log.next_id += 1;
                 DenialEntry {

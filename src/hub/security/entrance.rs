@@ -1,4 +1,5 @@
-//! Decides who may connect, before any password. The listeners of all client ports ask here, and so does the page.
+//! Decides who may connect, before any password. The listeners of all client ports ask here, and so
+//! does the page.
 
 use std::net::IpAddr;
 
@@ -40,7 +41,8 @@ impl Hub {
         let config = self.config.load();
         let is_local = is_local(visitor.from);
         let to = visitor.to.to_canonical();
-        let listens_there = |ip: IpAddr| ip == to || ip.is_unspecified() && ip.is_ipv4() == to.is_ipv4();
+        let listens_there =
+            |ip: IpAddr| ip == to || ip.is_unspecified() && ip.is_ipv4() == to.is_ipv4();
         // A local process reaches every address of its machine.
         let is_reachable = is_local || config.bind.iter().any(|address| listens_there(address.ip));
         let admits = |uses_tls| {

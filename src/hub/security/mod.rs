@@ -1,4 +1,5 @@
-//! State that decides who may do what, and the records of it. `docs/guides/security.md` is the operator's guide.
+//! State that decides who may do what, and the records of it. `docs/guides/security.md` is the
+//! operator's guide.
 //!
 //! ```text
 //! entrance   who may connect
@@ -37,6 +38,10 @@ pub struct Security {
 impl Security {
     /// The expiries of the certificates in use; none without TLS.
     pub fn certificate_expiries(&self) -> Vec<Expiry> {
-        self.tls.read().as_ref().map(|tls| tls.expiries.clone()).unwrap_or_default()
+        self.tls
+            .read()
+            .as_ref()
+            .map(|tls| tls.expiries.clone())
+            .unwrap_or_default()
     }
 }

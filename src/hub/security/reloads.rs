@@ -1,5 +1,5 @@
-//! The result of the last attempt to reload each kind of file. After a failure the previous contents stay in use, but
-//! the next start would fail.
+//! The result of the last attempt to reload each kind of file. After a failure the previous
+//! contents stay in use, but the next start would fail.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -31,6 +31,13 @@ impl Reloads {
 
     /// The name of each kind of file, and whether its last reload has failed.
     pub fn failures(&self) -> Vec<(&'static str, bool)> {
-        NAMES.into_iter().zip(self.0.iter().map(|has_failed| has_failed.load(Ordering::Relaxed))).collect()
+        NAMES
+            .into_iter()
+            .zip(
+                self.0
+                    .iter()
+                    .map(|has_failed| has_failed.load(Ordering::Relaxed)),
+            )
+            .collect()
     }
 }

@@ -1,4 +1,5 @@
-//! A user: passwords and permissions. `command::acl` builds users from rules, and checks requests against them.
+//! A user: passwords and permissions. `command::acl` builds users from rules, and checks requests
+//! against them.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
@@ -17,7 +18,8 @@ pub mod permission {
     pub const BOTH: u8 = READ | WRITE;
 }
 
-/// One set of permissions. It must allow a request as a whole: the command, its keys and its channels.
+/// One set of permissions. It must allow a request as a whole: the command, its keys and its
+/// channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     /// The rules begin with `+@all`, not with `-@all`.
@@ -41,12 +43,17 @@ impl Selector {
 
     /// Whether all keys have this [`permission`].
     pub fn has_all_keys(&self, wanted: u8) -> bool {
-        self.keys.iter().any(|(pattern, granted)| pattern == "*" && granted & wanted == wanted)
+        self.keys
+            .iter()
+            .any(|(pattern, granted)| pattern == "*" && granted & wanted == wanted)
     }
 
     /// Whether one pattern gives this [`permission`] to all keys that start with a prefix.
     pub fn has_prefix(&self, prefix: &[u8], wanted: u8) -> bool {
-        let mut patterns = self.keys.iter().filter(|(_, granted)| granted & wanted == wanted);
+        let mut patterns = self
+            .keys
+            .iter()
+            .filter(|(_, granted)| granted & wanted == wanted);
         patterns.any(|(pattern, _)| glob::matches_all_with_prefix(pattern.as_bytes(), prefix))
     }
 
@@ -56,8 +63,14 @@ impl Selector {
 
     /// The rules for commands, keys and channels, as ACL GETUSER shows them.
     pub fn rules(&self) -> [String; 3] {
-        let first = if self.starts_with_all { "+@all" } else { "-@all" };
-        let commands = [first].into_iter().chain(self.command_rules.iter().map(String::as_str));
+        let first = if self.starts_with_all {
+            "+@all"
+        } else {
+            "-@all"
+        };
+        let commands = [first]
+            .into_iter()
+            .chain(self.command_rules.iter().map(String::as_str));
         let key = |(pattern, granted): &(String, u8)| match *granted {
             permission::READ => format!("%R~{pattern}"),
             permission::WRITE => format!("%W~{pattern}"),
@@ -66,7 +79,11 @@ impl Selector {
         [
             commands.collect::<Vec<_>>().join(" "),
             self.keys.iter().map(key).collect::<Vec<_>>().join(" "),
-            self.channels.iter().map(|pattern| format!("&{pattern}")).collect::<Vec<_>>().join(" "),
+            self.channels
+                .iter()
+                .map(|pattern| format!("&{pattern}"))
+                .collect::<Vec<_>>()
+                .join(" "),
         ]
     }
 }
@@ -74,9 +91,19 @@ impl Selector {
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [commands, keys, channels] = self.rules();
-        let reset = if self.has_all_channels() { "" } else { "resetchannels" };
+        let reset = if self.has_all_channels() {
+            ""
+        } else {
+            "resetchannels"
+        };
         let parts = [keys.as_str(), reset, &channels, &commands];
-        f.write_str(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" "))
+        f.write_str(
+            &parts
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join(" "),
+        )
     }
 }
 
@@ -97,7 +124,11 @@ pub struct User {
 
 /// A number for the name of a user; 0 for the default user.
 pub fn user_id(name: &str) -> u64 {
-    if name == DEFAULT_USER { 0 } else { xxhash_rust::xxh3::xxh3_64(name.as_bytes()) }
+    if name == DEFAULT_USER {
+        0
+    } else {
+        xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+    }
 }
 
 /// SHA-256 in lower-case hex digits, as in Redis.
@@ -130,15 +161,30 @@ impl User {
     pub fn with_all_permissions(password: &str) -> Self {
         let keys = vec![("*".to_owned(), permission::BOTH)];
         let channels = vec!["*".to_owned()];
-        let root = Selector { starts_with_all: true, keys, channels, ..Selector::default() };
-        Self { name: DEFAULT_USER.to_owned(), is_enabled: true, root, ..Self::default() }
-            .with_password(password)
+        let root = Selector {
+            starts_with_all: true,
+            keys,
+            channels,
+            ..Selector::default()
+        };
+        Self {
+            name: DEFAULT_USER.to_owned(),
+            is_enabled: true,
+            root,
+            ..Self::default()
+        }
+        .with_password(password)
     }
 
     /// Replaces all passwords by one; an empty one means none.
     pub fn with_password(self, password: &str) -> Self {
-        let passwords = Vec::from_iter((!password.is_empty()).then(|| password_hash(password.as_bytes())));
-        Self { has_no_password: password.is_empty(), passwords, ..self }
+        let passwords =
+            Vec::from_iter((!password.is_empty()).then(|| password_hash(password.as_bytes())));
+        Self {
+            has_no_password: password.is_empty(),
+            passwords,
+            ..self
+        }
     }
 
     /// Whether a connection may use this user without AUTH.
@@ -150,7 +196,9 @@ impl User {
     pub fn accepts(&self, credential: &Credential) -> bool {
         match credential {
             Credential::None => self.is_open(),
-            Credential::Password(hash) => self.is_open() || self.is_enabled && self.passwords.contains(hash),
+            Credential::Password(hash) => {
+                self.is_open() || self.is_enabled && self.passwords.contains(hash)
+            }
             Credential::Certificate => self.is_enabled,
         }
     }
@@ -172,14 +220,19 @@ impl User {
     /// Whether this user has each channel pattern of `earlier`.
     pub(crate) fn keeps_channels_of(&self, earlier: &Self) -> bool {
         let has = |pattern| {
-            self.all_selectors().any(|own| own.has_all_channels() || own.channels.contains(pattern))
+            self.all_selectors()
+                .any(|own| own.has_all_channels() || own.channels.contains(pattern))
         };
-        earlier.all_selectors().flat_map(|selector| &selector.channels).all(has)
+        earlier
+            .all_selectors()
+            .flat_map(|selector| &selector.channels)
+            .all(has)
     }
 
     fn read_patterns(&self) -> impl Iterator<Item = &str> {
         let keys = self.all_selectors().flat_map(|selector| &selector.keys);
-        keys.filter(|(_, granted)| granted & permission::READ != 0).map(|(pattern, _)| pattern.as_str())
+        keys.filter(|(_, granted)| granted & permission::READ != 0)
+            .map(|(pattern, _)| pattern.as_str())
     }
 
     /// Whether one of the selectors may read all keys.
@@ -189,20 +242,31 @@ impl User {
 
     /// Whether one of the selectors may read the key.
     pub fn reads_key(&self, key: &[u8]) -> bool {
-        self.read_patterns().any(|pattern| pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
+        self.read_patterns()
+            .any(|pattern| pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
     }
 
     /// Whether this user may read each key pattern that `earlier` may read.
     pub(crate) fn keeps_keys_of(&self, earlier: &Self) -> bool {
         self.reads_all_keys()
-            || earlier.read_patterns().all(|pattern| self.read_patterns().any(|own| own == pattern))
+            || earlier
+                .read_patterns()
+                .all(|pattern| self.read_patterns().any(|own| own == pattern))
     }
 
     /// The flags, as ACL GETUSER shows them.
     pub fn flags(&self) -> Vec<&'static str> {
         let state = if self.is_enabled { "on" } else { "off" };
-        let payloads = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
-        [state].into_iter().chain(self.has_no_password.then_some("nopass")).chain([payloads]).collect()
+        let payloads = if self.skips_sanitizing {
+            "skip-sanitize-payload"
+        } else {
+            "sanitize-payload"
+        };
+        [state]
+            .into_iter()
+            .chain(self.has_no_password.then_some("nopass"))
+            .chain([payloads])
+            .collect()
     }
 }
 

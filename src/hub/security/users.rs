@@ -1,8 +1,10 @@
-//! All users of this node. Those that the cluster has agreed on take precedence over the local ones.
+//! All users of this node. Those that the cluster has agreed on take precedence over the local
+//! ones.
 //!
-//! As in Redis, a session stays logged in when its password is removed or its user is disabled later. But a cluster node
-//! without a lease may have missed such a change from *before* the login. So its logins are unconfirmed: they end if a
-//! later slot table refutes them, up to the one that comes with the next lease.
+//! As in Redis, a session stays logged in when its password is removed or its user is disabled
+//! later. But a cluster node without a lease may have missed such a change from *before* the login.
+//! So its logins are unconfirmed: they end if a later slot table refutes them, up to the one that
+//! comes with the next lease.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,13 +25,15 @@ pub type UserRules = BTreeMap<String, String>;
 pub struct UserSources {
     /// From `requirepass` and `aclfile`, and on a single server from ACL SETUSER.
     pub local: UserMap,
-    /// The users that `aclfile` or the parameter `user` had when this server last read or wrote them.
+    /// The users that `aclfile` or the parameter `user` had when this server last read or wrote
+    /// them.
     pub configured: UserRules,
     /// From the slot table. `None` hides a local user.
     pub agreed: BTreeMap<String, Option<Arc<User>>>,
     /// The generation of that table, and the version at which its users have last changed.
     pub agreed_version: TableVersion,
-    /// Takes the place of a user `default` that the sources leave open, although this server has a password.
+    /// Takes the place of a user `default` that the sources leave open, although this server has a
+    /// password.
     pub protected_default: Option<Arc<User>>,
 }
 
@@ -38,20 +42,29 @@ impl UserSources {
         if name == DEFAULT_USER && self.protected_default.is_some() {
             return self.protected_default.clone();
         }
-        self.agreed.get(name).cloned().unwrap_or_else(|| self.local.get(name).cloned())
+        self.agreed
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| self.local.get(name).cloned())
     }
 
-    /// Lets the user `default` need this password if it would need none. An empty one leaves it as the sources define it.
+    /// Lets the user `default` need this password if it would need none. An empty one leaves it as
+    /// the sources define it.
     pub fn protect_default(&mut self, password: &str) {
         self.protected_default = None;
-        let open = self.get(DEFAULT_USER).filter(|user| user.is_open() && !password.is_empty());
-        self.protected_default = open.map(|user| Arc::new(User::clone(&user).with_password(password)));
+        let open = self
+            .get(DEFAULT_USER)
+            .filter(|user| user.is_open() && !password.is_empty());
+        self.protected_default =
+            open.map(|user| Arc::new(User::clone(&user).with_password(password)));
     }
 
     /// The users in effect.
     pub fn all(&self) -> UserMap {
         let names = self.local.keys().chain(self.agreed.keys());
-        names.filter_map(|name| Some((name.clone(), self.get(name)?))).collect()
+        names
+            .filter_map(|name| Some((name.clone(), self.get(name)?)))
+            .collect()
     }
 }
 
@@ -68,7 +81,8 @@ pub struct LoginAttempt<'a> {
 pub struct Users {
     version: AtomicU64,
     sources: RwLock<UserSources>,
-    /// The credentials of unconfirmed logins, by client ID. It has at most twice as many entries as there are clients.
+    /// The credentials of unconfirmed logins, by client ID. It has at most twice as many entries as
+    /// there are clients.
     unconfirmed: Mutex<HashMap<u64, Credential>>,
 }
 
@@ -81,11 +95,16 @@ impl Default for Users {
 impl Users {
     /// Starts with the default user and its password, which may be empty.
     pub fn new(password: &str) -> Self {
-        let local =
-            UserMap::from([(DEFAULT_USER.to_owned(), Arc::new(User::with_all_permissions(password)))]);
+        let local = UserMap::from([(
+            DEFAULT_USER.to_owned(),
+            Arc::new(User::with_all_permissions(password)),
+        )]);
         Self {
             version: AtomicU64::new(1),
-            sources: RwLock::new(UserSources { local, ..UserSources::default() }),
+            sources: RwLock::new(UserSources {
+                local,
+                ..UserSources::default()
+            }),
             unconfirmed: Mutex::default(),
         }
     }
@@ -111,7 +130,12 @@ impl Users {
 
     /// Returns the user if it accepts the credential, and makes it that of the client.
     pub fn log_in(&self, clients: &Clients, attempt: LoginAttempt<'_>) -> Option<Arc<User>> {
-        let LoginAttempt { client, name, credential, is_unconfirmed } = attempt;
+        let LoginAttempt {
+            client,
+            name,
+            credential,
+            is_unconfirmed,
+        } = attempt;
         // The lock is held to the end, so a change either precedes the login or finds it.
         let sources = self.sources.read();
         let user = sources.get(name).filter(|user| user.accepts(&credential))?;
@@ -132,9 +156,15 @@ impl Users {
         *self.unconfirmed.lock() = HashMap::new();
     }
 
-    /// Changes the users, and disconnects the clients that have lost their grounds. The client with the ID `caller` is
-    /// spared, so that it gets its reply; its command applies [`must_disconnect`].
-    pub fn change<T>(&self, clients: &Clients, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
+    /// Changes the users, and disconnects the clients that have lost their grounds. The client with
+    /// the ID `caller` is spared, so that it gets its reply; its command applies
+    /// [`must_disconnect`].
+    pub fn change<T>(
+        &self,
+        clients: &Clients,
+        caller: u64,
+        change: impl FnOnce(&mut UserSources) -> T,
+    ) -> T {
         let mut sources = self.sources.write();
         let before = sources.all();
         let agreed_version = sources.agreed_version;
@@ -154,7 +184,9 @@ impl Users {
     fn end_refuted_logins(&self, clients: &Clients, users: &UserMap) {
         for (id, credential) in self.unconfirmed.lock().iter() {
             if let Some(client) = clients.get(*id)
-                && !users.get(&client.user_name()).is_some_and(|user| user.accepts(credential))
+                && !users
+                    .get(&client.user_name())
+                    .is_some_and(|user| user.accepts(credential))
             {
                 client.kill();
             }
@@ -164,8 +196,9 @@ impl Users {
 
 /// Whether a client must be disconnected because its user has changed from `earlier` to `present`.
 ///
-/// That holds if the user was deleted, and for a subscriber whose user has lost a channel pattern. It also holds in
-/// broadcasting mode after the loss of a key pattern, because the client would miss invalidations of cached keys.
+/// That holds if the user was deleted, and for a subscriber whose user has lost a channel pattern.
+/// It also holds in broadcasting mode after the loss of a key pattern, because the client would
+/// miss invalidations of cached keys.
 pub fn must_disconnect(client: &Client, earlier: &User, present: Option<&User>) -> bool {
     Loss::between(earlier, present).affects(client)
 }
@@ -181,7 +214,10 @@ struct Loss {
 impl Loss {
     fn between(earlier: &User, present: Option<&User>) -> Self {
         match present {
-            None => Self { is_deleted: true, ..Self::default() },
+            None => Self {
+                is_deleted: true,
+                ..Self::default()
+            },
             // The comparison of the patterns takes quadratic time, and most users have not changed.
             Some(user) if std::ptr::eq(user, earlier) => Self::default(),
             Some(user) => Self {
@@ -202,14 +238,22 @@ impl Loss {
 fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after: &UserMap) {
     let losses: BTreeMap<&String, Loss> = before
         .iter()
-        .map(|(name, earlier)| (name, Loss::between(earlier, after.get(name).map(Arc::as_ref))))
+        .map(|(name, earlier)| {
+            (
+                name,
+                Loss::between(earlier, after.get(name).map(Arc::as_ref)),
+            )
+        })
         .filter(|(_, loss)| *loss != Loss::default())
         .collect();
     if losses.is_empty() {
         return;
     }
     for client in clients.list().iter().filter(|client| client.id != caller) {
-        if losses.get(&client.user_name()).is_some_and(|loss| loss.affects(client)) {
+        if losses
+            .get(&client.user_name())
+            .is_some_and(|loss| loss.affects(client))
+        {
             client.kill();
         }
     }

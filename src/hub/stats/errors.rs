@@ -1,5 +1,5 @@
-//! Error replies by code (INFO errorstats). Each worker has its own counts, so only INFO and CONFIG RESETSTAT contend
-//! for their lock.
+//! Error replies by code (INFO errorstats). Each worker has its own counts, so only INFO and CONFIG
+//! RESETSTAT contend for their lock.
 //!
 //! A worker counts at most `CODES_MAX` codes separately; others count as `ERRORSTATS_OVERFLOW`.
 
@@ -27,7 +27,11 @@ impl ErrorCounts {
             *count += replies;
             return;
         }
-        let code = if counts.len() < CODES_MAX { code } else { OVERFLOW };
+        let code = if counts.len() < CODES_MAX {
+            code
+        } else {
+            OVERFLOW
+        };
         *counts.entry(code.to_owned()).or_default() += replies;
     }
 
@@ -48,9 +52,13 @@ impl ErrorCounts {
     }
 }
 
-/// The code with `_` for all but letters, digits and `-`. Scripts choose their codes, which reach terminals and the parsers of
-/// INFO.
+/// The code with `_` for all but letters, digits and `-`. Scripts choose their codes, which reach
+/// terminals and the parsers of INFO.
 fn printable(code: &str) -> Cow<'_, str> {
     let is_foreign = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_';
-    if code.contains(is_foreign) { code.replace(is_foreign, "_").into() } else { code.into() }
+    if code.contains(is_foreign) {
+        code.replace(is_foreign, "_").into()
+    } else {
+        code.into()
+    }
 }

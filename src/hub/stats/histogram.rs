@@ -1,11 +1,12 @@
-//! Latency histogram with a relative error of at most 1/16 (6 %): log-linear buckets, one writer, any number of
-//! readers.
+//! Latency histogram with a relative error of at most 1/16 (6 %): log-linear buckets, one writer,
+//! any number of readers.
 //!
-//! Durations are counted in ticks of 1/1024 µs. Bucket bounds therefore include the powers of two of a microsecond
-//! that Redis prints and Prometheus uses. Each octave has `BUCKETS_PER_OCTAVE` buckets of equal width.
+//! Durations are counted in ticks of 1/1024 µs. Bucket bounds therefore include the powers of two
+//! of a microsecond that Redis prints and Prometheus uses. Each octave has `BUCKETS_PER_OCTAVE`
+//! buckets of equal width.
 //!
-//! Recording costs a multiplication, a bit count, two loads and two stores. Two concurrent writers would lose
-//! counts but corrupt nothing.
+//! Recording costs a multiplication, a bit count, two loads and two stores. Two concurrent writers
+//! would lose counts but corrupt nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,7 +19,8 @@ const TICK_BITS_MAX: u32 = 37;
 const BUCKET_COUNT: usize = (TICK_BITS_MAX - OCTAVE_BITS + 1) as usize * BUCKETS_PER_OCTAVE;
 /// Ticks per microsecond, as a power of two.
 const MICROSECOND_BITS: u32 = 10;
-/// Powers of two of a microsecond that [`Distribution::count_below_power`] can distinguish: 1 µs to 67 s.
+/// Powers of two of a microsecond that [`Distribution::count_below_power`] can distinguish: 1 µs to
+/// 67 s.
 const POWERS_OF_TWO: u32 = TICK_BITS_MAX - MICROSECOND_BITS;
 
 const _: () = assert!(BUCKET_COUNT == 544);
@@ -62,7 +64,10 @@ pub struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { sum_ns: AtomicU64::new(0), counts: [const { AtomicU64::new(0) }; BUCKET_COUNT] }
+        Self {
+            sum_ns: AtomicU64::new(0),
+            counts: [const { AtomicU64::new(0) }; BUCKET_COUNT],
+        }
     }
 }
 
@@ -72,12 +77,17 @@ impl Histogram {
     pub fn record(&self, ns: u64) {
         let count = &self.counts[bucket_of(ticks(ns))];
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        self.sum_ns.store(self.sum_ns.load(Ordering::Relaxed).wrapping_add(ns), Ordering::Relaxed);
+        self.sum_ns.store(
+            self.sum_ns.load(Ordering::Relaxed).wrapping_add(ns),
+            Ordering::Relaxed,
+        );
     }
 
     /// Adds the recorded durations to `into`.
     pub fn add_to(&self, into: &mut Distribution) {
-        into.sum_ns = into.sum_ns.wrapping_add(self.sum_ns.load(Ordering::Relaxed));
+        into.sum_ns = into
+            .sum_ns
+            .wrapping_add(self.sum_ns.load(Ordering::Relaxed));
         for (sum, count) in into.counts_mut().iter_mut().zip(&self.counts) {
             *sum += count.load(Ordering::Relaxed);
         }
@@ -145,7 +155,8 @@ impl Distribution {
         0.0
     }
 
-    /// Number of durations below 2^`power` µs; all of them if `power` is not below [`POWERS_OF_TWO`].
+    /// Number of durations below 2^`power` µs; all of them if `power` is not below
+    /// [`POWERS_OF_TWO`].
     pub fn count_below_power(&self, power: u32) -> u64 {
         if power >= POWERS_OF_TWO {
             return self.count();
@@ -154,8 +165,8 @@ impl Distribution {
         self.counts.iter().take(first_above).sum()
     }
 
-    /// The pairs of LATENCY HISTOGRAM: 2^n µs and the cumulative count up to it. Starts at the first count above
-    /// zero and ends at the total.
+    /// The pairs of LATENCY HISTOGRAM: 2^n µs and the cumulative count up to it. Starts at the
+    /// first count above zero and ends at the total.
     pub fn powers_of_two(&self) -> Vec<(u64, u64)> {
         let count = self.count();
         let mut rows = Vec::new();
@@ -198,7 +209,10 @@ mod tests {
         for _ in 0..10_000 {
             let ticks = 1 + rng.below(1 << 36);
             let end = bucket_end(bucket_of(ticks));
-            assert!(end > ticks && end - ticks <= ticks / 16 + 1, "{ticks} {end}");
+            assert!(
+                end > ticks && end - ticks <= ticks / 16 + 1,
+                "{ticks} {end}"
+            );
         }
         assert_eq!(bucket_of(u64::MAX), BUCKET_COUNT - 1);
     }
@@ -208,10 +222,18 @@ mod tests {
         let durations: Vec<u64> = (1..=10_000).map(|us| us * 1000).collect();
         let distribution = of(&durations);
         assert_eq!(distribution.count(), 10_000);
-        for (quantile, exact) in [(0.5, 5000.0), (0.99, 9900.0), (0.999, 9990.0), (0.0, 1.0), (1.0, 10_000.0)]
-        {
+        for (quantile, exact) in [
+            (0.5, 5000.0),
+            (0.99, 9900.0),
+            (0.999, 9990.0),
+            (0.0, 1.0),
+            (1.0, 10_000.0),
+        ] {
             let got = distribution.quantile_us(quantile);
-            assert!((got / exact - 1.0).abs() < 0.07, "{quantile}: {got} against {exact}");
+            assert!(
+                (got / exact - 1.0).abs() < 0.07,
+                "{quantile}: {got} against {exact}"
+            );
         }
         assert_eq!(Distribution::default().quantile_us(0.5), 0.0);
     }
@@ -219,7 +241,10 @@ mod tests {
     #[test]
     fn powers_of_two_begin_and_end_where_the_counts_do() {
         let distribution = of(&[900, 3_500, 3_600, 30_000]);
-        assert_eq!(distribution.powers_of_two(), [(1, 1), (2, 1), (4, 3), (8, 3), (16, 3), (32, 4)]);
+        assert_eq!(
+            distribution.powers_of_two(),
+            [(1, 1), (2, 1), (4, 3), (8, 3), (16, 3), (32, 4)]
+        );
         assert_eq!(of(&[]).powers_of_two(), []);
         assert_eq!(of(&[u64::MAX]).powers_of_two(), [(1 << POWERS_OF_TWO, 1)]);
     }

@@ -1,7 +1,8 @@
 //! Latency monitor: events that took at least `latency-monitor-threshold` ms.
 //!
-//! Callers compare with the threshold before they take the lock. An event keeps [`SAMPLES_MAX`] samples, one per
-//! second with the maximum of that second, as in Redis. Event names are constants, which bounds their number.
+//! Callers compare with the threshold before they take the lock. An event keeps [`SAMPLES_MAX`]
+//! samples, one per second with the maximum of that second, as in Redis. Event names are constants,
+//! which bounds their number.
 
 use std::collections::VecDeque;
 
@@ -56,7 +57,13 @@ impl LatencyMonitor {
     #[inline]
     pub fn record(&self, event: &'static str, threshold_ms: u64, took_ns: u64, now_ms: u64) {
         if threshold_ms != 0 && took_ns / 1_000_000 >= threshold_ms {
-            self.add(event, LatencySample { at_seconds: now_ms / 1000, took_ms: took_ns / 1_000_000 });
+            self.add(
+                event,
+                LatencySample {
+                    at_seconds: now_ms / 1000,
+                    took_ms: took_ns / 1_000_000,
+                },
+            );
         }
     }
 
@@ -68,7 +75,11 @@ impl LatencyMonitor {
             None => {
                 let longest_ms = sample.took_ms;
                 let samples = VecDeque::from([sample]);
-                events.push(LatencyEvent { name, longest_ms, samples });
+                events.push(LatencyEvent {
+                    name,
+                    longest_ms,
+                    samples,
+                });
             }
         }
     }
@@ -79,7 +90,11 @@ impl LatencyMonitor {
 
     /// The event with this name, ignoring case.
     pub fn event(&self, name: &[u8]) -> Option<LatencyEvent> {
-        self.events.lock().iter().find(|event| event.name.as_bytes().eq_ignore_ascii_case(name)).cloned()
+        self.events
+            .lock()
+            .iter()
+            .find(|event| event.name.as_bytes().eq_ignore_ascii_case(name))
+            .cloned()
     }
 
     /// Removes the events for which `forget` is true, and returns their number.
@@ -110,14 +125,29 @@ mod tests {
         assert_eq!(event.longest_ms, 30);
         assert_eq!(
             event.samples,
-            [LatencySample { at_seconds: 1, took_ms: 30 }, LatencySample { at_seconds: 2, took_ms: 15 }]
+            [
+                LatencySample {
+                    at_seconds: 1,
+                    took_ms: 30
+                },
+                LatencySample {
+                    at_seconds: 2,
+                    took_ms: 15
+                }
+            ]
         );
         for second in 3..1_000 {
             latency.record("command", 10, 11 * MS, second * 1_000);
         }
         let event = latency.event(b"command").expect("an event");
         assert_eq!((event.samples.len(), event.longest_ms), (SAMPLES_MAX, 30));
-        assert_eq!(event.samples.back(), Some(&LatencySample { at_seconds: 999, took_ms: 11 }));
+        assert_eq!(
+            event.samples.back(),
+            Some(&LatencySample {
+                at_seconds: 999,
+                took_ms: 11
+            })
+        );
     }
 
     #[test]

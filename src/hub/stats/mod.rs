@@ -1,6 +1,8 @@
-//! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS. The crate `monitor` makes the metrics for Prometheus from them.
+//! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS. The crate `monitor` makes the metrics for
+//! Prometheus from them.
 //!
-//! - [`workers`], [`histogram`]: the counters on a request's path; relaxed loads and stores, no lock, no lookup by name
+//! - [`workers`], [`histogram`]: the counters on a request's path; relaxed loads and stores, no
+//!   lock, no lookup by name
 //! - [`errors`]: error replies by code
 //! - [`baseline`]: counters at the last CONFIG RESETSTAT
 //! - [`latency`]: the latency monitor
@@ -74,7 +76,11 @@ impl Stats {
     /// The counters of all threads that serve clients or execute commands.
     pub fn threads(&self) -> impl Iterator<Item = &WorkerStats> {
         let replaced = self.replaced.iter().filter_map(OnceLock::get);
-        let executing = self.workers.iter().chain([&self.script_thread, &self.import_thread]).chain(replaced);
+        let executing = self
+            .workers
+            .iter()
+            .chain([&self.script_thread, &self.import_thread])
+            .chain(replaced);
         executing.map(Arc::as_ref).chain([&self.accept_thread])
     }
 
@@ -95,26 +101,37 @@ impl Stats {
 
     /// Number of requests of clients and gateways since the start whose slot another node owns.
     pub fn misdirected(&self) -> u64 {
-        self.threads().map(|stats| stats.redirects.get() + stats.link_redirects.get()).sum()
+        self.threads()
+            .map(|stats| stats.redirects.get() + stats.link_redirects.get())
+            .sum()
     }
 
     /// Hits and misses since the start.
     pub(crate) fn reads(&self) -> ReadTotals {
         ReadTotals {
             hits: self.threads().map(|stats| stats.keyspace_hits.get()).sum(),
-            misses: self.threads().map(|stats| stats.keyspace_misses.get()).sum(),
+            misses: self
+                .threads()
+                .map(|stats| stats.keyspace_misses.get())
+                .sum(),
         }
     }
 
-    /// Counters for a thread that is being replaced, as its worker's counters have one writer only. They are free
-    /// again when the thread has dropped them. `None` if [`REPLACED_THREADS_MAX`] threads use all.
+    /// Counters for a thread that is being replaced, as its worker's counters have one writer only.
+    /// They are free again when the thread has dropped them. `None` if [`REPLACED_THREADS_MAX`]
+    /// threads use all.
     pub fn for_replaced_thread(&self) -> Option<Arc<WorkerStats>> {
         let _choice = self.choice.lock();
         let is_free = |stats: &Arc<WorkerStats>| Arc::strong_count(stats) == 1;
-        let free = self.replaced.iter().find(|stats| stats.get().is_none_or(is_free))?;
+        let free = self
+            .replaced
+            .iter()
+            .find(|stats| stats.get().is_none_or(is_free))?;
         // The former thread's counts are visible from here on.
         fence(Ordering::Acquire);
-        Some(Arc::clone(free.get_or_init(|| Arc::new(WorkerStats::new(self.commands)))))
+        Some(Arc::clone(
+            free.get_or_init(|| Arc::new(WorkerStats::new(self.commands))),
+        ))
     }
 }
 
@@ -128,14 +145,25 @@ mod tests {
     #[test]
     fn counters_of_replaced_threads_have_one_writer_and_keep_their_counts() {
         let stats = Stats::new(1, 1);
-        let mut all: Vec<_> = (0..REPLACED_THREADS_MAX).map_while(|_| stats.for_replaced_thread()).collect();
+        let mut all: Vec<_> = (0..REPLACED_THREADS_MAX)
+            .map_while(|_| stats.for_replaced_thread())
+            .collect();
         assert_eq!(all.len(), REPLACED_THREADS_MAX);
         assert!(stats.for_replaced_thread().is_none(), "all are in use");
         let last = all.pop().expect("one of many");
         last.commands_processed.add(3);
         let address = Arc::as_ptr(&last);
         drop(last);
-        assert_eq!(stats.for_replaced_thread().map(|next| Arc::as_ptr(&next)), Some(address));
-        assert_eq!(stats.threads().map(|one| one.commands_processed.get()).sum::<u64>(), 3);
+        assert_eq!(
+            stats.for_replaced_thread().map(|next| Arc::as_ptr(&next)),
+            Some(address)
+        );
+        assert_eq!(
+            stats
+                .threads()
+                .map(|one| one.commands_processed.get())
+                .sum::<u64>(),
+            3
+        );
     }
 }

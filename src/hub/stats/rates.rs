@@ -1,7 +1,7 @@
 //! Rates per second for INFO's `instantaneous_*` fields.
 //!
-//! Samples are at least `SAMPLE_MS` apart. A rate is the difference between the newest and the oldest of `SAMPLES`
-//! samples, about 1.5 s apart.
+//! Samples are at least `SAMPLE_MS` apart. A rate is the difference between the newest and the
+//! oldest of `SAMPLES` samples, about 1.5 s apart.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,10 @@ impl Rates {
     /// Takes a sample if the last one is old enough.
     pub fn sample(&self, now_ms: u64, counters: impl FnOnce() -> Throughput) {
         let mut samples = self.samples.lock();
-        if samples.back().is_some_and(|(at_ms, _)| now_ms < at_ms + SAMPLE_MS) {
+        if samples
+            .back()
+            .is_some_and(|(at_ms, _)| now_ms < at_ms + SAMPLE_MS)
+        {
             return;
         }
         if samples.len() == SAMPLES {
@@ -67,7 +70,10 @@ mod tests {
         let rates = Rates::default();
         for second in 0..20u64 {
             let commands = second as f64 * 50.0;
-            rates.sample(second * 1000, || Throughput { commands, ..Throughput::default() });
+            rates.sample(second * 1000, || Throughput {
+                commands,
+                ..Throughput::default()
+            });
         }
         assert_eq!(rates.per_second().commands, 50.0);
     }

@@ -1,7 +1,7 @@
 //! Slow log: the last commands that took longer than `slowlog-log-slower-than`.
 //!
-//! It has at most `slowlog-max-len` entries with [`ARGS_MAX`] arguments of [`ARG_BYTES_MAX`] bytes each, as in
-//! Redis.
+//! It has at most `slowlog-max-len` entries with [`ARGS_MAX`] arguments of [`ARG_BYTES_MAX`] bytes
+//! each, as in Redis.
 
 use std::collections::VecDeque;
 
@@ -53,7 +53,13 @@ impl Slowlog {
 
     /// The newest `count` entries.
     pub fn newest(&self, count: usize) -> Vec<SlowlogEntry> {
-        self.inner.lock().entries.iter().take(count).cloned().collect()
+        self.inner
+            .lock()
+            .entries
+            .iter()
+            .take(count)
+            .cloned()
+            .collect()
     }
 
     /// Number of entries.

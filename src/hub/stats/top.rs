@@ -1,8 +1,8 @@
 //! The most frequent names of a stream, in fixed memory.
 //!
-//! The algorithm is Space-Saving (Metwally, Agrawal and El Abbadi, 2005), applied to each bucket of a hash table. A new
-//! name replaces the rarest one of its bucket, and inherits its count as a possible error. So a name stays if it has
-//! more than a quarter of its bucket's occurrences.
+//! The algorithm is Space-Saving (Metwally, Agrawal and El Abbadi, 2005), applied to each bucket of
+//! a hash table. A new name replaces the rarest one of its bucket, and inherits its count as a
+//! possible error. So a name stays if it has more than a quarter of its bucket's occurrences.
 
 use smallvec::SmallVec;
 
@@ -39,18 +39,29 @@ pub(crate) struct TopNames<T> {
 impl<T: Clone + Default> TopNames<T> {
     /// Creates a table for this many names, which must be a positive multiple of four.
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { buckets: vec![Default::default(); capacity / WAYS].into() }
+        Self {
+            buckets: vec![Default::default(); capacity / WAYS].into(),
+        }
     }
 
     /// Counts `weight` occurrences of a name with this hash. Returns its details.
     pub(crate) fn add(&mut self, db: usize, name: &[u8], hash: u64, weight: u64) -> &mut T {
         let bucket = &mut self.buckets[hash.wrapping_add(db as u64) as usize % self.buckets.len()];
-        let known = bucket.iter().position(|counted| counted.db == db && *counted.name == *name);
+        let known = bucket
+            .iter()
+            .position(|counted| counted.db == db && *counted.name == *name);
         let at = known.unwrap_or_else(|| {
-            let rarest = (0..WAYS).min_by_key(|&at| bucket[at].upper_bound()).unwrap_or(0);
+            let rarest = (0..WAYS)
+                .min_by_key(|&at| bucket[at].upper_bound())
+                .unwrap_or(0);
             let inherited = bucket[rarest].upper_bound();
-            bucket[rarest] =
-                Counted { db, name: Name::from_slice(name), count: 0, inherited, details: T::default() };
+            bucket[rarest] = Counted {
+                db,
+                name: Name::from_slice(name),
+                count: 0,
+                inherited,
+                details: T::default(),
+            };
             rarest
         });
         bucket[at].count += weight;
@@ -67,8 +78,13 @@ impl<T: Clone + Default> TopNames<T> {
 
     /// All names, the most frequent first.
     pub(crate) fn sorted(&self) -> Vec<Counted<T>> {
-        let mut all: Vec<_> =
-            self.buckets.as_flattened().iter().filter(|counted| counted.count > 0).cloned().collect();
+        let mut all: Vec<_> = self
+            .buckets
+            .as_flattened()
+            .iter()
+            .filter(|counted| counted.count > 0)
+            .cloned()
+            .collect();
         all.sort_by_key(|counted| std::cmp::Reverse(counted.count));
         all
     }

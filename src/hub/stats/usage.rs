@@ -1,8 +1,8 @@
 //! The most used keys and prefixes, from a sample of the requests.
 //!
-//! A request that is not sampled costs a decrement and a branch. A thread samples about a hundred requests a second, so
-//! all of them on a quiet server. Under load it samples one of `INTERVAL_MAX`. Each sample stands for all requests of
-//! its interval.
+//! A request that is not sampled costs a decrement and a branch. A thread samples about a hundred
+//! requests a second, so all of them on a quiet server. Under load it samples one of
+//! `INTERVAL_MAX`. Each sample stands for all requests of its interval.
 //!
 //! Bound: the tables take 140 KB, and up to `KEY_MAX_BYTES` more for each of their long keys.
 
@@ -34,8 +34,8 @@ const OBSERVED_MIN_MS: u64 = 1_000;
 const PREFIX_MAX_BYTES: usize = 256;
 /// Largest number of colons in a prefix.
 const PREFIX_PARTS_MAX: usize = 4;
-/// A part with a digit is an identifier from the first length on if its letters are hexadecimal, and from the second
-/// with any letters.
+/// A part with a digit is an identifier from the first length on if its letters are hexadecimal,
+/// and from the second with any letters.
 const HEX_ID_MIN_BYTES: usize = 8;
 const ID_MIN_BYTES: usize = 20;
 
@@ -51,12 +51,17 @@ pub struct Sampler {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { countdown: 1, interval: 1, sampled_ns: 0 }
+        Self {
+            countdown: 1,
+            interval: 1,
+            sampled_ns: 0,
+        }
     }
 }
 
 impl Sampler {
-    /// Counts a request. If this returns true, the request is a sample, and [`Self::restart`] must follow.
+    /// Counts a request. If this returns true, the request is a sample, and [`Self::restart`] must
+    /// follow.
     #[inline]
     pub fn count_request(&mut self) -> bool {
         self.countdown = self.countdown.wrapping_sub(1);
@@ -85,7 +90,8 @@ pub struct KeyUse<'a> {
     pub key: Key<'a>,
     /// The number of uses for which it stands.
     pub weight: u64,
-    /// Whether it fills a key that several clients have missed, and that another one has filled already.
+    /// Whether it fills a key that several clients have missed, and that another one has filled
+    /// already.
     pub is_repeated_fill: bool,
 }
 
@@ -112,7 +118,11 @@ impl ReadSample<'_> {
         let prefix = prefix_of(key);
         let mut prefixes = self.usage.prefixes.lock();
         let reads = prefixes.add(db, &prefix, self.shard_map.hash(&prefix), self.weight);
-        let count = if is_hit { &mut reads.hits } else { &mut reads.misses };
+        let count = if is_hit {
+            &mut reads.hits
+        } else {
+            &mut reads.misses
+        };
         *count += self.weight;
     }
 }
@@ -143,14 +153,22 @@ pub struct Usage {
 
 impl Default for Usage {
     fn default() -> Self {
-        Self { keys: Mutex::new(RecentKeys::new(0)), prefixes: Mutex::new(TopNames::new(PREFIXES)) }
+        Self {
+            keys: Mutex::new(RecentKeys::new(0)),
+            prefixes: Mutex::new(TopNames::new(PREFIXES)),
+        }
     }
 }
 
 impl Usage {
     /// Adds a sample.
     pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now_ms: u64) {
-        let KeyUse { db, key, weight, is_repeated_fill } = used;
+        let KeyUse {
+            db,
+            key,
+            weight,
+            is_repeated_fill,
+        } = used;
         if key.bytes.len() <= KEY_MAX_BYTES {
             let mut keys = self.keys.lock();
             keys.age(now_ms);
@@ -168,7 +186,8 @@ impl Usage {
     pub fn hot_keys(&self, now_ms: u64) -> Vec<HotKey> {
         let mut keys = self.keys.lock();
         keys.age(now_ms);
-        let observed_ms = (keys.earlier_ms + now_ms.saturating_sub(keys.halved_ms)).max(OBSERVED_MIN_MS);
+        let observed_ms =
+            (keys.earlier_ms + now_ms.saturating_sub(keys.halved_ms)).max(OBSERVED_MIN_MS);
         let hot_key = |counted: Counted<()>| HotKey {
             db: counted.db,
             name: counted.name,
@@ -191,7 +210,8 @@ impl Usage {
     }
 }
 
-/// Counts of keys that decay, and the time in which they were counted, which decays in the same way.
+/// Counts of keys that decay, and the time in which they were counted, which decays in the same
+/// way.
 #[derive(Debug)]
 struct RecentKeys {
     top: TopNames<()>,
@@ -202,7 +222,11 @@ struct RecentKeys {
 
 impl RecentKeys {
     fn new(now_ms: u64) -> Self {
-        Self { top: TopNames::new(KEYS), halved_ms: now_ms, earlier_ms: 0 }
+        Self {
+            top: TopNames::new(KEYS),
+            halved_ms: now_ms,
+            earlier_ms: 0,
+        }
     }
 
     fn age(&mut self, now_ms: u64) {
@@ -217,12 +241,17 @@ impl RecentKeys {
     }
 }
 
-/// The key up to its last colon, with `*` for each number or hash between colons. So `user:17:cart` has the prefix
-/// `user:*:`. A key without a colon has the empty prefix.
+/// The key up to its last colon, with `*` for each number or hash between colons. So `user:17:cart`
+/// has the prefix `user:*:`. A key without a colon has the empty prefix.
 pub fn prefix_of(key: &[u8]) -> Name {
     let mut prefix = Name::new();
-    let Some(end) = memchr::memrchr(b':', &key[..key.len().min(PREFIX_MAX_BYTES)]) else { return prefix };
-    for part in key[..end].split(|&byte| byte == b':').take(PREFIX_PARTS_MAX) {
+    let Some(end) = memchr::memrchr(b':', &key[..key.len().min(PREFIX_MAX_BYTES)]) else {
+        return prefix;
+    };
+    for part in key[..end]
+        .split(|&byte| byte == b':')
+        .take(PREFIX_PARTS_MAX)
+    {
         prefix.extend_from_slice(if is_identifier(part) { b"*" } else { part });
         prefix.push(b':');
     }

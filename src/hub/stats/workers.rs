@@ -1,7 +1,7 @@
 //! Per-worker counters: one writer (the worker), any number of readers, sums on request.
 //!
-//! Counters only grow, as Prometheus requires. CONFIG RESETSTAT cannot reset them, since a second writer would
-//! lose counts. INFO instead subtracts the [`Totals`] saved at the last reset.
+//! Counters only grow, as Prometheus requires. CONFIG RESETSTAT cannot reset them, since a second
+//! writer would lose counts. INFO instead subtracts the [`Totals`] saved at the last reset.
 
 use crate::stats::errors::ErrorCounts;
 use crate::stats::histogram::{Distribution, Histogram};
@@ -16,7 +16,10 @@ impl Count {
     /// Adds `by`. Only the owning worker may call it; a second writer would lose counts.
     #[inline]
     pub fn add(&self, by: u64) {
-        self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(by), Ordering::Relaxed);
+        self.0.store(
+            self.0.load(Ordering::Relaxed).wrapping_add(by),
+            Ordering::Relaxed,
+        );
     }
 
     /// Replaces the value. Only the owning worker may call it.
@@ -70,8 +73,8 @@ impl CommandStats {
 
 macro_rules! counters {
     ($( $(#[doc = $doc:literal])+ $field:ident; )+) => {
-        /// One worker's counters. Aligned to two cache lines, because processors prefetch lines in pairs: no two
-        /// workers write to the same pair.
+        /// One worker's counters. Aligned to two cache lines, because processors prefetch lines in
+        /// pairs: no two workers write to the same pair.
         #[derive(Debug)]
         #[repr(align(128))]
         pub struct WorkerStats {
@@ -174,8 +177,8 @@ counters! {
 }
 
 impl WorkerStats {
-    /// The counters of the command with this dense id; `None` if it is not below the number given to
-    /// [`new`](Self::new).
+    /// The counters of the command with this dense id; `None` if it is not below the number given
+    /// to [`new`](Self::new).
     #[inline]
     pub fn command(&self, id: usize) -> Option<&CommandStats> {
         self.commands.get(id)
@@ -189,7 +192,8 @@ impl WorkerStats {
 
     /// Connections currently open on this worker.
     pub fn connections(&self) -> u64 {
-        // Reading `closed` first keeps the difference from becoming negative while connections open and close.
+        // Reading `closed` first keeps the difference from becoming negative while connections open
+        // and close.
         let closed = self.connections_closed.get() + self.connections_moved_out.get();
         (self.connections_opened.get() + self.connections_moved_in.get()).saturating_sub(closed)
     }
@@ -256,7 +260,8 @@ impl Totals {
 
     /// Connections currently open.
     pub fn connections(&self) -> u64 {
-        self.connections_opened.saturating_sub(self.connections_closed)
+        self.connections_opened
+            .saturating_sub(self.connections_closed)
     }
 }
 
@@ -282,7 +287,10 @@ mod tests {
         let totals = Totals::of(&workers);
         assert_eq!((totals.keyspace_hits, totals.connections()), (10, 2));
         let get = &totals.commands[1];
-        assert_eq!((get.calls, get.busy_ns, get.failed, get.rejected), (4, 20_000, 2, 0));
+        assert_eq!(
+            (get.calls, get.busy_ns, get.failed, get.rejected),
+            (4, 20_000, 2, 0)
+        );
         assert_eq!(get.longest_ns, 9_000);
         assert_eq!((get.latency.count(), get.latency.sum_ns), (4, 20_000));
         assert!(!totals.commands[0].is_used() && totals.commands[2].is_used());
@@ -297,7 +305,14 @@ mod tests {
         worker.net_input_bytes.add(7);
         worker.command(0).expect("a row").record(60, false);
         let since = Totals::of([&worker]).since(&before);
-        assert_eq!((since.net_input_bytes, since.commands[0].calls, since.commands[0].busy_ns), (7, 1, 60));
+        assert_eq!(
+            (
+                since.net_input_bytes,
+                since.commands[0].calls,
+                since.commands[0].busy_ns
+            ),
+            (7, 1, 60)
+        );
         assert!(since.commands[0].latency.is_empty());
     }
 

@@ -1,4 +1,5 @@
-//! Invalidations that no command sends: those of a worker's maintenance, of lost slots, and of changes on other nodes.
+//! Invalidations that no command sends: those of a worker's maintenance, of lost slots, and of
+//! changes on other nodes.
 
 use crate::Hub;
 use crate::tracking::other_nodes::FeedKind;
@@ -6,10 +7,11 @@ use crate::tracking::{DeliveryContext, PendingInvalidations, SlotLoss};
 use larder_base::slot::Slot;
 
 impl Hub {
-    /// Follows the maintenance of a worker's shards: publishes its events, and does that worker's share of the work for
-    /// client tracking.
+    /// Follows the maintenance of a worker's shards: publishes its events, and does that worker's
+    /// share of the work for client tracking.
     ///
-    /// Costs almost nothing while no client subscribes to events or tracks. The caller holds no lock.
+    /// Costs almost nothing while no client subscribes to events or tracks. The caller holds no
+    /// lock.
     pub fn finish_maintenance(&self, worker: usize, now_ms: u64) {
         if self.keyspace.has_events() {
             self.keyspace_events.publish_store_events(&self.keyspace);
@@ -27,24 +29,34 @@ impl Hub {
             usize::try_from(max_keys).unwrap_or(usize::MAX),
             &mut pending,
         );
-        self.with_delivery(now_ms, |delivery| self.tracking.send_invalidations(&mut pending, None, delivery));
+        self.with_delivery(now_ms, |delivery| {
+            self.tracking
+                .send_invalidations(&mut pending, None, delivery)
+        });
     }
 
-    /// Sends the invalidations of keys that were changed outside of commands. The caller holds no lock.
+    /// Sends the invalidations of keys that were changed outside of commands. The caller holds no
+    /// lock.
     pub(crate) fn send_background_invalidations(&self, now_ms: u64) {
         if self.keyspace.has_modified_keys() {
             let mut pending = PendingInvalidations::default();
             self.tracking.collect_pending(&self.keyspace, &mut pending);
             self.with_delivery(now_ms, |delivery| {
-                self.tracking.send_invalidations(&mut pending, None, delivery)
+                self.tracking
+                    .send_invalidations(&mut pending, None, delivery)
             });
         }
     }
 
-    /// Performs one bounded step of the invalidations after a slot loss; returns whether more steps follow.
+    /// Performs one bounded step of the invalidations after a slot loss; returns whether more steps
+    /// follow.
     ///
     /// Start only when no command runs on these slots any more. The caller holds no shard lock.
-    pub fn invalidate_lost_slots(&self, is_lost: impl Fn(Slot) -> bool, progress: &mut SlotLoss) -> bool {
+    pub fn invalidate_lost_slots(
+        &self,
+        is_lost: impl Fn(Slot) -> bool,
+        progress: &mut SlotLoss,
+    ) -> bool {
         if self.tracking.take_lost_keys(is_lost, progress) {
             return true;
         }
@@ -62,7 +74,8 @@ impl Hub {
             pending.invalidate_all();
             let now_ms = self.clock.wall_ms();
             self.with_delivery(now_ms, |delivery| {
-                self.tracking.send_invalidations(&mut pending, None, delivery)
+                self.tracking
+                    .send_invalidations(&mut pending, None, delivery)
             });
         }
     }

@@ -1,12 +1,12 @@
 //! Invalidation messages of client-side caching: encoding and delivery.
 //!
-//! RESP3 clients get `invalidate` pushes. RESP2 clients get messages on the channel `__redis__:invalidate`. They
-//! get them only for invalidations redirected from another client, and only with a subscription: no other RESP2
-//! client expects messages without a request. If the target of a redirection has disconnected, the tracking client
-//! is notified.
+//! RESP3 clients get `invalidate` pushes. RESP2 clients get messages on the channel
+//! `__redis__:invalidate`. They get them only for invalidations redirected from another client, and
+//! only with a subscription: no other RESP2 client expects messages without a request. If the
+//! target of a redirection has disconnected, the tracking client is notified.
 //!
-//! The client whose command is running gets its messages directly after the reply, all others through their
-//! outboxes. Messages for many clients are encoded once per protocol.
+//! The client whose command is running gets its messages directly after the reply, all others
+//! through their outboxes. Messages for many clients are encoded once per protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,8 @@ pub struct DeliveryContext<'a> {
 /// Changed keys under one prefix, and the clients that track it.
 pub(super) struct Broadcast<'a> {
     pub clients: Vec<Arc<Client>>,
-    /// In order. The flag marks keys that the server changed without a command, for instance by expiry.
+    /// In order. The flag marks keys that the server changed without a command, for instance by
+    /// expiry.
     pub keys: Vec<(&'a [u8], bool)>,
 }
 
@@ -95,12 +96,20 @@ struct LazyFrame<F> {
 
 impl<F: Fn(InvalidationFormat) -> Bytes> LazyFrame<F> {
     fn new(encode: F) -> Self {
-        Self { encoded: [None, None], encode }
+        Self {
+            encoded: [None, None],
+            encode,
+        }
     }
 
     fn frame(&mut self, form: InvalidationFormat) -> Bytes {
-        let Self { encoded: frames, encode } = self;
-        frames[usize::from(form == InvalidationFormat::Message)].get_or_insert_with(|| encode(form)).clone()
+        let Self {
+            encoded: frames,
+            encode,
+        } = self;
+        frames[usize::from(form == InvalidationFormat::Message)]
+            .get_or_insert_with(|| encode(form))
+            .clone()
     }
 }
 
@@ -115,7 +124,10 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
     }
 
     pub(crate) fn invalidate_key(&mut self, client: &Arc<Client>, key: &[u8]) {
-        self.send(client, &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame([key].into_iter())));
+        self.send(
+            client,
+            &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame([key].into_iter())),
+        );
     }
 
     /// Sends several messages if there are more than `KEYS_PER_MESSAGE` keys.
@@ -132,37 +144,54 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
 
     /// Sends the null message, which empties the client's cache.
     pub(crate) fn invalidate_all(&mut self, client: &Arc<Client>) {
-        self.send(client, &mut LazyFrame::new(InvalidationFormat::all_keys_frame));
+        self.send(
+            client,
+            &mut LazyFrame::new(InvalidationFormat::all_keys_frame),
+        );
     }
 
-    /// Invalidates the changed keys under a prefix for all clients that track it. A client gets only the names of keys
-    /// that its user may read.
+    /// Invalidates the changed keys under a prefix for all clients that track it. A client gets
+    /// only the names of keys that its user may read.
     pub(crate) fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
         let Broadcast { clients, keys } = broadcast;
-        let mut message =
-            LazyFrame::new(|form: InvalidationFormat| form.keys_frame(keys.iter().map(|(key, _)| *key)));
+        let mut message = LazyFrame::new(|form: InvalidationFormat| {
+            form.keys_frame(keys.iter().map(|(key, _)| *key))
+        });
         for client in clients {
             let is_author = author == Some(client.id) && client.has(flag::TRACKING_NOLOOP);
-            let user = client
-                .has(flag::READS_SOME_KEYS)
-                .then(|| self.delivery.users.get(&client.user_name()).unwrap_or_default());
+            let user = client.has(flag::READS_SOME_KEYS).then(|| {
+                self.delivery
+                    .users
+                    .get(&client.user_name())
+                    .unwrap_or_default()
+            });
             if !is_author && user.is_none() {
                 self.send(client, &mut message);
                 continue;
             }
-            let wanted = keys.iter().filter(|(_, by_server)| *by_server || !is_author).map(|(key, _)| *key);
-            let own: Vec<&[u8]> =
-                wanted.filter(|key| user.as_ref().is_none_or(|user| user.reads_key(key))).collect();
+            let wanted = keys
+                .iter()
+                .filter(|(_, by_server)| *by_server || !is_author)
+                .map(|(key, _)| *key);
+            let own: Vec<&[u8]> = wanted
+                .filter(|key| user.as_ref().is_none_or(|user| user.reads_key(key)))
+                .collect();
             if !own.is_empty() {
                 self.send(
                     client,
-                    &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame(own.iter().copied())),
+                    &mut LazyFrame::new(|form: InvalidationFormat| {
+                        form.keys_frame(own.iter().copied())
+                    }),
                 );
             }
         }
     }
 
-    fn send(&mut self, client: &Arc<Client>, message: &mut LazyFrame<impl Fn(InvalidationFormat) -> Bytes>) {
+    fn send(
+        &mut self,
+        client: &Arc<Client>,
+        message: &mut LazyFrame<impl Fn(InvalidationFormat) -> Bytes>,
+    ) {
         let Some((target, is_other)) = redirect_target(self.delivery.clients, client) else {
             return self.report_broken_redirect(client);
         };
@@ -172,7 +201,8 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
         };
         if form(target.protocol.load(Ordering::Relaxed)).is_some() {
             // The target may have changed its protocol before the frame is queued.
-            let frame = |protocol| form(protocol).map_or_else(Bytes::new, |form| message.frame(form));
+            let frame =
+                |protocol| form(protocol).map_or_else(Bytes::new, |form| message.frame(form));
             self.deliver(&target, frame);
         }
     }
@@ -184,12 +214,20 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
             let id = client.tracking_redirect.load(Ordering::Relaxed);
             let text = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{id}\r\n");
             let text = Bytes::from(text);
-            self.deliver(client, |protocol| if protocol > 2 { text } else { Bytes::new() });
+            self.deliver(
+                client,
+                |protocol| if protocol > 2 { text } else { Bytes::new() },
+            );
         }
     }
 
     fn deliver(&mut self, target: &Arc<Client>, frame: impl FnOnce(u8) -> Bytes) {
-        let DeliveryContext { limits, now_ms, current_client, .. } = &mut *self.delivery;
+        let DeliveryContext {
+            limits,
+            now_ms,
+            current_client,
+            ..
+        } = &mut *self.delivery;
         if let Some((id, reply)) = current_client
             && *id == target.id
         {
@@ -200,8 +238,8 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
     }
 }
 
-/// The output buffer limit for invalidations. A client in broadcasting mode without any limit gets that of
-/// subscribers, because its requests do not bound the number of messages.
+/// The output buffer limit for invalidations. A client in broadcasting mode without any limit gets
+/// that of subscribers, because its requests do not bound the number of messages.
 fn limit_of(target: &Client, limits: &OutputLimits) -> OutputBufferLimit {
     let limit = target.output_limit(limits);
     if limit.hard_bytes == 0 && limit.soft_bytes == 0 && target.has(flag::TRACKING_BCAST) {

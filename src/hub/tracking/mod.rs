@@ -1,26 +1,27 @@
-//! Client tracking: the server side of client-side caching. It knows the keys that clients may have cached, and
-//! sends invalidations when they change.
+//! Client tracking: the server side of client-side caching. It knows the keys that clients may have
+//! cached, and sends invalidations when they change.
 //!
-//! In default mode, the table remembers which client has read which key ([`Tracking::record_read`]). In
-//! broadcasting mode, a client gets all changes under its prefixes. After a command, its thread collects the
-//! changed keys under the shard locks ([`Tracking::collect`]), which removes them from the table. It sends the
-//! invalidations after the locks are released ([`Tracking::send_invalidations`]). Changes without a command, such
-//! as expiry, eviction and slot migration, wait in the store ([`larder_store::observe::invalidation`]) for the
-//! next command or a worker's periodic maintenance.
+//! In default mode, the table remembers which client has read which key
+//! ([`Tracking::record_read`]). In broadcasting mode, a client gets all changes under its prefixes.
+//! After a command, its thread collects the changed keys under the shard locks
+//! ([`Tracking::collect`]), which removes them from the table. It sends the invalidations after the
+//! locks are released ([`Tracking::send_invalidations`]). Changes without a command, such as
+//! expiry, eviction and slot migration, wait in the store ([`larder_store::observe::invalidation`])
+//! for the next command or a worker's periodic maintenance.
 //!
-//! No invalidation is missed. A read is recorded under its shard's lock, after the read. A later change is noted
-//! under the same lock, so it is collected after the read was recorded. The thread that collects it removes the
-//! key from the table and sends the invalidation. A client may get an invalidation for a change that it has
-//! already seen, which is harmless.
+//! No invalidation is missed. A read is recorded under its shard's lock, after the read. A later
+//! change is noted under the same lock, so it is collected after the read was recorded. The thread
+//! that collects it removes the key from the table and sends the invalidation. A client may get an
+//! invalidation for a change that it has already seen, which is harmless.
 //!
-//! The table has at most `tracking-table-max-keys` keys, and a quarter of `maxmemory-clients`. Beyond that the oldest
-//! are removed and invalidated.
-//! Disconnected clients are removed immediately in broadcasting mode. In default mode they are removed when a key
-//! changes, or by a sweep ([`Tracking::maintain`]). While no client tracks, changes are not noted, and a command
-//! pays one relaxed load.
+//! The table has at most `tracking-table-max-keys` keys, and a quarter of `maxmemory-clients`.
+//! Beyond that the oldest are removed and invalidated.
+//! Disconnected clients are removed immediately in broadcasting mode. In default mode they are
+//! removed when a key changes, or by a sweep ([`Tracking::maintain`]). While no client tracks,
+//! changes are not noted, and a command pays one relaxed load.
 //!
-//! Locks are leaves and never nested, except that `clients_by_id` may be locked within a shard's table. The caller
-//! may hold a shard lock of the store.
+//! Locks are leaves and never nested, except that `clients_by_id` may be locked within a shard's
+//! table. The caller may hold a shard lock of the store.
 //!
 //! - `table`: the tracked keys of one shard
 //! - `prefixes`: prefixes of clients in broadcasting mode
@@ -58,7 +59,8 @@ use table::{CountDelta, EntryChunk, RemovedKey, TrackingTable};
 pub use crate::tracking::invalidation::DeliveryContext;
 pub use crate::tracking::slot_loss::SlotLoss;
 
-/// Minimum number of keys that one command removes from a table over its limit; more than most commands read.
+/// Minimum number of keys that one command removes from a table over its limit; more than most
+/// commands read.
 const EVICTED_PER_COMMAND: usize = 64;
 /// Maximum number of keys that one maintenance step removes from a table over its limit.
 const EVICTED_PER_TICK: usize = 4096;
@@ -161,7 +163,8 @@ pub struct Tracking {
     /// Clients with tracking enabled, and those of them in broadcasting mode.
     clients: AtomicUsize,
     broadcast_clients: AtomicUsize,
-    /// Number of times that tracking was enabled, and the value of it at which tracking was last found unused.
+    /// Number of times that tracking was enabled, and the value of it at which tracking was last
+    /// found unused.
     enabled_epoch: AtomicU64,
     disabled_epoch: AtomicU64,
     /// Connected clients that have ever enabled tracking, by tracking id.
@@ -226,16 +229,23 @@ impl Tracking {
             keys: self.keys.load(Ordering::Relaxed) as u64,
             items: self.items.load(Ordering::Relaxed) as u64,
             prefixes: self.prefixes.read().len() as u64,
-            bytes: self.shards.iter().map(|part| part.table.lock().bytes() as u64).sum(),
+            bytes: self
+                .shards
+                .iter()
+                .map(|part| part.table.lock().bytes() as u64)
+                .sum(),
         }
     }
 
     /// Enables tracking for a client or changes its options; returns its tracking id.
     ///
-    /// Afterwards the caller must make every shard note its changes ([`Shard::set_modified_keys_enabled`]).
+    /// Afterwards the caller must make every shard note its changes
+    /// ([`Shard::set_modified_keys_enabled`]).
     pub fn start(&self, client: &Arc<Client>, options: TrackingOptions) -> u32 {
         let number = self.tracking_id_of(client);
-        client.tracking_redirect.store(options.redirect, Ordering::Relaxed);
+        client
+            .tracking_redirect
+            .store(options.redirect, Ordering::Relaxed);
         client.set(flag::TRACKING_BROKEN, false);
         client.set(flag::TRACKING_NOLOOP, options.noloop);
         if options.bcast && !client.has(flag::TRACKING_BCAST) {
@@ -272,21 +282,37 @@ impl Tracking {
     /// Tracks a prefix for a client in broadcasting mode.
     pub fn add_prefix(&self, client: &Arc<Client>, prefix: &[u8]) {
         if self.prefixes.write().add(prefix, client) {
-            self.prefixes_by_client.lock().entry(client.id).or_default().insert(prefix.into());
-            client.prefix_bytes.fetch_add(PREFIX_BYTES + prefix.len(), Ordering::Relaxed);
+            self.prefixes_by_client
+                .lock()
+                .entry(client.id)
+                .or_default()
+                .insert(prefix.into());
+            client
+                .prefix_bytes
+                .fetch_add(PREFIX_BYTES + prefix.len(), Ordering::Relaxed);
         }
     }
 
     /// The prefixes of a client in broadcasting mode, in order.
     pub fn prefixes_of(&self, client: &Client) -> Vec<Box<[u8]>> {
-        self.prefixes_by_client.lock().get(&client.id).into_iter().flatten().cloned().collect()
+        self.prefixes_by_client
+            .lock()
+            .get(&client.id)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
-    /// Disables tracking for a client. Its keys stay in the table and count again if it returns to default mode,
-    /// as in Redis.
+    /// Disables tracking for a client. Its keys stay in the table and count again if it returns to
+    /// default mode, as in Redis.
     pub fn stop(&self, client: &Client) {
         if client.has(flag::TRACKING_BCAST) {
-            let prefixes = self.prefixes_by_client.lock().remove(&client.id).unwrap_or_default();
+            let prefixes = self
+                .prefixes_by_client
+                .lock()
+                .remove(&client.id)
+                .unwrap_or_default();
             client.prefix_bytes.store(0, Ordering::Relaxed);
             let mut known = self.prefixes.write();
             for prefix in &prefixes {
@@ -297,7 +323,8 @@ impl Tracking {
         if client.has(flag::TRACKING) {
             self.clients.fetch_sub(1, Ordering::SeqCst);
         }
-        let all = flag::TRACKING | flag::TRACKING_BCAST | flag::TRACKING_BROKEN | flag::TRACKING_NOLOOP;
+        let all =
+            flag::TRACKING | flag::TRACKING_BCAST | flag::TRACKING_BROKEN | flag::TRACKING_NOLOOP;
         client.set(all, false);
     }
 
@@ -319,9 +346,12 @@ impl Tracking {
         !self.clients_by_id.read().contains_key(&number)
     }
 
-    /// Records that a client has read a key. Call it under the lock of the key's shard, after the read.
+    /// Records that a client has read a key. Call it under the lock of the key's shard, after the
+    /// read.
     pub fn record_read(&self, number: u32, key: &Key<'_>) {
-        let Some(part) = self.shards.get(key.shard) else { return };
+        let Some(part) = self.shards.get(key.shard) else {
+            return;
+        };
         let age = || self.next_age.fetch_add(1, Ordering::Relaxed);
         let is_gone = |number| self.is_disconnected(number);
         let delta = {
@@ -364,7 +394,8 @@ impl Tracking {
         let bytes = table.used_bytes();
         if published.load(Ordering::Relaxed) != bytes {
             let before = published.swap(bytes, Ordering::Relaxed);
-            self.used_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+            self.used_bytes
+                .fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         }
         let age = table.oldest_age().unwrap_or(NO_AGE);
         if self.oldest[shard].load(Ordering::Relaxed) != age {
@@ -378,23 +409,29 @@ impl Tracking {
             self.keys.fetch_add(delta.keys as usize, Ordering::Relaxed);
         }
         if delta.items != 0 {
-            self.items.fetch_add(delta.items as usize, Ordering::Relaxed);
+            self.items
+                .fetch_add(delta.items as usize, Ordering::Relaxed);
         }
     }
 
     fn subtract_removed(&self, removed: &RemovedKey) {
-        self.adjust_counts(CountDelta { keys: -1, items: -(removed.readers.len() as isize) });
+        self.adjust_counts(CountDelta {
+            keys: -1,
+            items: -(removed.readers.len() as isize),
+        });
     }
 
-    /// Removes at most `count` of the oldest keys while the table exceeds `max_keys`. Returns whether it still
-    /// does.
+    /// Removes at most `count` of the oldest keys while the table exceeds `max_keys`. Returns
+    /// whether it still does.
     fn evict_oldest(&self, max_keys: usize, count: usize, into: &mut PendingInvalidations) -> bool {
         for _ in 0..count {
             if !self.is_over_limit(max_keys) {
                 return false;
             }
             let ages = self.oldest.iter().map(|age| age.load(Ordering::Relaxed));
-            let Some((shard, _)) = ages.enumerate().min_by_key(|(_, age)| *age) else { return false };
+            let Some((shard, _)) = ages.enumerate().min_by_key(|(_, age)| *age) else {
+                return false;
+            };
             let removed = {
                 let mut table = self.shards[shard].table.lock();
                 let removed = table.take_oldest();
@@ -403,7 +440,11 @@ impl Tracking {
             };
             let Some(removed) = removed else { return false };
             self.subtract_removed(&removed);
-            into.keys.push(InvalidatedKey { removed, by_server: true, sequence: 0 });
+            into.keys.push(InvalidatedKey {
+                removed,
+                by_server: true,
+                sequence: 0,
+            });
         }
         self.is_over_limit(max_keys)
     }
@@ -456,10 +497,20 @@ impl Tracking {
         modified.clear();
     }
 
-    /// As [`Self::take_changed`], for a key whose database is unknown. As in Redis, its name counts in all of them.
-    fn take_named(&self, keyspace: &Keyspace, change: ModifiedKey<'_>, into: &mut PendingInvalidations) {
+    /// As [`Self::take_changed`], for a key whose database is unknown. As in Redis, its name counts
+    /// in all of them.
+    fn take_named(
+        &self,
+        keyspace: &Keyspace,
+        change: ModifiedKey<'_>,
+        into: &mut PendingInvalidations,
+    ) {
         let shard_map = keyspace.shard_map();
-        self.take_changed(shard_map.shard_of(shard_map.slot_of(change.key)), change, into);
+        self.take_changed(
+            shard_map.shard_of(shard_map.slot_of(change.key)),
+            change,
+            into,
+        );
         for shard in shard_map.hash_shards()..shard_map.shards() {
             if self.oldest[shard].load(Ordering::Relaxed) != NO_AGE {
                 self.take_changed(shard, change, into);
@@ -469,8 +520,14 @@ impl Tracking {
 
     /// Moves a changed key from the table to the invalidations.
     fn take_changed(&self, shard: usize, change: ModifiedKey<'_>, into: &mut PendingInvalidations) {
-        let ModifiedKey { key, by_server, sequence } = change;
-        let Some(part) = self.shards.get(shard) else { return };
+        let ModifiedKey {
+            key,
+            by_server,
+            sequence,
+        } = change;
+        let Some(part) = self.shards.get(shard) else {
+            return;
+        };
         let removed = {
             let mut table = part.table.lock();
             let removed = table.take(key);
@@ -481,12 +538,16 @@ impl Tracking {
         };
         if let Some(removed) = removed {
             self.subtract_removed(&removed);
-            into.keys.push(InvalidatedKey { removed, by_server, sequence });
+            into.keys.push(InvalidatedKey {
+                removed,
+                by_server,
+                sequence,
+            });
         }
     }
 
-    /// Sends the invalidations and empties `invalid`. `author` is the client whose command made the changes; with
-    /// NOLOOP it gets none of them.
+    /// Sends the invalidations and empties `invalid`. `author` is the client whose command made the
+    /// changes; with NOLOOP it gets none of them.
     pub fn send_invalidations(
         &self,
         invalid: &mut PendingInvalidations,
@@ -501,11 +562,16 @@ impl Tracking {
             return self.invalidate_all(&mut sender);
         }
         keys.sort_by_key(|key| key.sequence);
-        for InvalidatedKey { removed, by_server, .. } in keys.drain(..) {
+        for InvalidatedKey {
+            removed, by_server, ..
+        } in keys.drain(..)
+        {
             for number in &removed.readers {
                 // A separate statement releases the lock before the message is sent.
                 let client = self.clients_by_id.read().get(number).map(Arc::clone);
-                let Some(client) = client.filter(|client| client.has(flag::TRACKING)) else { continue };
+                let Some(client) = client.filter(|client| client.has(flag::TRACKING)) else {
+                    continue;
+                };
                 let is_own_change =
                     author == Some(client.id) && client.has(flag::TRACKING_NOLOOP) && !by_server;
                 if !client.has(flag::TRACKING_BCAST) && !is_own_change {
@@ -522,11 +588,12 @@ impl Tracking {
         }
     }
 
-    /// Clears the table, then invalidates all keys of every client. In this order, a concurrent read causes at
-    /// most a redundant invalidation.
+    /// Clears the table, then invalidates all keys of every client. In this order, a concurrent
+    /// read causes at most a redundant invalidation.
     fn invalidate_all(&self, sender: &mut InvalidationSender<'_, '_>) {
         self.clear();
-        let mut followers: Vec<Arc<Client>> = self.clients_by_id.read().values().map(Arc::clone).collect();
+        let mut followers: Vec<Arc<Client>> =
+            self.clients_by_id.read().values().map(Arc::clone).collect();
         followers.sort_unstable_by_key(|client| client.id);
         for client in followers.iter().filter(|client| client.has(flag::TRACKING)) {
             sender.invalidate_all(client);
@@ -543,7 +610,10 @@ impl Tracking {
     }
 
     fn clear_shard(&self, number: usize, table: &mut TrackingTable) {
-        self.adjust_counts(CountDelta { keys: -(table.keys() as isize), items: -(table.items() as isize) });
+        self.adjust_counts(CountDelta {
+            keys: -(table.keys() as isize),
+            items: -(table.items() as isize),
+        });
         let chunks = table.take_all();
         self.publish(number, table);
         if !chunks.is_empty() {
@@ -551,8 +621,8 @@ impl Tracking {
         }
     }
 
-    /// Sends invalidations to clients in broadcasting mode with one of the flags: one message per prefix, with its
-    /// keys in order and without duplicates.
+    /// Sends invalidations to clients in broadcasting mode with one of the flags: one message per
+    /// prefix, with its keys in order and without duplicates.
     fn broadcast(
         &self,
         changed: &ModifiedKeys,
@@ -567,13 +637,23 @@ impl Tracking {
             for ModifiedKey { key, by_server, .. } in changed.iter() {
                 prefixes.for_each_matching(key, |prefix| found.push((prefix, key, by_server)));
             }
-            // Changes by the server sort first among those of the same key, so deduplication keeps them.
+            // Changes by the server sort first among those of the same key, so deduplication keeps
+            // them.
             found.sort_unstable_by_key(|&(prefix, key, by_server)| (prefix, key, !by_server));
             found.dedup_by_key(|&mut (prefix, key, _)| (prefix, key));
             for keys in found.chunk_by(|one, other| one.0 == other.0) {
-                let clients = keys.first().map_or(&[][..], |(prefix, ..)| prefixes.clients(prefix));
-                let clients = clients.iter().filter(|client| client.has(flags)).map(Arc::clone).collect();
-                let keys = keys.iter().map(|&(_, key, by_server)| (key, by_server)).collect();
+                let clients = keys
+                    .first()
+                    .map_or(&[][..], |(prefix, ..)| prefixes.clients(prefix));
+                let clients = clients
+                    .iter()
+                    .filter(|client| client.has(flags))
+                    .map(Arc::clone)
+                    .collect();
+                let keys = keys
+                    .iter()
+                    .map(|&(_, key, by_server)| (key, by_server))
+                    .collect();
                 broadcasts.push(Broadcast { clients, keys });
             }
         }
@@ -582,8 +662,9 @@ impl Tracking {
         }
     }
 
-    /// One step of a worker's share of the maintenance. It enforces `max_keys`, removes disconnected clients and
-    /// frees removed entries. If no client tracks any more, it stops noting changes.
+    /// One step of a worker's share of the maintenance. It enforces `max_keys`, removes
+    /// disconnected clients and frees removed entries. If no client tracks any more, it stops
+    /// noting changes.
     pub fn maintain(
         &self,
         keyspace: &Keyspace,
@@ -593,10 +674,17 @@ impl Tracking {
         into: &mut PendingInvalidations,
     ) {
         self.evict_oldest(max_keys, EVICTED_PER_TICK, into);
-        for (number, part) in self.shards.iter().enumerate().skip(worker).step_by(workers.max(1)) {
+        for (number, part) in self
+            .shards
+            .iter()
+            .enumerate()
+            .skip(worker)
+            .step_by(workers.max(1))
+        {
             let unswept = part.unswept.load(Ordering::Relaxed);
             if unswept > 0 {
-                part.unswept.store(unswept.saturating_sub(SWEPT_PER_TICK), Ordering::Relaxed);
+                part.unswept
+                    .store(unswept.saturating_sub(SWEPT_PER_TICK), Ordering::Relaxed);
                 let mut table = part.table.lock();
                 let delta = table.sweep(SWEPT_PER_TICK, |number| self.is_disconnected(number));
                 self.publish(number, &table);
@@ -613,8 +701,8 @@ impl Tracking {
         self.stop_observing(keyspace);
     }
 
-    /// Stops noting changes if no client tracks. [`start`](Self::start) first counts the client, then enables each
-    /// shard. So the later of the two at a shard sees the effect of the other.
+    /// Stops noting changes if no client tracks. [`start`](Self::start) first counts the client,
+    /// then enables each shard. So the later of the two at a shard sees the effect of the other.
     fn stop_observing(&self, keyspace: &Keyspace) {
         let epoch = self.enabled_epoch.load(Ordering::SeqCst);
         if self.any() || self.disabled_epoch.load(Ordering::SeqCst) == epoch {
@@ -622,7 +710,9 @@ impl Tracking {
         }
         for number in 0..keyspace.shards() {
             // The next tick tries again.
-            let Some(mut shard) = keyspace.try_lock(number) else { return };
+            let Some(mut shard) = keyspace.try_lock(number) else {
+                return;
+            };
             if self.clients.load(Ordering::SeqCst) != 0 {
                 return;
             }
@@ -635,13 +725,16 @@ impl Tracking {
     }
 }
 
-/// The client that receives the invalidations of `client`, and whether it is another one. `None` if that has
-/// disconnected.
+/// The client that receives the invalidations of `client`, and whether it is another one. `None` if
+/// that has disconnected.
 fn redirect_target(clients: &Clients, client: &Arc<Client>) -> Option<(Arc<Client>, bool)> {
     match client.tracking_redirect.load(Ordering::Relaxed) {
         0 => Some((Arc::clone(client), false)),
-        id => {
-            Some((clients.get(id).filter(|target| !target.has(flag::CLOSING) && !target.is_killed())?, true))
-        }
+        id => Some((
+            clients
+                .get(id)
+                .filter(|target| !target.has(flag::CLOSING) && !target.is_killed())?,
+            true,
+        )),
     }
 }

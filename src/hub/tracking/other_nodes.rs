@@ -1,13 +1,13 @@
 //! Keys that gateway clients have read on other nodes.
 //!
-//! The gateway opens *feeds*: connections that receive the invalidations of another node. One feed is for the
-//! keys that were read there, and one for the prefixes of clients in broadcasting mode. Before the gateway
-//! forwards a read, it records the keys in this node's table. With the request it names the feed, for which the
-//! other node then tracks the keys.
+//! The gateway opens *feeds*: connections that receive the invalidations of another node. One feed
+//! is for the keys that were read there, and one for the prefixes of clients in broadcasting mode.
+//! Before the gateway forwards a read, it records the keys in this node's table. With the request
+//! it names the feed, for which the other node then tracks the keys.
 //!
-//! No invalidation is missed. While a feed is not connected, changes remain unknown. So all keys are
-//! invalidated after it was opened and after it was lost. A read is recorded before the feed is looked up, so
-//! one of both sees it.
+//! No invalidation is missed. While a feed is not connected, changes remain unknown. So all keys
+//! are invalidated after it was opened and after it was lost. A read is recorded before the feed is
+//! looked up, so one of both sees it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -71,7 +71,8 @@ impl Feeds {
         self.ids.write().insert(address, id);
     }
 
-    /// As [`add`](Self::add), unless there is a feed from this node. Returns whether there was none.
+    /// As [`add`](Self::add), unless there is a feed from this node. Returns whether there was
+    /// none.
     pub fn add_missing(&self, address: SocketAddr, id: u64) -> bool {
         let is_missing = !self.ids.read().contains_key(&address);
         if is_missing {
@@ -80,8 +81,8 @@ impl Feeds {
         is_missing
     }
 
-    /// Removes a lost feed for read keys, unless another one has replaced it. The caller then invalidates all
-    /// keys.
+    /// Removes a lost feed for read keys, unless another one has replaced it. The caller then
+    /// invalidates all keys.
     pub fn remove(&self, address: SocketAddr, id: u64) {
         let mut ids = self.ids.write();
         if ids.get(&address) == Some(&id) {
@@ -120,7 +121,11 @@ impl Tracking {
         if kind == FeedKind::ReadKeys {
             let mut pending = PendingInvalidations::default();
             for (key, sequence) in keys.iter().zip(0..) {
-                let change = ModifiedKey { key, by_server: false, sequence };
+                let change = ModifiedKey {
+                    key,
+                    by_server: false,
+                    sequence,
+                };
                 self.take_named(keyspace, change, &mut pending);
             }
             return self.send_invalidations(&mut pending, None, delivery);
@@ -132,7 +137,12 @@ impl Tracking {
         if changed.is_overflowed() {
             return self.invalidate_gateway_broadcasts(delivery);
         }
-        self.broadcast(&changed, None, flag::GATEWAY, &mut InvalidationSender::new(delivery));
+        self.broadcast(
+            &changed,
+            None,
+            flag::GATEWAY,
+            &mut InvalidationSender::new(delivery),
+        );
     }
 
     /// Invalidates all keys of the gateway clients in broadcasting mode.

@@ -1,7 +1,8 @@
 //! Prefixes of clients in broadcasting mode, and the lookup of those that a key starts with.
 //!
-//! Prefixes are sorted. The matching ones are found from the longest to the shortest, with one search each. So a
-//! lookup takes at most as many searches as the key has bytes, regardless of the number of prefixes.
+//! Prefixes are sorted. The matching ones are found from the longest to the shortest, with one
+//! search each. So a lookup takes at most as many searches as the key has bytes, regardless of the
+//! number of prefixes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -65,11 +66,19 @@ impl Prefixes {
         let mut left = key;
         loop {
             let up_to = (Bound::Unbounded, Bound::Included(left));
-            let Some((prefix, _)) = self.by_prefix.range::<[u8], _>(up_to).next_back() else { return };
-            let common = prefix.iter().zip(left).take_while(|(one, other)| one == other).count();
+            let Some((prefix, _)) = self.by_prefix.range::<[u8], _>(up_to).next_back() else {
+                return;
+            };
+            let common = prefix
+                .iter()
+                .zip(left)
+                .take_while(|(one, other)| one == other)
+                .count();
             if common == prefix.len() {
                 visit(prefix);
-                let Some(shorter) = common.checked_sub(1) else { return };
+                let Some(shorter) = common.checked_sub(1) else {
+                    return;
+                };
                 left = &left[..shorter];
             } else {
                 // A longer matching prefix would sort after this entry, so there is none.
@@ -98,7 +107,9 @@ mod tests {
         let mut rng = Rng::seeded(7);
         let mut word = |longest: u64| -> Vec<u8> {
             let length = rng.below(longest);
-            (0..length).map(|_| b"\0ab\xff"[rng.below(4) as usize]).collect()
+            (0..length)
+                .map(|_| b"\0ab\xff"[rng.below(4) as usize])
+                .collect()
         };
         let mut all: Vec<Vec<u8>> = (0..300).map(|_| word(7)).collect();
         all.sort();
@@ -109,8 +120,11 @@ mod tests {
         for round in 0..2 {
             for _ in 0..2_000 {
                 let key = word(10);
-                let mut wanted: Vec<Vec<u8>> =
-                    all.iter().filter(|prefix| key.starts_with(prefix)).cloned().collect();
+                let mut wanted: Vec<Vec<u8>> = all
+                    .iter()
+                    .filter(|prefix| key.starts_with(prefix))
+                    .cloned()
+                    .collect();
                 wanted.sort_by_key(|prefix| std::cmp::Reverse(prefix.len()));
                 assert_eq!(found(&prefixes, &key), wanted, "{}", key.escape_ascii());
             }
@@ -133,7 +147,10 @@ mod tests {
         }
         prefixes.add(b"c", &other);
         let cover = prefixes.cover(flag::GATEWAY);
-        assert_eq!(cover, ["ab", "b", "ca", "cb"].map(|prefix| prefix.as_bytes().into()));
+        assert_eq!(
+            cover,
+            ["ab", "b", "ca", "cb"].map(|prefix| prefix.as_bytes().into())
+        );
     }
 
     #[test]
@@ -152,14 +169,20 @@ mod tests {
         let mut prefixes = Prefixes::default();
         assert!(prefixes.add(b"p", &two) && prefixes.add(b"p", &one));
         assert_eq!(
-            prefixes.clients(b"p").iter().map(|client| client.id).collect::<Vec<_>>(),
+            prefixes
+                .clients(b"p")
+                .iter()
+                .map(|client| client.id)
+                .collect::<Vec<_>>(),
             [one.id, two.id]
         );
         prefixes.remove(b"p", &one);
         assert_eq!(found(&prefixes, b"pq"), [b"p"]);
         prefixes.remove(b"p", &two);
         assert!(
-            prefixes.len() == 0 && found(&prefixes, b"pq").is_empty() && prefixes.clients(b"p").is_empty()
+            prefixes.len() == 0
+                && found(&prefixes, b"pq").is_empty()
+                && prefixes.clients(b"p").is_empty()
         );
     }
 }

@@ -1,8 +1,8 @@
-//! Invalidations after a slot loss, in bounded steps. Reads of other keys wait for the table's lock, so a table of
-//! a million keys must not be scanned at once.
+//! Invalidations after a slot loss, in bounded steps. Reads of other keys wait for the table's
+//! lock, so a table of a million keys must not be scanned at once.
 //!
-//! No key is missed: when the first step starts, no command runs on the lost slots any more, so no key of theirs
-//! enters the table. Entries do not move within the table.
+//! No key is missed: when the first step starts, no command runs on the lost slots any more, so no
+//! key of theirs enters the table. Entries do not move within the table.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::clients::{Client, flag};
 use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
 use larder_base::slot::Slot;
 
-/// Maximum number of lost keys that a client gets one by one; beyond it, all its keys are invalidated.
+/// Maximum number of lost keys that a client gets one by one; beyond it, all its keys are
+/// invalidated.
 pub(crate) const LOST_KEYS_MAX: usize = 10_000;
 /// Chunks of the table that one step scans.
 const CHUNKS_PER_STEP: usize = 16;
@@ -34,20 +35,28 @@ pub struct SlotLoss {
 }
 
 impl SlotLoss {
-    /// Steps that invalidate keys that clients have read, but send nothing to clients in broadcasting mode.
+    /// Steps that invalidate keys that clients have read, but send nothing to clients in
+    /// broadcasting mode.
     pub fn of_read_keys() -> Self {
-        Self { only_read_keys: true, ..Self::default() }
+        Self {
+            only_read_keys: true,
+            ..Self::default()
+        }
     }
 }
 
 impl Tracking {
     /// Removes some keys of the slots for which `is_lost` is true. False once all are removed.
     pub fn take_lost_keys(&self, is_lost: impl Fn(Slot) -> bool, progress: &mut SlotLoss) -> bool {
-        let Some(part) = self.shards.get(progress.shard).filter(|_| self.any()) else { return false };
+        let Some(part) = self.shards.get(progress.shard).filter(|_| self.any()) else {
+            return false;
+        };
         let chunks = progress.chunk..progress.chunk + CHUNKS_PER_STEP;
         let removed = {
             let mut table = part.table.lock();
-            let removed = table.take_slots(chunks.clone(), |number| Slot::new(number).is_some_and(&is_lost));
+            let removed = table.take_slots(chunks.clone(), |number| {
+                Slot::new(number).is_some_and(&is_lost)
+            });
             self.publish(progress.shard, &table);
             if chunks.end < table.chunks() {
                 progress.chunk = chunks.end;
@@ -77,11 +86,19 @@ impl Tracking {
         progress: &mut SlotLoss,
         delivery: &mut DeliveryContext<'_>,
     ) -> bool {
-        let SlotLoss { keys_by_client, remaining_clients: clients, only_read_keys, .. } = progress;
+        let SlotLoss {
+            keys_by_client,
+            remaining_clients: clients,
+            only_read_keys,
+            ..
+        } = progress;
         let clients = clients.get_or_insert_with(|| {
             let all = self.clients_by_id.read();
             let tracks = |(_, client): &(&u32, &Arc<Client>)| client.has(flag::TRACKING);
-            all.iter().filter(tracks).map(|(number, client)| (*number, Arc::clone(client))).collect()
+            all.iter()
+                .filter(tracks)
+                .map(|(number, client)| (*number, Arc::clone(client)))
+                .collect()
         });
         let mut sender = InvalidationSender::new(delivery);
         let rest = clients.len().saturating_sub(CLIENTS_PER_STEP);

@@ -1,13 +1,13 @@
-//! One shard's part of the tracking table: keys and the clients that may have cached them. The oldest keys are
-//! removed first.
+//! One shard's part of the tracking table: keys and the clients that may have cached them. The
+//! oldest keys are removed first.
 //!
-//! Entries live in chunks that never move. An index finds them by hash, and a linked list keeps their order of
-//! creation. Clients are numbers. Those of disconnected clients are removed when a list of readers would have to
-//! grow, or with the entry.
+//! Entries live in chunks that never move. An index finds them by hash, and a linked list keeps
+//! their order of creation. Clients are numbers. Those of disconnected clients are removed when a
+//! list of readers would have to grow, or with the entry.
 //!
-//! A key of up to [`INLINE_MAX`] bytes with one reader costs one cache line, and 5 to 11 bytes in the index.
-//! Longer keys are allocated separately, and each further reader takes four bytes. The index has `INDEX_PARTS`
-//! parts that grow separately, which bounds the pause of a resize.
+//! A key of up to [`INLINE_MAX`] bytes with one reader costs one cache line, and 5 to 11 bytes in
+//! the index. Longer keys are allocated separately, and each further reader takes four bytes. The
+//! index has `INDEX_PARTS` parts that grow separately, which bounds the pause of a resize.
 
 use std::ops::Range;
 
@@ -105,7 +105,10 @@ impl TrackedKey {
     }
 
     fn readers(&self) -> Readers {
-        let more = self.other_readers.iter().flat_map(|more| more.0.iter().copied());
+        let more = self
+            .other_readers
+            .iter()
+            .flat_map(|more| more.0.iter().copied());
         std::iter::once(self.first_reader).chain(more).collect()
     }
 
@@ -115,10 +118,9 @@ impl TrackedKey {
 
     /// Memory outside the entry.
     fn heap_bytes(&self) -> usize {
-        let more = self
-            .other_readers
-            .as_ref()
-            .map_or(0, |more| size_of::<Vec<u32>>() + more.0.capacity() * size_of::<u32>());
+        let more = self.other_readers.as_ref().map_or(0, |more| {
+            size_of::<Vec<u32>>() + more.0.capacity() * size_of::<u32>()
+        });
         self.key.heap_bytes() + more
     }
 }
@@ -210,10 +212,13 @@ impl TrackingTable {
     }
 
     fn find(&self, key: &[u8], hash: u64) -> Option<u32> {
-        self.index[Self::index_part(hash)].find(hash, |&at| self.entry(at).key.bytes() == key).copied()
+        self.index[Self::index_part(hash)]
+            .find(hash, |&at| self.entry(at).key.bytes() == key)
+            .copied()
     }
 
-    /// Records that a client has read a key. `age` numbers a new key; `is_gone` detects disconnected clients.
+    /// Records that a client has read a key. `age` numbers a new key; `is_gone` detects
+    /// disconnected clients.
     pub(crate) fn track(
         &mut self,
         key: &[u8],
@@ -226,23 +231,41 @@ impl TrackingTable {
         if let Some(at) = self.find(key, hash) {
             return self.add_reader(at, reader, is_gone);
         }
-        let Some(at) = self.allocate_entry() else { return CountDelta::default() };
+        let Some(at) = self.allocate_entry() else {
+            return CountDelta::default();
+        };
         let older = self.youngest;
         let age = age();
         let entry = self.entry_mut(at);
         let key = KeyName::new(key);
         let heap_bytes = key.heap_bytes();
-        *entry =
-            TrackedKey { key, age, first_reader: reader, older, slot, used: true, ..TrackedKey::vacant() };
+        *entry = TrackedKey {
+            key,
+            age,
+            first_reader: reader,
+            older,
+            slot,
+            used: true,
+            ..TrackedKey::vacant()
+        };
         self.heap_bytes += heap_bytes;
         match older {
             NONE => self.oldest = at,
             older => self.entry_mut(older).younger = at,
         }
         self.youngest = at;
-        let Self { index, chunks, hasher, .. } = self;
+        let Self {
+            index,
+            chunks,
+            hasher,
+            ..
+        } = self;
         let hash_of = |&at: &u32| {
-            hasher.hash_one(chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES].key.bytes())
+            hasher.hash_one(
+                chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
+                    .key
+                    .bytes(),
+            )
         };
         index[Self::index_part(hash)].insert_unique(hash, at, hash_of);
         self.keys += 1;
@@ -258,7 +281,9 @@ impl TrackingTable {
         let before = (entry.items(), entry.heap_bytes());
         let fresh = || Box::new(OtherReaders(Vec::with_capacity(READERS_MIN)));
         let more = &mut entry.other_readers.get_or_insert_with(fresh).0;
-        let Err(place) = more.binary_search(&reader) else { return CountDelta::default() };
+        let Err(place) = more.binary_search(&reader) else {
+            return CountDelta::default();
+        };
         if more.len() < more.capacity() {
             more.insert(place, reader);
         } else {
@@ -276,8 +301,11 @@ impl TrackingTable {
     fn allocate_entry(&mut self) -> Option<u32> {
         if self.free == NONE {
             let start = self.chunks.len() * CHUNK_ENTRIES;
-            let end = u32::try_from(start + CHUNK_ENTRIES).ok().filter(|&end| end < NONE)?;
-            let mut chunk: Vec<TrackedKey> = (0..CHUNK_ENTRIES).map(|_| TrackedKey::vacant()).collect();
+            let end = u32::try_from(start + CHUNK_ENTRIES)
+                .ok()
+                .filter(|&end| end < NONE)?;
+            let mut chunk: Vec<TrackedKey> =
+                (0..CHUNK_ENTRIES).map(|_| TrackedKey::vacant()).collect();
             for (entry, next) in chunk.iter_mut().zip(start as u32 + 1..end) {
                 entry.younger = next;
             }
@@ -296,15 +324,26 @@ impl TrackingTable {
         }
         let hash = self.hasher.hash_one(key);
         let Self { index, chunks, .. } = self;
-        let is_it =
-            |&at: &u32| chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES].key.bytes() == key;
-        let (at, _) = index[Self::index_part(hash)].find_entry(hash, is_it).ok()?.remove();
+        let is_it = |&at: &u32| {
+            chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
+                .key
+                .bytes()
+                == key
+        };
+        let (at, _) = index[Self::index_part(hash)]
+            .find_entry(hash, is_it)
+            .ok()?
+            .remove();
         Some(self.unlink(at))
     }
 
     /// Removes the oldest key.
     pub(crate) fn take_oldest(&mut self) -> Option<RemovedKey> {
-        if self.oldest == NONE { None } else { Some(self.remove(self.oldest)) }
+        if self.oldest == NONE {
+            None
+        } else {
+            Some(self.remove(self.oldest))
+        }
     }
 
     /// Number of chunks. Entries stay in their chunk.
@@ -329,8 +368,8 @@ impl TrackingTable {
         taken
     }
 
-    /// Checks the next `count` entries. Removes disconnected readers, and keys without any reader left. Returns
-    /// the change.
+    /// Checks the next `count` entries. Removes disconnected readers, and keys without any reader
+    /// left. Returns the change.
     pub(crate) fn sweep(&mut self, count: usize, is_gone: impl Fn(u32) -> bool) -> CountDelta {
         let before = (self.keys, self.items);
         let end = self.chunks.len() * CHUNK_ENTRIES;
@@ -374,7 +413,11 @@ impl TrackingTable {
                 }
             }
         }
-        if entry.other_readers.as_ref().is_some_and(|more| more.0.is_empty()) {
+        if entry
+            .other_readers
+            .as_ref()
+            .is_some_and(|more| more.0.is_empty())
+        {
             entry.other_readers = None;
         }
         let items = entry.items();
@@ -391,7 +434,8 @@ impl TrackingTable {
 
     fn remove(&mut self, at: u32) -> RemovedKey {
         let hash = self.hasher.hash_one(self.entry(at).key.bytes());
-        if let Ok(found) = self.index[Self::index_part(hash)].find_entry(hash, |&other| other == at) {
+        if let Ok(found) = self.index[Self::index_part(hash)].find_entry(hash, |&other| other == at)
+        {
             found.remove();
         }
         self.unlink(at)
@@ -400,7 +444,10 @@ impl TrackingTable {
     /// Frees an entry that is already removed from the index.
     fn unlink(&mut self, at: u32) -> RemovedKey {
         self.heap_bytes -= entry_bytes(&self.chunks, at);
-        let vacant = TrackedKey { younger: self.free, ..TrackedKey::vacant() };
+        let vacant = TrackedKey {
+            younger: self.free,
+            ..TrackedKey::vacant()
+        };
         let entry = std::mem::replace(self.entry_mut(at), vacant);
         self.free = at;
         match entry.older {
@@ -414,7 +461,10 @@ impl TrackingTable {
         self.keys -= 1;
         self.items -= entry.items();
         let readers = entry.readers();
-        RemovedKey { key: entry.key, readers }
+        RemovedKey {
+            key: entry.key,
+            readers,
+        }
     }
 
     /// Checks all links and sums, for tests.
@@ -445,9 +495,17 @@ impl TrackingTable {
             at = entry.younger;
         }
         assert_eq!(self.youngest, older);
-        assert_eq!((self.keys, self.items, self.heap_bytes), (keys, items, heap_bytes));
+        assert_eq!(
+            (self.keys, self.items, self.heap_bytes),
+            (keys, items, heap_bytes)
+        );
         assert_eq!(self.index.iter().map(HashTable::len).sum::<usize>(), keys);
-        let used = self.chunks.iter().flatten().filter(|entry| entry.used).count();
+        let used = self
+            .chunks
+            .iter()
+            .flatten()
+            .filter(|entry| entry.used)
+            .count();
         assert_eq!(used, keys);
     }
 }

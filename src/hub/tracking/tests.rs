@@ -1,5 +1,5 @@
-//! Tests of client tracking: the table against a simple model and its memory, and a simulation in which no client
-//! keeps a stale value without an invalidation.
+//! Tests of client tracking: the table against a simple model and its memory, and a simulation in
+//! which no client keeps a stale value without an invalidation.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -39,17 +39,29 @@ fn the_table_is_a_map_in_order_of_age() {
     for age in 0..30_000u64 {
         // Some keys are stored inline, others on the heap.
         let key = rng.below(400).to_string();
-        let key = if key.ends_with('7') { format!("{key:0>INLINE_MAX$}7") } else { key }.into_bytes();
+        let key = if key.ends_with('7') {
+            format!("{key:0>INLINE_MAX$}7")
+        } else {
+            key
+        }
+        .into_bytes();
         let reader = rng.below(9) as u32 + 1;
-        let known = model.iter().find(|(_, (known, _))| *known == key).map(|(age, _)| *age);
+        let known = model
+            .iter()
+            .find(|(_, (known, _))| *known == key)
+            .map(|(age, _)| *age);
         match rng.below(24) {
             0..=15 => {
                 let slot = key.len() as u16;
                 let before = table.items();
-                let delta = table.track(&key, slot, reader, || age, |reader| gone.contains(&reader));
+                let delta =
+                    table.track(&key, slot, reader, || age, |reader| gone.contains(&reader));
                 assert_eq!(delta.keys, isize::from(known.is_none()));
                 assert_eq!(before.checked_add_signed(delta.items), Some(table.items()));
-                let readers = &mut model.entry(known.unwrap_or(age)).or_insert((key, Vec::new())).1;
+                let readers = &mut model
+                    .entry(known.unwrap_or(age))
+                    .or_insert((key, Vec::new()))
+                    .1;
                 if !readers.contains(&reader) {
                     readers.push(reader);
                 }
@@ -58,9 +70,13 @@ fn the_table_is_a_map_in_order_of_age() {
             16..=18 => {
                 let taken = table.take(&key);
                 assert_eq!(taken.is_some(), known.is_some());
-                if let (Some(taken), Some((_, readers))) = (taken, known.and_then(|age| model.remove(&age))) {
+                if let (Some(taken), Some((_, readers))) =
+                    (taken, known.and_then(|age| model.remove(&age)))
+                {
                     assert!(
-                        readers.iter().all(|reader| gone.contains(reader) || taken.readers.contains(reader))
+                        readers
+                            .iter()
+                            .all(|reader| gone.contains(reader) || taken.readers.contains(reader))
                     );
                     assert!(taken.readers.iter().all(|reader| readers.contains(reader)));
                 }
@@ -74,7 +90,10 @@ fn the_table_is_a_map_in_order_of_age() {
                 let chunks = table.chunks();
                 let lost = table.take_slots(0..chunks, |slot| slot == 2);
                 let lost: BTreeSet<_> = lost.iter().map(|taken| taken.key.bytes()).collect();
-                let wanted = model.values().map(|(key, _)| key.as_slice()).filter(|key| key.len() == 2);
+                let wanted = model
+                    .values()
+                    .map(|(key, _)| key.as_slice())
+                    .filter(|key| key.len() == 2);
                 assert_eq!(lost, wanted.collect());
                 model.retain(|_, (key, _)| key.len() != 2);
             }
@@ -105,7 +124,13 @@ fn a_tracked_key_costs_little() {
     const COUNT: usize = 50_000;
     let mut table = TrackingTable::new(hasher());
     for number in 0..COUNT {
-        table.track(format!("user:{number:015}").as_bytes(), 0, 1, || number as u64, |_| false);
+        table.track(
+            format!("user:{number:015}").as_bytes(),
+            0,
+            1,
+            || number as u64,
+            |_| false,
+        );
     }
     // 64 bytes for the entry, the rest for the index.
     let each = table.bytes() / COUNT;
@@ -114,8 +139,16 @@ fn a_tracked_key_costs_little() {
         table.track(b"user:000000000000000", 0, reader, || 0, |_| false);
     }
     let more = table.bytes() - each * COUNT;
-    assert_eq!(table.take(b"user:000000000000000").map(|taken| taken.readers.len()), Some(100));
-    assert!(more < 99 * 4 * 2 + COUNT, "{more} bytes for 99 more readers");
+    assert_eq!(
+        table
+            .take(b"user:000000000000000")
+            .map(|taken| taken.readers.len()),
+        Some(100)
+    );
+    assert!(
+        more < 99 * 4 * 2 + COUNT,
+        "{more} bytes for 99 more readers"
+    );
 }
 
 /// A server with its tracking clients and their caches.
@@ -167,18 +200,31 @@ impl Simulation {
             now_ms: 0,
         };
         let client = self.clients.register(new, 100).expect("room");
-        client.protocol.store(3, std::sync::atomic::Ordering::Relaxed);
+        client
+            .protocol
+            .store(3, std::sync::atomic::Ordering::Relaxed);
         let bcast = rng.below(3) == 0;
         let noloop = rng.below(3) == 0;
-        let reader =
-            Reader { client, number: 0, bcast, noloop, on: false, cache: HashMap::new(), invalidations: 0 };
+        let reader = Reader {
+            client,
+            number: 0,
+            bcast,
+            noloop,
+            on: false,
+            cache: HashMap::new(),
+            invalidations: 0,
+        };
         self.readers.push(reader);
         self.start(self.readers.len() - 1);
     }
 
     fn start(&mut self, at: usize) {
         let reader = &mut self.readers[at];
-        let options = TrackingOptions { redirect: 0, bcast: reader.bcast, noloop: reader.noloop };
+        let options = TrackingOptions {
+            redirect: 0,
+            bcast: reader.bcast,
+            noloop: reader.noloop,
+        };
         reader.number = self.tracking.start(&reader.client, options);
         reader.on = true;
         if reader.bcast {
@@ -205,7 +251,15 @@ impl Simulation {
     }
 
     fn read(&mut self, at: usize, name: &[u8]) {
-        let Self { keyspace, tracking, readers, server, invalid, max_keys, .. } = self;
+        let Self {
+            keyspace,
+            tracking,
+            readers,
+            server,
+            invalid,
+            max_keys,
+            ..
+        } = self;
         let reader = &mut readers[at];
         let key = keyspace.shard_map().key(name);
         let _shard = keyspace.lock(key.shard);
@@ -215,11 +269,14 @@ impl Simulation {
                 tracking.record_read(reader.number, &key);
                 tracking.enforce_limit(*max_keys, invalid);
             }
-            reader.cache.insert(name.to_vec(), server.get(name).copied());
+            reader
+                .cache
+                .insert(name.to_vec(), server.get(name).copied());
         }
     }
 
-    /// Sets or removes a key. Without `collects`, the change is left to the maintenance, as for an expired key.
+    /// Sets or removes a key. Without `collects`, the change is left to the maintenance, as for an
+    /// expired key.
     fn write(&mut self, name: &[u8], sets: bool, collects: bool) {
         self.version += 1;
         let key = self.keyspace.shard_map().key(name);
@@ -227,8 +284,14 @@ impl Simulation {
         let found = shard.db(0).find(&key, NOW_MS);
         match (sets, found) {
             (true, found) => {
-                let new = NewString { bytes: b"value", raw: false };
-                shard.db(0).set_string(&key, found, new, ExpiryUpdate::Clear, NOW_MS).expect("room");
+                let new = NewString {
+                    bytes: b"value",
+                    raw: false,
+                };
+                shard
+                    .db(0)
+                    .set_string(&key, found, new, ExpiryUpdate::Clear, NOW_MS)
+                    .expect("room");
                 self.server.insert(name.to_vec(), self.version);
             }
             (false, Some(found)) => {
@@ -238,7 +301,12 @@ impl Simulation {
             (false, None) => {}
         }
         if collects {
-            self.tracking.collect(key.shard, &mut shard, &mut ModifiedKeys::default(), &mut self.invalid);
+            self.tracking.collect(
+                key.shard,
+                &mut shard,
+                &mut ModifiedKeys::default(),
+                &mut self.invalid,
+            );
         }
     }
 
@@ -246,9 +314,15 @@ impl Simulation {
         let author = author.map(|at| self.readers[at].client.id);
         let limits = OutputLimits::default();
         let users = &Users::default();
-        let mut delivery =
-            DeliveryContext { clients: &self.clients, users, limits, now_ms: NOW_MS, current_client: None };
-        self.tracking.send_invalidations(&mut self.invalid, author, &mut delivery);
+        let mut delivery = DeliveryContext {
+            clients: &self.clients,
+            users,
+            limits,
+            now_ms: NOW_MS,
+            current_client: None,
+        };
+        self.tracking
+            .send_invalidations(&mut self.invalid, author, &mut delivery);
         assert!(self.invalid.is_empty());
         for reader in &mut self.readers {
             let mut frames = Vec::new();
@@ -272,14 +346,25 @@ impl Simulation {
         for reader in self.readers.iter().filter(|reader| reader.on) {
             for (name, value) in &reader.cache {
                 let now = self.server.get(name).copied();
-                assert_eq!(now, *value, "client {} of {}", reader.client.id, name.escape_ascii());
+                assert_eq!(
+                    now,
+                    *value,
+                    "client {} of {}",
+                    reader.client.id,
+                    name.escape_ascii()
+                );
             }
         }
         let totals = self.tracking.totals();
         let tables = self.tracking.shards.iter().map(|part| part.table.lock());
-        let (keys, items) = tables.fold((0, 0), |sum, table| (sum.0 + table.keys(), sum.1 + table.items()));
+        let (keys, items) = tables.fold((0, 0), |sum, table| {
+            (sum.0 + table.keys(), sum.1 + table.items())
+        });
         assert_eq!((totals.keys, totals.items), (keys as u64, items as u64));
-        assert_eq!(totals.clients, self.readers.iter().filter(|reader| reader.on).count() as u64);
+        assert_eq!(
+            totals.clients,
+            self.readers.iter().filter(|reader| reader.on).count() as u64
+        );
         assert!(self.max_keys == 0 || keys <= self.max_keys, "{keys} keys");
         for part in &self.tracking.shards {
             part.table.lock().validate();
@@ -289,27 +374,47 @@ impl Simulation {
     fn lose_slots(&self, is_lost: impl Fn(Slot) -> bool) {
         let limits = OutputLimits::default();
         let users = &Users::default();
-        let mut delivery =
-            DeliveryContext { clients: &self.clients, users, limits, now_ms: NOW_MS, current_client: None };
+        let mut delivery = DeliveryContext {
+            clients: &self.clients,
+            users,
+            limits,
+            now_ms: NOW_MS,
+            current_client: None,
+        };
         let mut progress = SlotLoss::default();
         while self.tracking.take_lost_keys(&is_lost, &mut progress) {}
         while self.tracking.notify_slot_loss(&mut progress, &mut delivery) {}
     }
 
     fn maintain(&mut self) {
-        self.tracking.collect_pending(&self.keyspace, &mut self.invalid);
-        self.tracking.maintain(&self.keyspace, 0, 1, self.max_keys, &mut self.invalid);
+        self.tracking
+            .collect_pending(&self.keyspace, &mut self.invalid);
+        self.tracking
+            .maintain(&self.keyspace, 0, 1, self.max_keys, &mut self.invalid);
     }
 }
 
 /// The keys in an invalidation; `None` for all keys.
 fn names(frame: &Bytes) -> Option<Vec<Vec<u8>>> {
-    let text = frame.strip_prefix(b">2\r\n$10\r\ninvalidate\r\n").expect("an invalidation");
+    let text = frame
+        .strip_prefix(b">2\r\n$10\r\ninvalidate\r\n")
+        .expect("an invalidation");
     if text == b"_\r\n" {
         return None;
     }
-    let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').map(|line| line.trim_ascii_end()).collect();
-    Some(lines.iter().skip(2).step_by(2).filter(|line| !line.is_empty()).map(|line| line.to_vec()).collect())
+    let lines: Vec<&[u8]> = text
+        .split(|byte| *byte == b'\n')
+        .map(|line| line.trim_ascii_end())
+        .collect();
+    Some(
+        lines
+            .iter()
+            .skip(2)
+            .step_by(2)
+            .filter(|line| !line.is_empty())
+            .map(|line| line.to_vec())
+            .collect(),
+    )
 }
 
 /// Runs a random sequence of reads, writes, invalidations, and changes of the clients.
@@ -352,7 +457,12 @@ fn simulate(seed: u64, max_keys: usize) {
                 simulation.deliver(None);
                 let layout = simulation.keyspace.shard_map();
                 let holds = |name: &Vec<u8>| lost(layout.key(name).slot);
-                assert!(simulation.readers.iter().all(|reader| !reader.cache.keys().any(holds)));
+                assert!(
+                    simulation
+                        .readers
+                        .iter()
+                        .all(|reader| !reader.cache.keys().any(holds))
+                );
             }
             93 if simulation.readers.len() < 8 => simulation.join(&mut rng),
             94 if simulation.readers.len() > 2 => simulation.leave(at),
@@ -366,7 +476,12 @@ fn simulate(seed: u64, max_keys: usize) {
         simulation.deliver(author);
         simulation.check();
     }
-    assert!(simulation.readers.iter().any(|reader| reader.invalidations > 0));
+    assert!(
+        simulation
+            .readers
+            .iter()
+            .any(|reader| reader.invalidations > 0)
+    );
     while !simulation.readers.is_empty() {
         simulation.leave(0);
     }
@@ -375,9 +490,15 @@ fn simulate(seed: u64, max_keys: usize) {
     }
     simulation.deliver(None);
     assert_eq!(simulation.tracking.totals().keys, 0);
-    assert!(!simulation.tracking.needs_maintenance() && simulation.tracking.clients_by_id.read().is_empty());
+    assert!(
+        !simulation.tracking.needs_maintenance()
+            && simulation.tracking.clients_by_id.read().is_empty()
+    );
     simulation.write(b"1", true, false);
-    assert!(!simulation.keyspace.has_modified_keys(), "without tracking clients, no changes are noted");
+    assert!(
+        !simulation.keyspace.has_modified_keys(),
+        "without tracking clients, no changes are noted"
+    );
 }
 
 #[test]
@@ -398,17 +519,28 @@ fn a_full_table_invalidates_the_oldest_keys() {
         simulation.readers.clear();
         simulation.join(&mut rng);
     }
-    for (name, forgotten) in
-        [(b"a", None), (b"b", None), (b"c", None), (b"d", Some(b"a")), (b"e", Some(b"b"))]
-    {
+    for (name, forgotten) in [
+        (b"a", None),
+        (b"b", None),
+        (b"c", None),
+        (b"d", Some(b"a")),
+        (b"e", Some(b"b")),
+    ] {
         simulation.read(0, name);
         let before = simulation.readers[0].cache.clone();
         simulation.deliver(None);
-        let gone: Vec<_> =
-            before.keys().filter(|name| !simulation.readers[0].cache.contains_key(*name)).collect();
+        let gone: Vec<_> = before
+            .keys()
+            .filter(|name| !simulation.readers[0].cache.contains_key(*name))
+            .collect();
         assert_eq!(
             gone,
-            forgotten.iter().map(|name| name.to_vec()).collect::<Vec<_>>().iter().collect::<Vec<_>>()
+            forgotten
+                .iter()
+                .map(|name| name.to_vec())
+                .collect::<Vec<_>>()
+                .iter()
+                .collect::<Vec<_>>()
         );
     }
 }
@@ -427,9 +559,17 @@ fn many_lost_keys_cause_one_invalidation_of_all() {
         }
         simulation.lose_slots(|_| true);
         let mut frames = Vec::new();
-        simulation.readers[0].client.drain_outbox(|frame| frames.push(frame));
-        let named: usize = frames.iter().map(|frame| names(frame).map_or(0, |names| names.len())).sum();
-        assert_eq!((frames.len() == 1, named), (all, if all { 0 } else { count }));
+        simulation.readers[0]
+            .client
+            .drain_outbox(|frame| frames.push(frame));
+        let named: usize = frames
+            .iter()
+            .map(|frame| names(frame).map_or(0, |names| names.len()))
+            .sum();
+        assert_eq!(
+            (frames.len() == 1, named),
+            (all, if all { 0 } else { count })
+        );
         assert_eq!(simulation.tracking.totals().keys, 0);
     }
 }
@@ -451,19 +591,31 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
         let client = clients.register(new, 9).expect("room");
         client.set_protocol(3, drop);
         client.set(flags, true);
-        let id = tracking.start(&client, TrackingOptions { bcast, ..TrackingOptions::default() });
+        let id = tracking.start(
+            &client,
+            TrackingOptions {
+                bcast,
+                ..TrackingOptions::default()
+            },
+        );
         if bcast {
             tracking.add_prefix(&client, b"k");
         }
         (client, id)
     };
     let [(reader, id), (broadcast, _), (direct, _)] =
-        [(flag::GATEWAY, false), (flag::GATEWAY, true), (0, true)].map(|(flags, bcast)| join(flags, bcast));
+        [(flag::GATEWAY, false), (flag::GATEWAY, true), (0, true)]
+            .map(|(flags, bcast)| join(flags, bcast));
     let heard = |kind, keys: &[&[u8]]| {
         let limits = OutputLimits::default();
         let users = &Users::default();
-        let mut delivery =
-            DeliveryContext { clients: &clients, users, limits, now_ms: NOW_MS, current_client: None };
+        let mut delivery = DeliveryContext {
+            clients: &clients,
+            users,
+            limits,
+            now_ms: NOW_MS,
+            current_client: None,
+        };
         tracking.relay(&keyspace, kind, keys, &mut delivery);
         [&reader, &broadcast, &direct].map(|client| {
             let mut heard = Vec::new();
@@ -475,7 +627,16 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
     let none = Vec::new();
     let all = vec![b"k1".to_vec()];
     let keys: &[&[u8]] = &[b"k1", b"other"];
-    assert_eq!(heard(FeedKind::Prefixes, keys), [none.clone(), all.clone(), none.clone()]);
-    assert_eq!(heard(FeedKind::ReadKeys, keys), [all, none.clone(), none.clone()]);
-    assert_eq!(heard(FeedKind::ReadKeys, keys), [none.clone(), none.clone(), none]);
+    assert_eq!(
+        heard(FeedKind::Prefixes, keys),
+        [none.clone(), all.clone(), none.clone()]
+    );
+    assert_eq!(
+        heard(FeedKind::ReadKeys, keys),
+        [all, none.clone(), none.clone()]
+    );
+    assert_eq!(
+        heard(FeedKind::ReadKeys, keys),
+        [none.clone(), none.clone(), none]
+    );
 }

@@ -1,14 +1,17 @@
-//! The catalogue of metrics. Each is one row: its kind, name, labels and help text, and the reader of its value.
+//! The catalogue of metrics. Each is one row: its kind, name, labels and help text, and the reader
+//! of its value.
 //!
-//! To add a metric, add a row, and update the handbook's table as `tests/README.md` describes. A reader gets the
-//! [`Scrape`], and returns a number, or a series for each value of its labels, usually with [`by_label`].
+//! To add a metric, add a row, and update the handbook's table as `tests/README.md` describes. A
+//! reader gets the [`Scrape`], and returns a number, or a series for each value of its labels,
+//! usually with [`by_label`].
 //!
-//! Names follow Prometheus's conventions: the prefix `larder_`, or `process_` for the metrics that every client
-//! library exports; base units (seconds, bytes); `_total` on counters only.
+//! Names follow Prometheus's conventions: the prefix `larder_`, or `process_` for the metrics that
+//! every client library exports; base units (seconds, bytes); `_total` on counters only.
 
 use crate::exporter::scrape::Scrape;
 use crate::exporter::series::{
-    IntoSeries, Series, Value, by_label, load_durations, ms_as_seconds, ns_as_seconds, without_empty,
+    IntoSeries, Series, Value, by_label, load_durations, ms_as_seconds, ns_as_seconds,
+    without_empty,
 };
 use crate::readiness::readiness;
 use larder_base::os::{OS, OperatingSystem};
@@ -581,11 +584,27 @@ mod tests {
         let mut seen = HashSet::new();
         for metric in METRICS {
             assert!(seen.insert(metric.name), "{} twice", metric.name);
-            let is_prefixed = ["larder_", "process_"].iter().any(|prefix| metric.name.starts_with(prefix));
+            let is_prefixed = ["larder_", "process_"]
+                .iter()
+                .any(|prefix| metric.name.starts_with(prefix));
             assert!(is_prefixed, "{}", metric.name);
-            assert!(metric.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'));
-            assert_eq!(metric.name.ends_with("_total"), metric.kind == Kind::Counter, "{}", metric.name);
-            assert!(metric.help.ends_with('.') && metric.help.len() > 10, "{}", metric.name);
+            assert!(
+                metric
+                    .name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+            );
+            assert_eq!(
+                metric.name.ends_with("_total"),
+                metric.kind == Kind::Counter,
+                "{}",
+                metric.name
+            );
+            assert!(
+                metric.help.ends_with('.') && metric.help.len() > 10,
+                "{}",
+                metric.name
+            );
         }
     }
 }

@@ -14,7 +14,11 @@ impl EvictionsByPolicy {
     pub(crate) fn attribute(&mut self, total: u64, policy: EvictionPolicy) {
         let new = total.saturating_sub(self.attributed);
         self.attributed = self.attributed.max(total);
-        match self.by_policy.iter_mut().find(|(known, _)| *known == policy) {
+        match self
+            .by_policy
+            .iter_mut()
+            .find(|(known, _)| *known == policy)
+        {
             Some((_, count)) => *count += new,
             None => self.by_policy.push((policy, new)),
         }
@@ -34,6 +38,12 @@ mod tests {
         ledger.attribute(15, EvictionPolicy::VolatileTtl);
         ledger.attribute(15, EvictionPolicy::AllKeysLru);
         ledger.attribute(16, EvictionPolicy::AllKeysLru);
-        assert_eq!(ledger.by_policy, [(EvictionPolicy::AllKeysLru, 11), (EvictionPolicy::VolatileTtl, 5)]);
+        assert_eq!(
+            ledger.by_policy,
+            [
+                (EvictionPolicy::AllKeysLru, 11),
+                (EvictionPolicy::VolatileTtl, 5)
+            ]
+        );
     }
 }

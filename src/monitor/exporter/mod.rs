@@ -1,4 +1,5 @@
-//! The page `/metrics`, in Prometheus's text format. Each request reads all metrics again; no command pays for them.
+//! The page `/metrics`, in Prometheus's text format. Each request reads all metrics again; no
+//! command pays for them.
 //!
 //! - `catalog`: one row for each metric, with its reader; add a metric there
 //! - `scrape`: the numbers that several readers share
@@ -33,18 +34,28 @@ impl Exporter {
         let evictions = Arc::new(Mutex::new(EvictionsByPolicy::default()));
         let keyspace = Arc::clone(&hub.keyspace);
         let for_changes = Arc::clone(&evictions);
-        hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
-            if before.maxmemory_policy != after.maxmemory_policy {
-                for_changes.lock().attribute(keyspace.removals().evicted, before.maxmemory_policy);
-            }
-            Ok(())
-        }));
-        Self { hub: Arc::clone(hub), evictions }
+        hub.config
+            .on_change(Box::new(move |before: &Config, after: &Config| {
+                if before.maxmemory_policy != after.maxmemory_policy {
+                    for_changes
+                        .lock()
+                        .attribute(keyspace.removals().evicted, before.maxmemory_policy);
+                }
+                Ok(())
+            }));
+        Self {
+            hub: Arc::clone(hub),
+            evictions,
+        }
     }
 
     /// The present page. It waits for the lock of each shard.
     pub fn render(&self) -> String {
         let scrape = Scrape::new(&self.hub, &self.evictions);
-        recorder::render(METRICS.iter().filter_map(|metric| Some((metric, metric.read(&scrape)?))))
+        recorder::render(
+            METRICS
+                .iter()
+                .filter_map(|metric| Some((metric, metric.read(&scrape)?))),
+        )
     }
 }

@@ -1,13 +1,17 @@
-//! Gives the numbers of one scrape to `metrics-exporter-prometheus`, which renders them in Prometheus's text format.
+//! Gives the numbers of one scrape to `metrics-exporter-prometheus`, which renders them in
+//! Prometheus's text format.
 //!
-//! Each scrape has a recorder of its own, so a series disappears with its subject, such as a deleted prefix rule.
+//! Each scrape has a recorder of its own, so a series disappears with its subject, such as a
+//! deleted prefix rule.
 //!
-//! The recorder cannot take a histogram that was counted elsewhere. It stores each observation, also in `record_many`,
-//! so a scrape would cost time and memory for every command since the start. Histograms therefore go directly to the
-//! functions with which the recorder writes its own.
+//! The recorder cannot take a histogram that was counted elsewhere. It stores each observation,
+//! also in `record_many`, so a scrape would cost time and memory for every command since the start.
+//! Histograms therefore go directly to the functions with which the recorder writes its own.
 
 use metrics::{Key, Label, Level, Metadata, Recorder};
-use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
+use metrics_exporter_prometheus::formatting::{
+    write_help_line, write_metric_line, write_type_line,
+};
 use metrics_exporter_prometheus::{LabelSet, PrometheusBuilder};
 
 use crate::exporter::catalog::{Kind, Metric};
@@ -24,7 +28,9 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
     let mut texts = Vec::new();
     for (metric, mut all) in metrics {
         match metric.kind {
-            Kind::Counter => recorder.describe_counter(metric.name.into(), None, metric.help.into()),
+            Kind::Counter => {
+                recorder.describe_counter(metric.name.into(), None, metric.help.into())
+            }
             Kind::Gauge => recorder.describe_gauge(metric.name.into(), None, metric.help.into()),
             Kind::Histogram => all.sort_unstable_by(|left, right| left.labels.cmp(&right.labels)),
         }
@@ -35,9 +41,13 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
                 Value::Integer(count) if metric.kind == Kind::Counter => {
                     recorder.register_counter(&key, &METADATA).absolute(count);
                 }
-                Value::Integer(number) => recorder.register_gauge(&key, &METADATA).set(number as f64),
+                Value::Integer(number) => {
+                    recorder.register_gauge(&key, &METADATA).set(number as f64)
+                }
                 Value::Float(number) => recorder.register_gauge(&key, &METADATA).set(number),
-                Value::Histogram(ref histogram) => write_histogram(&mut histograms, &key, histogram),
+                Value::Histogram(ref histogram) => {
+                    write_histogram(&mut histograms, &key, histogram)
+                }
             }
         }
         // The recorder describes only the metrics of which it has a series.
@@ -45,8 +55,12 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
             texts.push(description(metric) + &histograms);
         }
     }
-    // The recorder's counters are integers, so one of seconds is a gauge to it. Only counters are named `_total`.
-    let recorded = recorder.handle().render().replace("_total gauge\n", "_total counter\n");
+    // The recorder's counters are integers, so one of seconds is a gauge to it. Only counters are
+    // named `_total`.
+    let recorded = recorder
+        .handle()
+        .render()
+        .replace("_total gauge\n", "_total counter\n");
     // Its order changes with each scrape. An empty line follows each metric.
     texts.extend(recorded.split_terminator("\n\n").map(with_sorted_lines));
     texts.sort_unstable();
@@ -57,7 +71,8 @@ fn key(metric: &Metric, values: &[String]) -> Key {
     debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
     let mut labels = Vec::new();
     for (name, value) in metric.labels.iter().zip(values) {
-        // The library takes a backslash before a quote or another backslash for an escape, and would drop it.
+        // The library takes a backslash before a quote or another backslash for an escape, and
+        // would drop it.
         labels.push(Label::new(*name, value.replace('\\', "\\\\")));
     }
     Key::from_parts(metric.name, labels)
@@ -74,11 +89,43 @@ fn write_histogram(text: &mut String, key: &Key, histogram: &Histogram) {
     let name = key.name();
     let labels = LabelSet::from_key_and_global(key, &Default::default());
     for (bound, below) in &histogram.buckets {
-        write_metric_line(text, name, Some("bucket"), &labels, Some(("le", bound)), below, None);
+        write_metric_line(
+            text,
+            name,
+            Some("bucket"),
+            &labels,
+            Some(("le", bound)),
+            below,
+            None,
+        );
     }
-    write_metric_line(text, name, Some("bucket"), &labels, Some(("le", "+Inf")), histogram.count, None);
-    write_metric_line(text, name, Some("sum"), &labels, NO_BOUND, histogram.sum, None);
-    write_metric_line(text, name, Some("count"), &labels, NO_BOUND, histogram.count, None);
+    write_metric_line(
+        text,
+        name,
+        Some("bucket"),
+        &labels,
+        Some(("le", "+Inf")),
+        histogram.count,
+        None,
+    );
+    write_metric_line(
+        text,
+        name,
+        Some("sum"),
+        &labels,
+        NO_BOUND,
+        histogram.sum,
+        None,
+    );
+    write_metric_line(
+        text,
+        name,
+        Some("count"),
+        &labels,
+        NO_BOUND,
+        histogram.count,
+        None,
+    );
 }
 
 /// Sorts the lines of one metric. `# HELP` and `# TYPE` sort before every name.
@@ -97,7 +144,13 @@ mod tests {
 
     /// The lines of these series, without help and type.
     fn lines(name: &str, series: Vec<Series>) -> Vec<String> {
-        let page = render([(METRICS.iter().find(|metric| metric.name == name).expect("a row"), series)]);
+        let page = render([(
+            METRICS
+                .iter()
+                .find(|metric| metric.name == name)
+                .expect("a row"),
+            series,
+        )]);
         page.lines().skip(2).map(str::to_owned).collect()
     }
 
@@ -109,7 +162,10 @@ mod tests {
         }
         let mut durations = Distribution::default();
         histogram.add_to(&mut durations);
-        let lines = lines("larder_command_duration_seconds", by_label([("client|list", &durations)]));
+        let lines = lines(
+            "larder_command_duration_seconds",
+            by_label([("client|list", &durations)]),
+        );
         for line in [
             "larder_command_duration_seconds_bucket{command=\"client|list\",le=\"0.000001\"} 1",
             "larder_command_duration_seconds_bucket{command=\"client|list\",le=\"0.000004\"} 2",
@@ -119,34 +175,58 @@ mod tests {
             "larder_command_duration_seconds_sum{command=\"client|list\"} 3.0000035",
             "larder_command_duration_seconds_count{command=\"client|list\"} 3",
         ] {
-            assert!(lines.iter().any(|known| known == line), "{line} not in {lines:?}");
+            assert!(
+                lines.iter().any(|known| known == line),
+                "{line} not in {lines:?}"
+            );
         }
     }
 
     #[test]
     fn the_cost_of_a_histogram_does_not_depend_on_its_count() {
-        let histogram = series::Histogram { buckets: vec![(1.0, u64::MAX)], count: u64::MAX, sum: 0.5 };
-        let lines =
-            lines("larder_cluster_migration_pause_seconds", Value::Histogram(histogram).into_series());
-        assert_eq!(lines[3], format!("larder_cluster_migration_pause_seconds_count {}", u64::MAX));
+        let histogram = series::Histogram {
+            buckets: vec![(1.0, u64::MAX)],
+            count: u64::MAX,
+            sum: 0.5,
+        };
+        let lines = lines(
+            "larder_cluster_migration_pause_seconds",
+            Value::Histogram(histogram).into_series(),
+        );
+        assert_eq!(
+            lines[3],
+            format!("larder_cluster_migration_pause_seconds_count {}", u64::MAX)
+        );
     }
 
     #[test]
     fn series_are_sorted_by_label() {
         assert_eq!(
             lines("larder_database_keys", by_label([(2, 1.0), (1, 2.0)])),
-            ["larder_database_keys{db=\"1\"} 2", "larder_database_keys{db=\"2\"} 1"]
+            [
+                "larder_database_keys{db=\"1\"} 2",
+                "larder_database_keys{db=\"2\"} 1"
+            ]
         );
         assert_eq!(
-            lines("larder_commands_total", by_label([("set", 1u64), ("get", 2)])),
-            ["larder_commands_total{command=\"get\"} 2", "larder_commands_total{command=\"set\"} 1"]
+            lines(
+                "larder_commands_total",
+                by_label([("set", 1u64), ("get", 2)])
+            ),
+            [
+                "larder_commands_total{command=\"get\"} 2",
+                "larder_commands_total{command=\"set\"} 1"
+            ]
         );
     }
 
     #[test]
     fn label_values_are_escaped() {
         assert_eq!(
-            lines("larder_node_info", by_label([("a\"b\\c\\\"d\\\\e\\\n", 0.25)])),
+            lines(
+                "larder_node_info",
+                by_label([("a\"b\\c\\\"d\\\\e\\\n", 0.25)])
+            ),
             [r#"larder_node_info{node="a\"b\\c\\\"d\\\\e\\\n"} 0.25"#]
         );
     }

@@ -1,4 +1,5 @@
-//! The numbers that several metrics share, read once for each page, and the readers that are too long for a row.
+//! The numbers that several metrics share, read once for each page, and the readers that are too
+//! long for a row.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,16 +20,18 @@ use larder_hub::stats::workers::{CommandTotals, Totals, WorkerStats};
 use larder_hub::tracking::TrackingTotals;
 use larder_store::compression::CompressionStats;
 
-/// The input of every reader. A number that only one metric needs is not here: its row reads it from `hub`.
+/// The input of every reader. A number that only one metric needs is not here: its row reads it
+/// from `hub`.
 pub(crate) struct Scrape<'a> {
     pub hub: &'a Hub,
-    /// By their number, including empty ones, so that an emptied database reports 0 and not its last number.
+    /// By their number, including empty ones, so that an emptied database reports 0 and not its
+    /// last number.
     pub databases: Vec<DatabaseKeys>,
     pub rules: Vec<RuleUsage>,
     pub evicted: Vec<(EvictionPolicy, u64)>,
     pub expired: u64,
-    /// The workers' counters since the start. CONFIG RESETSTAT does not reset them, because Prometheus's counters
-    /// must only grow.
+    /// The workers' counters since the start. CONFIG RESETSTAT does not reset them, because
+    /// Prometheus's counters must only grow.
     pub totals: Totals,
     pub health: Health,
     pub tracking: TrackingTotals,
@@ -51,7 +54,8 @@ pub(crate) struct DatabaseKeys {
 impl<'a> Scrape<'a> {
     /// Reads the shared numbers. It locks one shard at a time.
     pub(crate) fn new(hub: &'a Hub, evictions: &Mutex<EvictionsByPolicy>) -> Self {
-        // A script may hold a shard for long. These come first, so that the other numbers do not age during that wait.
+        // A script may hold a shard for long. These come first, so that the other numbers do not
+        // age during that wait.
         let databases = databases(hub);
         let rules = hub.rules.usage();
         let removals = hub.keyspace.removals();
@@ -77,20 +81,28 @@ impl<'a> Scrape<'a> {
             load,
             view: hub.cluster.router.view(),
             status: hub.cluster.status(),
-            lease_left_ns: hub.cluster.router.lease_until_ns().saturating_sub(hub.clock.boot_ns()),
+            lease_left_ns: hub
+                .cluster
+                .router
+                .lease_until_ns()
+                .saturating_sub(hub.clock.boot_ns()),
         }
     }
 
     /// A series for each database.
     pub(crate) fn by_database(&self, read: fn(&DatabaseKeys) -> usize) -> Vec<Series> {
         let databases = self.databases.iter().enumerate();
-        databases.map(|(number, keys)| Series::new([number], read(keys))).collect()
+        databases
+            .map(|(number, keys)| Series::new([number], read(keys)))
+            .collect()
     }
 
     /// A series for each worker.
     pub(crate) fn by_worker<V: Into<Value>>(&self, read: fn(&WorkerStats) -> V) -> Vec<Series> {
         let workers = self.hub.stats.workers.iter().enumerate();
-        workers.map(|(number, stats)| Series::new([number], read(stats))).collect()
+        workers
+            .map(|(number, stats)| Series::new([number], read(stats)))
+            .collect()
     }
 
     /// A series for each prefix rule, with the labels `prefix` and `db`.
@@ -99,7 +111,10 @@ impl<'a> Scrape<'a> {
         for rule in &self.rules {
             // A prefix may have any bytes. Their escapes keep the labels of two rules apart.
             let prefix = rule.scope.prefix.escape_ascii().to_string();
-            let db = rule.scope.db.map_or_else(|| "all".to_owned(), |db| db.to_string());
+            let db = rule
+                .scope
+                .db
+                .map_or_else(|| "all".to_owned(), |db| db.to_string());
             all.push(Series::new([prefix, db], read(rule)));
         }
         all
@@ -108,33 +123,54 @@ impl<'a> Scrape<'a> {
     /// A series for each command that was used; subcommands as `client|list`.
     pub(crate) fn by_command<V: Into<Value>>(&self, read: fn(&CommandTotals) -> V) -> Vec<Series> {
         let used = self.commands().filter(|(_, totals)| totals.is_used());
-        used.map(|(name, totals)| Series::new([name], read(totals))).collect()
+        used.map(|(name, totals)| Series::new([name], read(totals)))
+            .collect()
     }
 
     /// The sum of the calls of these commands.
     pub(crate) fn calls_of(&self, names: &[&str]) -> u64 {
-        self.commands().filter(|(name, _)| names.contains(name)).map(|(_, totals)| totals.calls).sum()
+        self.commands()
+            .filter(|(name, _)| names.contains(name))
+            .map(|(_, totals)| totals.calls)
+            .sum()
     }
 
     fn commands(&self) -> impl Iterator<Item = (&str, &CommandTotals)> {
-        registry::table().all().iter().map(|command| command.full_name.as_str()).zip(&self.totals.commands)
+        registry::table()
+            .all()
+            .iter()
+            .map(|command| command.full_name.as_str())
+            .zip(&self.totals.commands)
     }
 
-    /// The names of the members that are absent or unreachable. Two nodes with one name must not give two series.
+    /// The names of the members that are absent or unreachable. Two nodes with one name must not
+    /// give two series.
     pub(crate) fn down_names(&self) -> BTreeSet<&str> {
         let is_down = |member: &&Member| match member.absence {
             _ if member.id == self.status.node_id => false,
             Some(absence) => !absence.is_replaced,
             // Without a quorum the slot table cannot record a failure, so gossip counts, too.
-            None => !self.status.peers.iter().any(|peer| peer.id == member.id && peer.alive),
+            None => !self
+                .status
+                .peers
+                .iter()
+                .any(|peer| peer.id == member.id && peer.alive),
         };
-        self.view.table.members.iter().filter(is_down).map(|member| member.name.as_str()).collect()
+        self.view
+            .table
+            .members
+            .iter()
+            .filter(is_down)
+            .map(|member| member.name.as_str())
+            .collect()
     }
 
     /// The names of a member and of another one that it cannot reach, each pair once.
     pub(crate) fn broken_links(&self) -> BTreeSet<[&str; 2]> {
         let links = self.view.table.broken_links().into_iter();
-        links.map(|link| [link.from.name.as_str(), link.to.name.as_str()]).collect()
+        links
+            .map(|link| [link.from.name.as_str(), link.to.name.as_str()])
+            .collect()
     }
 }
 

@@ -1,12 +1,16 @@
-//! The results that the reader of a metric may return: one value, or several series with their labels.
+//! The results that the reader of a metric may return: one value, or several series with their
+//! labels.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::rules::counts::RuleCounts;
 use larder_hub::stats::histogram::Distribution;
 
-/// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
-const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24];
+/// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s,
+/// then 4 s and 17 s.
+const POWERS: [u32; 23] = [
+    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24,
+];
 
 /// The value of one series. All series of a metric have the same variant.
 #[derive(Debug)]
@@ -57,7 +61,12 @@ impl From<&AtomicU64> for Value {
 
 impl From<&Distribution> for Value {
     fn from(durations: &Distribution) -> Self {
-        let bucket = |power: u32| ((1u64 << power) as f64 / 1e6, durations.count_below_power(power));
+        let bucket = |power: u32| {
+            (
+                (1u64 << power) as f64 / 1e6,
+                durations.count_below_power(power),
+            )
+        };
         Self::Histogram(Histogram {
             buckets: POWERS.map(bucket).into(),
             count: durations.count(),
@@ -96,16 +105,25 @@ pub(crate) struct Series {
 
 impl Series {
     pub(crate) fn new(labels: impl IntoIterator<Item: ToString>, value: impl Into<Value>) -> Self {
-        Self { labels: labels.into_iter().map(|label| label.to_string()).collect(), value: value.into() }
+        Self {
+            labels: labels.into_iter().map(|label| label.to_string()).collect(),
+            value: value.into(),
+        }
     }
 }
 
 /// The series of a metric with one label, from pairs of that label's value and a number.
-pub(crate) fn by_label<L: ToString, V: Into<Value>>(pairs: impl IntoIterator<Item = (L, V)>) -> Vec<Series> {
-    pairs.into_iter().map(|(label, value)| Series::new([label], value)).collect()
+pub(crate) fn by_label<L: ToString, V: Into<Value>>(
+    pairs: impl IntoIterator<Item = (L, V)>,
+) -> Vec<Series> {
+    pairs
+        .into_iter()
+        .map(|(label, value)| Series::new([label], value))
+        .collect()
 }
 
-/// The series without those histograms that have counted nothing, each of which would take about twenty lines.
+/// The series without those histograms that have counted nothing, each of which would take about
+/// twenty lines.
 pub(crate) fn without_empty(mut all: Vec<Series>) -> Vec<Series> {
     all.retain(|series| !matches!(series.value, Value::Histogram(Histogram { count: 0, .. })));
     all
@@ -125,6 +143,9 @@ impl IntoSeries for Vec<Series> {
 /// A metric without labels has one series.
 impl<V: Into<Value>> IntoSeries for V {
     fn into_series(self) -> Vec<Series> {
-        vec![Series { labels: Vec::new(), value: self.into() }]
+        vec![Series {
+            labels: Vec::new(),
+            value: self.into(),
+        }]
     }
 }

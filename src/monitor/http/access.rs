@@ -1,5 +1,6 @@
-//! Decides whether a viewer of the page may see the names of keys, clients and users. The rule is that the page shows
-//! a name only to a viewer who could also learn it at the client port. So a request logs in as a client would.
+//! Decides whether a viewer of the page may see the names of keys, clients and users. The rule is
+//! that the page shows a name only to a viewer who could also learn it at the client port. So a
+//! request logs in as a client would.
 
 use std::net::IpAddr;
 
@@ -27,7 +28,8 @@ const LOGIN_AUDIT_PERIOD_MS: u64 = 60_000;
 struct AddressGroup {
     /// The time at which all its wrong passwords are forgiven.
     forgiven_ms: u64,
-    /// A hash of the address and the user of the login that was audited last, and the end of its period.
+    /// A hash of the address and the user of the login that was audited last, and the end of its
+    /// period.
     audited_login: u64,
     audited_until_ms: u64,
 }
@@ -40,7 +42,10 @@ pub(crate) struct PageAccess {
 
 impl Default for PageAccess {
     fn default() -> Self {
-        Self { groups: Mutex::new([AddressGroup::default(); ADDRESS_GROUPS]), hasher: RandomState::new() }
+        Self {
+            groups: Mutex::new([AddressGroup::default(); ADDRESS_GROUPS]),
+            hasher: RandomState::new(),
+        }
     }
 }
 
@@ -50,10 +55,18 @@ impl PageAccess {
     /// # Errors
     /// The viewer has sent credentials that do not give that right.
     pub(crate) fn shows_names(&self, hub: &Hub, viewer: &Viewer) -> Result<bool, Refusal> {
-        let HttpPeer { address, local, has_certificate } = viewer.peer;
-        let is_admitted =
-            hub.has_client_port_for(Visitor { from: address.ip(), to: local.ip(), has_certificate });
-        let client = Client::detached_between(address.to_string(), local.to_string(), hub.clock.wall_ms());
+        let HttpPeer {
+            address,
+            local,
+            has_certificate,
+        } = viewer.peer;
+        let is_admitted = hub.has_client_port_for(Visitor {
+            from: address.ip(),
+            to: local.ip(),
+            has_certificate,
+        });
+        let client =
+            Client::detached_between(address.to_string(), local.to_string(), hub.clock.wall_ms());
         let mut session = Session::new(client, false);
         login::reset(hub, &mut session);
         if let Some(credentials) = &viewer.login {
@@ -66,31 +79,52 @@ impl PageAccess {
                 );
                 return Err(Refusal::NoClientPort);
             }
-            let name = if credentials.user.is_empty() { DEFAULT_USER } else { &credentials.user };
-            self.attempt(address.ip(), name, hub.clock.mono_ns() / 1_000_000, |is_repeated| {
-                let context = DenialContext { name: "http", command: overview::command() };
-                let attempt = PasswordAttempt {
-                    name: name.as_bytes(),
-                    password: &credentials.password,
-                    context,
-                    is_repeated,
-                };
-                login::check_password(hub, &mut session, attempt)
-            })?;
+            let name = if credentials.user.is_empty() {
+                DEFAULT_USER
+            } else {
+                &credentials.user
+            };
+            self.attempt(
+                address.ip(),
+                name,
+                hub.clock.mono_ns() / 1_000_000,
+                |is_repeated| {
+                    let context = DenialContext {
+                        name: "http",
+                        command: overview::command(),
+                    };
+                    let attempt = PasswordAttempt {
+                        name: name.as_bytes(),
+                        password: &credentials.password,
+                        context,
+                        is_repeated,
+                    };
+                    login::check_password(hub, &mut session, attempt)
+                },
+            )?;
         }
-        let Some(user) = session.login.user.filter(|_| is_admitted && session.authenticated) else {
+        let Some(user) = session
+            .login
+            .user
+            .filter(|_| is_admitted && session.authenticated)
+        else {
             return Ok(false);
         };
         if !may_see_names(&user) {
-            return if viewer.login.is_some() { Err(Refusal::NoPermission) } else { Ok(false) };
+            return if viewer.login.is_some() {
+                Err(Refusal::NoPermission)
+            } else {
+                Ok(false)
+            };
         }
-        // A foreign site can point its own name to this address, and then read the page with its visitor's browser. It
-        // can also send a password, and any password fits a user without one.
+        // A foreign site can point its own name to this address, and then read the page with its
+        // visitor's browser. It can also send a password, and any password fits a user without one.
         Ok(!user.is_open() || !viewer.uses_dns_name)
     }
 
-    /// Runs `log_in`, unless the address has sent too many wrong passwords. The rate is that of a client's connection.
-    /// The argument of `log_in` is true if this login was audited within the last minute.
+    /// Runs `log_in`, unless the address has sent too many wrong passwords. The rate is that of a
+    /// client's connection. The argument of `log_in` is true if this login was audited within the
+    /// last minute.
     fn attempt(
         &self,
         from: IpAddr,
@@ -131,8 +165,13 @@ mod tests {
         let access = PageAccess::default();
         let from = IpAddr::from([10, 0, 0, 1]);
         let guesses = (0..10_000).map(|now_ms| access.attempt(from, "ann", now_ms, |_| false));
-        let checked = guesses.filter(|guess| *guess == Err(Refusal::WrongPassword)).count();
-        assert!((100..=111).contains(&checked), "{checked} guesses in ten seconds");
+        let checked = guesses
+            .filter(|guess| *guess == Err(Refusal::WrongPassword))
+            .count();
+        assert!(
+            (100..=111).contains(&checked),
+            "{checked} guesses in ten seconds"
+        );
         assert_eq!(access.attempt(from, "ann", 12_000, |_| true), Ok(()));
     }
 }

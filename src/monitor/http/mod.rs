@@ -1,10 +1,12 @@
-//! HTTP port: the live page with its `/overview.json`, `/metrics` for Prometheus, and `/healthz` and `/readyz` for probes.
+//! HTTP port: the live page with its `/overview.json`, `/metrics` for Prometheus, and `/healthz`
+//! and `/readyz` for probes.
 //!
-//! It has a thread of its own, so that a scrape does not delay clients. A second thread renders the metrics, because
-//! that waits for the lock of each shard, and probes must not. One request per connection, few
-//! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only, and needs a
-//! password only for the names in the overview, so it listens on loopback by default. With `tls-metrics`, a client
-//! certificate can protect `/metrics` and the overview.
+//! It has a thread of its own, so that a scrape does not delay clients. A second thread renders the
+//! metrics, because that waits for the lock of each shard, and probes must not. One request per
+//! connection, few connections at a time, short headers, no body, and a time limit bound its cost.
+//! It is read-only, and needs a password only for the names in the overview, so it listens on
+//! loopback by default. With `tls-metrics`, a client certificate can protect `/metrics` and the
+//! overview.
 //!
 //! - `viewer`: the sender of a request for the overview
 //! - `access`: decides whether a viewer may see names
@@ -24,7 +26,8 @@ use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -45,8 +48,8 @@ use crate::http::viewer::{HttpPeer, Refusal, Viewer};
 use crate::page;
 use crate::readiness::{NotReady, readiness};
 use larder_base::limits::{
-    ACCEPT_BACKOFF_MS, HTTP_BACKLOG, HTTP_CONNECTION_MAX_MS, HTTP_CONNECTIONS_MAX, HTTP_HEADER_MAX_BYTES,
-    HTTP_HEADERS_MAX,
+    ACCEPT_BACKOFF_MS, HTTP_BACKLOG, HTTP_CONNECTION_MAX_MS, HTTP_CONNECTIONS_MAX,
+    HTTP_HEADER_MAX_BYTES, HTTP_HEADERS_MAX,
 };
 use larder_config::Config;
 use larder_config::tls::TlsConfigs;
@@ -57,11 +60,13 @@ use larder_server::net::listener::{self, BoundListener};
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// Gives the overview in JSON, with the names that the viewer may see. Called for each request to `/overview.json`.
-type OverviewSource = Arc<dyn Fn(Viewer) -> BoxFuture<'static, Result<Bytes, Refusal>> + Send + Sync>;
+/// Gives the overview in JSON, with the names that the viewer may see. Called for each request to
+/// `/overview.json`.
+type OverviewSource =
+    Arc<dyn Fn(Viewer) -> BoxFuture<'static, Result<Bytes, Refusal>> + Send + Sync>;
 
-/// Checks whether the server accepts requests, or returns the reason in one line. Called for each request to
-/// `/readyz`.
+/// Checks whether the server accepts requests, or returns the reason in one line. Called for each
+/// request to `/readyz`.
 type ReadinessCheck = Arc<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
 
 /// Returns the present certificates. Called for each connection.
@@ -108,8 +113,10 @@ const RENDERER_IDLE_MAX: Duration = Duration::from_secs(600);
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Content type of the Prometheus text format.
-const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-/// The page runs no script but its own, and sends nothing to another server, whatever the name of a key may be.
+const EXPOSITION: HeaderValue =
+    HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+/// The page runs no script but its own, and sends nothing to another server, whatever the name of a
+/// key may be.
 const PAGE_POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -124,28 +131,31 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Binds `metrics-bind` at `metrics-port` without serving yet. Port 0 disables it. An error is a single
-    /// line.
+    /// Binds `metrics-bind` at `metrics-port` without serving yet. Port 0 disables it. An error is
+    /// a single line.
     pub fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
         if config.metrics_port == 0 {
             return Ok(Vec::new());
         }
         let mut bound = Vec::new();
         for &address in &config.metrics_bind {
-            let one = listener::bind_one(address, config.metrics_port, HTTP_BACKLOG)
-                .map_err(|reason| anyhow!("{reason:#} (parameters metrics-bind and metrics-port)"))?;
+            let one = listener::bind_one(address, config.metrics_port, HTTP_BACKLOG).map_err(
+                |reason| anyhow!("{reason:#} (parameters metrics-bind and metrics-port)"),
+            )?;
             bound.extend(one);
         }
         Ok(bound)
     }
 
-    /// Serves the bound listeners, or returns `None` if there are none. Call it once the server accepts clients.
-    /// On error nothing is running, and the message is a single line.
+    /// Serves the bound listeners, or returns `None` if there are none. Call it once the server
+    /// accepts clients. On error nothing is running, and the message is a single line.
     pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> anyhow::Result<Option<Self>> {
         if bound.is_empty() {
             return Ok(None);
         }
-        Self::spawn(bound, HttpSources::of(hub)).map(Some).context("cannot start the HTTP port")
+        Self::spawn(bound, HttpSources::of(hub))
+            .map(Some)
+            .context("cannot start the HTTP port")
     }
 
     fn spawn(bound: Vec<BoundListener>, sources: HttpSources) -> io::Result<Self> {
@@ -168,7 +178,11 @@ impl HttpServer {
         let thread = thread::Builder::new()
             .name("larder-http".to_owned())
             .spawn(move || run(&runtime, listeners, &sources, &stopped))?;
-        Ok(Self { local_addrs, stop, thread: Some(thread) })
+        Ok(Self {
+            local_addrs,
+            stop,
+            thread: Some(thread),
+        })
     }
 
     /// Addresses of the listeners.
@@ -208,7 +222,10 @@ fn run(
 /// Serves a listener until `shutdown` completes, and then cuts its open connections.
 async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Future<Output = ()>) {
     let mut admission = Admission::new(HTTP_CONNECTIONS_MAX);
-    let pages = Pages { sources, render_turn: Arc::new(Mutex::new(())) };
+    let pages = Pages {
+        sources,
+        render_turn: Arc::new(Mutex::new(())),
+    };
     // Dropped with all its tasks at the end of this function.
     let mut connections = JoinSet::new();
     tokio::pin!(shutdown);
@@ -230,7 +247,8 @@ async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Futur
                         _ = displaced => {}
                     }
                 });
-                // A request that has arrived is answered before a flood can displace its connection.
+                // A request that has arrived is answered before a flood can displace its
+                // connection.
                 yield_now().await;
             }
             Err(error) => {
@@ -259,7 +277,11 @@ impl Pages {
         });
         match rendered.await {
             Ok(text) => response(StatusCode::OK, EXPOSITION, text),
-            Err(_) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "see the server's log\n"),
+            Err(_) => response(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                TEXT,
+                "see the server's log\n",
+            ),
         }
     }
 
@@ -282,15 +304,38 @@ struct Peer {
 
 async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
     let served = async {
-        let ends = HttpPeer { address, local: stream.local_addr()?, has_certificate: false };
+        let ends = HttpPeer {
+            address,
+            local: stream.local_addr()?,
+            has_certificate: false,
+        };
         let tls = (pages.sources.tls)()
             .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
         let Some((config, requires_certificate)) = tls else {
-            return respond(stream, &pages, Peer { ends, may_read: true }).await;
+            return respond(
+                stream,
+                &pages,
+                Peer {
+                    ends,
+                    may_read: true,
+                },
+            )
+            .await;
         };
         let stream = TlsAcceptor::from(config).accept(stream).await?;
-        let ends = HttpPeer { has_certificate: stream.get_ref().1.peer_certificates().is_some(), ..ends };
-        respond(stream, &pages, Peer { ends, may_read: !requires_certificate || ends.has_certificate }).await
+        let ends = HttpPeer {
+            has_certificate: stream.get_ref().1.peer_certificates().is_some(),
+            ..ends
+        };
+        respond(
+            stream,
+            &pages,
+            Peer {
+                ends,
+                may_read: !requires_certificate || ends.has_certificate,
+            },
+        )
+        .await
     };
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
@@ -299,7 +344,11 @@ async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
     }
 }
 
-async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages, peer: Peer) -> io::Result<()> {
+async fn respond(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    pages: &Pages,
+    peer: Peer,
+) -> io::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(route(request, pages, peer).await)
     });
@@ -316,28 +365,48 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages, pee
 async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n");
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        refusal
+            .headers_mut()
+            .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
     match request.uri().path() {
-        "/metrics" | "/overview.json" if !peer.may_read => {
-            response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n")
-        }
+        "/metrics" | "/overview.json" if !peer.may_read => response(
+            StatusCode::FORBIDDEN,
+            TEXT,
+            "present a client certificate\n",
+        ),
         "/metrics" => pages.metrics().await,
-        "/overview.json" => pages.overview(Viewer::of(peer.ends, request.headers())).await,
+        "/overview.json" => {
+            pages
+                .overview(Viewer::of(peer.ends, request.headers()))
+                .await
+        }
         "/healthz" => response(StatusCode::OK, TEXT, "alive\n"),
         "/readyz" => match (pages.sources.readiness)() {
             Ok(()) => response(StatusCode::OK, TEXT, "ready\n"),
-            Err(reason) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {reason}\n")),
+            Err(reason) => response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                TEXT,
+                format!("not ready: {reason}\n"),
+            ),
         },
         path => match page::asset(path) {
-            Some(asset) => response(StatusCode::OK, HeaderValue::from_static(asset.content_type), asset.body),
+            Some(asset) => response(
+                StatusCode::OK,
+                HeaderValue::from_static(asset.content_type),
+                asset.body,
+            ),
             None => response(StatusCode::NOT_FOUND, TEXT, "not found; see /\n"),
         },
     }
 }
 
-fn response(status: StatusCode, kind: HeaderValue, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+fn response(
+    status: StatusCode,
+    kind: HeaderValue,
+    body: impl Into<Bytes>,
+) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -351,7 +420,9 @@ fn response(status: StatusCode, kind: HeaderValue, body: impl Into<Bytes>) -> Re
 
 #[cfg(test)]
 mod tests {
-    use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource, ReadinessCheck};
+    use super::{
+        HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource, ReadinessCheck,
+    };
     use larder_base::limits::HTTP_CONNECTIONS_MAX;
     use larder_config::types::BindAddress;
     use larder_server::net::listener;
@@ -368,15 +439,26 @@ mod tests {
     fn started_with(page: MetricsRenderer, ready: &Arc<AtomicBool>) -> (HttpServer, SocketAddr) {
         let flag = Arc::clone(ready);
         let ready: ReadinessCheck = Arc::new(move || {
-            if flag.load(Ordering::Relaxed) { Ok(()) } else { Err(NotReady("no lease".to_owned())) }
+            if flag.load(Ordering::Relaxed) {
+                Ok(())
+            } else {
+                Err(NotReady("no lease".to_owned()))
+            }
         });
         let overview: OverviewSource = Arc::new(|_| Box::pin(async { Ok("{}".into()) }));
         let local = BindAddress::parse("127.0.0.1").expect("an address");
         // A client that finds the backlog full tries again only after a second.
-        let bound = listener::bind_one(local, 0, 1024).expect("a free port").expect("loopback exists");
+        let bound = listener::bind_one(local, 0, 1024)
+            .expect("a free port")
+            .expect("loopback exists");
         let http = HttpServer::spawn(
             vec![bound],
-            HttpSources { metrics: page, overview, readiness: ready, tls: Arc::new(|| None) },
+            HttpSources {
+                metrics: page,
+                overview,
+                readiness: ready,
+                tls: Arc::new(|| None),
+            },
         )
         .expect("a thread");
         let address = http.local_addrs()[0];
@@ -385,7 +467,9 @@ mod tests {
 
     fn connect(address: SocketAddr) -> TcpStream {
         let stream = TcpStream::connect(address).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a limit");
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .expect("a limit");
         stream
     }
 
@@ -394,7 +478,8 @@ mod tests {
         let mut stream = connect(address);
         stream.write_all(request.as_bytes()).expect("sent");
         let mut reply = Vec::new();
-        // A reset after the reply is acceptable: the server does not read the rest of an oversized request.
+        // A reset after the reply is acceptable: the server does not read the rest of an oversized
+        // request.
         drop(stream.read_to_end(&mut reply));
         String::from_utf8_lossy(&reply).into_owned()
     }
@@ -412,7 +497,10 @@ mod tests {
             metrics.starts_with("HTTP/1.1 200 ") && metrics.ends_with("\r\n\r\nlarder_up 1\n"),
             "{metrics}"
         );
-        assert!(metrics.contains("content-type: text/plain; version=0.0.4"), "{metrics}");
+        assert!(
+            metrics.contains("content-type: text/plain; version=0.0.4"),
+            "{metrics}"
+        );
         assert!(get(address, "/metrics?x=1").starts_with("HTTP/1.1 200 "));
         assert!(get(address, "/healthz").ends_with("alive\n"));
         let unready = get(address, "/readyz");
@@ -426,9 +514,18 @@ mod tests {
         assert!(get(address, "/overview.json").ends_with("\r\n\r\n{}"));
         assert!(get(address, "/etc/passwd").starts_with("HTTP/1.1 404 "));
         let head = exchange(address, "HEAD /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
-        assert!(head.starts_with("HTTP/1.1 200 ") && !head.contains("larder_up"), "{head}");
-        let post = exchange(address, "POST /metrics HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
-        assert!(post.starts_with("HTTP/1.1 405 ") && post.contains("allow: GET, HEAD"), "{post}");
+        assert!(
+            head.starts_with("HTTP/1.1 200 ") && !head.contains("larder_up"),
+            "{head}"
+        );
+        let post = exchange(
+            address,
+            "POST /metrics HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n",
+        );
+        assert!(
+            post.starts_with("HTTP/1.1 405 ") && post.contains("allow: GET, HEAD"),
+            "{post}"
+        );
     }
 
     #[test]
@@ -452,7 +549,10 @@ mod tests {
     #[test]
     fn invalid_requests_are_rejected() {
         let (_http, address) = started(&Arc::new(AtomicBool::new(true)));
-        let long = format!("GET / HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "y".repeat(100_000));
+        let long = format!(
+            "GET / HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n",
+            "y".repeat(100_000)
+        );
         assert!(!exchange(address, &long).starts_with("HTTP/1.1 200"));
         assert!(!exchange(address, "*1\r\n$4\r\nPING\r\n\r\n").contains("200"));
         assert!(get(address, "/healthz").ends_with("alive\n"));
@@ -461,8 +561,13 @@ mod tests {
     #[test]
     fn silent_connections_are_limited_and_end_at_the_shutdown() {
         let (http, address) = started(&Arc::new(AtomicBool::new(true)));
-        let mut silent: Vec<TcpStream> = (0..4 * HTTP_CONNECTIONS_MAX).map(|_| connect(address)).collect();
-        assert!(get(address, "/healthz").ends_with("alive\n"), "a silent connection makes room");
+        let mut silent: Vec<TcpStream> = (0..4 * HTTP_CONNECTIONS_MAX)
+            .map(|_| connect(address))
+            .collect();
+        assert!(
+            get(address, "/healthz").ends_with("alive\n"),
+            "a silent connection makes room"
+        );
         drop(http);
         let mut rest = Vec::new();
         for stream in &mut silent {

@@ -51,27 +51,39 @@ impl Refusal {
     /// The status of the response.
     pub(crate) fn status(self) -> StatusCode {
         match self {
-            Self::WrongPassword | Self::NoPermission | Self::NoClientPort => StatusCode::UNAUTHORIZED,
+            Self::WrongPassword | Self::NoPermission | Self::NoClientPort => {
+                StatusCode::UNAUTHORIZED
+            }
             Self::TooManyAttempts => StatusCode::TOO_MANY_REQUESTS,
         }
     }
 }
 
 impl Viewer {
-    /// Reads the headers of a request from this peer. Credentials of another scheme, such as a proxy's, are ignored.
+    /// Reads the headers of a request from this peer. Credentials of another scheme, such as a
+    /// proxy's, are ignored.
     pub(crate) fn of(peer: HttpPeer, headers: &HeaderMap) -> Self {
-        let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let host = headers
+            .get(HOST)
+            .and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let is_literal = host.is_some_and(|host| {
             let name = host.host().trim_matches(['[', ']']);
             name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
         });
-        Self { peer, uses_dns_name: !is_literal, login: login(headers) }
+        Self {
+            peer,
+            uses_dns_name: !is_literal,
+            login: login(headers),
+        }
     }
 }
 
 fn login(headers: &HeaderMap) -> Option<Login> {
     let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let pair = STANDARD
+        .decode(encoded.trim())
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = pair.iter().position(|&byte| byte == b':')?;
     Some(Login {
         user: String::from_utf8_lossy(&pair[..colon]).into_owned(),

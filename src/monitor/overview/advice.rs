@@ -17,18 +17,29 @@ const RULES_MAX: usize = 5;
 const KEYS_WITHOUT_TTL_MIN: u64 = 1000;
 /// The suggested TTL: a day.
 const TTL_SECONDS: u64 = 86_400;
-/// GUARD is suggested for at least this many repeated misses, if they are a hundredth of the misses.
+/// GUARD is suggested for at least this many repeated misses, if they are a hundredth of the
+/// misses.
 const REPEATED_MISSES_MIN: u64 = 20;
-/// Characters besides letters and digits that mean nothing within double quotes, to shells and to redis-cli.
+/// Characters besides letters and digits that mean nothing within double quotes, to shells and to
+/// redis-cli.
 const SAFE_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
 
 /// The advice for all nodes together.
-pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[PrefixRow]) -> Advice {
+pub(crate) fn advise<'a>(
+    curves: impl Iterator<Item = &'a NodeCurve>,
+    prefixes: &[PrefixRow],
+) -> Advice {
     let curves: Vec<&NodeCurve> = curves.collect();
     let rules = suggest_rules(prefixes);
     let prediction = match combine(&curves) {
         Ok(prediction) => prediction,
-        Err(obstacle) => return Advice { sentences: vec![explain(obstacle)], rules, ..Advice::default() },
+        Err(obstacle) => {
+            return Advice {
+                sentences: vec![explain(obstacle)],
+                rules,
+                ..Advice::default()
+            };
+        }
     };
     let limit_bytes: f64 = curves.iter().map(|curve| curve.limit_bytes as f64).sum();
     let curve: [CurvePoint; FACTORS.len()] = std::array::from_fn(|at| CurvePoint {
@@ -38,13 +49,20 @@ pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: 
     });
     let mut sentences = describe(&curve);
     if prediction.is_rough {
-        sentences.push("The sample is small or young, so these numbers may be off by a few points.".into());
+        sentences.push(
+            "The sample is small or young, so these numbers may be off by a few points.".into(),
+        );
     }
-    Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
+    Advice {
+        curve: curve.into(),
+        sentences,
+        rules,
+        ..Advice::default()
+    }
 }
 
-/// The sentences for an advice without a curve: how full the cache is, and how many reads it has had. `total` and `hour`
-/// are those of all nodes.
+/// The sentences for an advice without a curve: how full the cache is, and how many reads it has
+/// had. `total` and `hour` are those of all nodes.
 pub(crate) fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
     if total.limit_bytes == 0 {
         return Vec::new();
@@ -58,13 +76,25 @@ pub(crate) fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
     if percent < ROOMY_PERCENT_MAX && hour.evictions.iter().all(|evictions| *evictions == 0) {
         fullness += " More memory would gain nothing now.";
     }
-    let reads = hour.hits.iter().chain(&hour.misses).copied().fold(0, u64::saturating_add);
-    vec![fullness, format!("It has had {} in the last hour.", counted(reads, "read"))]
+    let reads = hour
+        .hits
+        .iter()
+        .chain(&hour.misses)
+        .copied()
+        .fold(0, u64::saturating_add);
+    vec![
+        fullness,
+        format!("It has had {} in the last hour.", counted(reads, "read")),
+    ]
 }
 
-/// The mean of the nodes, by their reads. Nodes with few reads hardly count, so the others need not wait for them.
+/// The mean of the nodes, by their reads. Nodes with few reads hardly count, so the others need not
+/// wait for them.
 fn combine(curves: &[&NodeCurve]) -> Result<Prediction, Obstacle> {
-    let obstacle = curves.iter().filter_map(|curve| curve.prediction.err()).min();
+    let obstacle = curves
+        .iter()
+        .filter_map(|curve| curve.prediction.err())
+        .min();
     if let Some(obstacle) = obstacle.filter(|&obstacle| obstacle != Obstacle::FewReads) {
         return Err(obstacle);
     }
@@ -73,7 +103,11 @@ fn combine(curves: &[&NodeCurve]) -> Result<Prediction, Obstacle> {
     if !reads_per_second.is_normal() {
         return Err(Obstacle::FewReads);
     }
-    let hits = |at: usize| predictions().map(|node| node.hit_ratios[at] * node.reads_per_second).sum::<f64>();
+    let hits = |at: usize| {
+        predictions()
+            .map(|node| node.hit_ratios[at] * node.reads_per_second)
+            .sum::<f64>()
+    };
     Ok(Prediction {
         hit_ratios: std::array::from_fn(|at| hits(at) / reads_per_second),
         reads_per_second,
@@ -84,12 +118,19 @@ fn combine(curves: &[&NodeCurve]) -> Result<Prediction, Obstacle> {
 fn explain(obstacle: Obstacle) -> String {
     let reason = match obstacle {
         Obstacle::NoLimit => "memory has no limit. Set `maxmemory`",
-        Obstacle::OtherPolicy => "it needs an LRU or LFU policy. Set `maxmemory-policy` to `allkeys-lru`",
-        Obstacle::SmallLimit => {
-            &format!("`maxmemory` leaves no room for a sample. A node needs {}", size(LIMIT_MIN_BYTES))
+        Obstacle::OtherPolicy => {
+            "it needs an LRU or LFU policy. Set `maxmemory-policy` to `allkeys-lru`"
         }
-        Obstacle::LargeValues => "too few keys fit into the memory. A node needs room for about 10,000",
-        Obstacle::FewReads => "the sample has too few reads so far. It needs 100,000 or more, of many keys",
+        Obstacle::SmallLimit => &format!(
+            "`maxmemory` leaves no room for a sample. A node needs {}",
+            size(LIMIT_MIN_BYTES)
+        ),
+        Obstacle::LargeValues => {
+            "too few keys fit into the memory. A node needs room for about 10,000"
+        }
+        Obstacle::FewReads => {
+            "the sample has too few reads so far. It needs 100,000 or more, of many keys"
+        }
     };
     format!("There is no prediction of the hit ratio, because {reason}.")
 }
@@ -102,11 +143,17 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
     let difference = |point: CurvePoint| (point.hit_ratio - present.hit_ratio).abs();
     let points = |point: CurvePoint| format!("{:.1} points", difference(point) * 100.0);
     let less = if difference(quarter) < DIFFERENCE_MIN {
-        format!("A quarter of the memory, {}, would give the same hit ratio.", size(quarter.limit_bytes))
+        format!(
+            "A quarter of the memory, {}, would give the same hit ratio.",
+            size(quarter.limit_bytes)
+        )
     } else {
         // The operator needs the smallest reduction of memory that lowers the hit ratio.
-        let (near, far) =
-            if difference(half) < DIFFERENCE_MIN { (half, quarter) } else { (three_quarters, half) };
+        let (near, far) = if difference(half) < DIFFERENCE_MIN {
+            (half, quarter)
+        } else {
+            (three_quarters, half)
+        };
         format!(
             "{} less would cost {} of hit ratio, and {} less would cost {}.",
             bytes(near),
@@ -126,8 +173,11 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
             points(quadruple)
         )
     };
-    let now =
-        format!("The hit ratio is {:.1} % with {}.", present.hit_ratio * 100.0, size(present.limit_bytes));
+    let now = format!(
+        "The hit ratio is {:.1} % with {}.",
+        present.hit_ratio * 100.0,
+        size(present.limit_bytes)
+    );
     vec![now, less, more]
 }
 
@@ -137,30 +187,48 @@ fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();
     for row in rows {
-        let Some(prefix) = rule_prefix(&row.prefix) else { continue };
+        let Some(prefix) = rule_prefix(&row.prefix) else {
+            continue;
+        };
         if rules.len() < RULES_MAX && seen.insert((row.db, prefix)) {
-            rules.extend(suggest_rule(&total_of(rows, row.db, prefix), names_databases));
+            rules.extend(suggest_rule(
+                &total_of(rows, row.db, prefix),
+                names_databases,
+            ));
         }
     }
     rules
 }
 
-/// The start of a sampled prefix up to its first identifier. `None` if a rule for it would hold for all keys, or if
-/// it is not safe to paste: clients choose the names.
+/// The start of a sampled prefix up to its first identifier. `None` if a rule for it would hold for
+/// all keys, or if it is not safe to paste: clients choose the names.
 pub(super) fn rule_prefix(sampled: &str) -> Option<&str> {
     let prefix = sampled.split('*').next()?;
-    let is_safe = prefix.chars().all(|char| char.is_alphanumeric() || SAFE_CHARACTERS.contains(char));
+    let is_safe = prefix
+        .chars()
+        .all(|char| char.is_alphanumeric() || SAFE_CHARACTERS.contains(char));
     (is_safe && prefix.ends_with(':')).then_some(prefix)
 }
 
 /// The sum of the rows for which a rule with this prefix would hold.
 fn total_of(rows: &[PrefixRow], db: usize, prefix: &str) -> PrefixRow {
-    let mut total = PrefixRow { prefix: prefix.into(), db, ..PrefixRow::default() };
-    for row in rows.iter().filter(|row| row.db == db && row.prefix.starts_with(prefix)) {
+    let mut total = PrefixRow {
+        prefix: prefix.into(),
+        db,
+        ..PrefixRow::default()
+    };
+    for row in rows
+        .iter()
+        .filter(|row| row.db == db && row.prefix.starts_with(prefix))
+    {
         total.keys += row.keys;
         total.keys_without_ttl += row.keys_without_ttl;
         total.misses += row.misses;
-        total.repeated_misses += if row.is_guarded { 0 } else { row.repeated_misses };
+        total.repeated_misses += if row.is_guarded {
+            0
+        } else {
+            row.repeated_misses
+        };
         total.is_guarded |= row.is_guarded;
     }
     total
@@ -170,7 +238,8 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
     let prefix = &row.prefix;
     let has_stampedes = row.repeated_misses >= REPEATED_MISSES_MIN.max(row.misses / 100);
     // Keys that are never missed are probably not cached from a source, and must not expire.
-    let lacks_ttls = row.misses > 0 && row.keys_without_ttl >= KEYS_WITHOUT_TTL_MIN.max(row.keys / 10 * 9);
+    let lacks_ttls =
+        row.misses > 0 && row.keys_without_ttl >= KEYS_WITHOUT_TTL_MIN.max(row.keys / 10 * 9);
     if !has_stampedes && !lacks_ttls {
         return None;
     }
@@ -198,7 +267,10 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
         ));
         command += &format!(" TTL {TTL_SECONDS}");
     }
-    Some(SuggestedRule { reason: reasons.join(" "), command })
+    Some(SuggestedRule {
+        reason: reasons.join(" "),
+        command,
+    })
 }
 
 #[cfg(test)]
@@ -208,21 +280,40 @@ mod tests {
     use larder_store::curve::forecast::{Obstacle, Prediction};
 
     fn node(hit_ratios: [f64; 7], reads_per_second: f64) -> NodeCurve {
-        let prediction = Ok(Prediction { hit_ratios, reads_per_second, is_rough: false });
-        NodeCurve { limit_bytes: 4 << 30, prediction }
+        let prediction = Ok(Prediction {
+            hit_ratios,
+            reads_per_second,
+            is_rough: false,
+        });
+        NodeCurve {
+            limit_bytes: 4 << 30,
+            prediction,
+        }
     }
 
     fn commands(rows: &[PrefixRow]) -> Vec<String> {
-        advise([].into_iter(), rows).rules.into_iter().map(|rule| rule.command).collect()
+        advise([].into_iter(), rows)
+            .rules
+            .into_iter()
+            .map(|rule| rule.command)
+            .collect()
     }
 
     fn stampeded(prefix: &str) -> PrefixRow {
-        PrefixRow { prefix: prefix.into(), misses: 500, repeated_misses: 100, ..PrefixRow::default() }
+        PrefixRow {
+            prefix: prefix.into(),
+            misses: 500,
+            repeated_misses: 100,
+            ..PrefixRow::default()
+        }
     }
 
     #[test]
     fn nodes_count_by_their_reads() {
-        let nodes = [node([0.6, 0.7, 0.796, 0.8, 0.82, 0.84, 0.88], 300.0), node([1.0; 7], 100.0)];
+        let nodes = [
+            node([0.6, 0.7, 0.796, 0.8, 0.82, 0.84, 0.88], 300.0),
+            node([1.0; 7], 100.0),
+        ];
         assert_eq!(
             advise(nodes.iter(), &[]).sentences,
             [
@@ -236,7 +327,10 @@ mod tests {
     #[test]
     fn only_a_node_with_few_reads_is_left_out() {
         let with = |obstacle| {
-            let other = NodeCurve { limit_bytes: 4 << 30, prediction: Err(obstacle) };
+            let other = NodeCurve {
+                limit_bytes: 4 << 30,
+                prediction: Err(obstacle),
+            };
             advise([node([0.9; 7], 1.0), other].iter(), &[])
         };
         assert!(with(Obstacle::FewReads).sentences[3].contains("may be off"));
@@ -245,16 +339,41 @@ mod tests {
 
     #[test]
     fn a_rule_ends_before_an_identifier_and_is_safe_to_paste() {
-        let names = ["user:*:cart:", "user:*:", "*:a:", "", "$(reboot):", "a\":", "a`b`:", "a\\x0a:", "a!:"];
-        assert_eq!(commands(&names.map(stampeded)), ["PREFIX SET \"user:\" GUARD yes"]);
+        let names = [
+            "user:*:cart:",
+            "user:*:",
+            "*:a:",
+            "",
+            "$(reboot):",
+            "a\":",
+            "a`b`:",
+            "a\\x0a:",
+            "a!:",
+        ];
+        assert_eq!(
+            commands(&names.map(stampeded)),
+            ["PREFIX SET \"user:\" GUARD yes"]
+        );
     }
 
     #[test]
     fn a_ttl_is_suggested_for_all_keys_under_the_rule_or_not_at_all() {
-        let lasting =
-            PrefixRow { db: 2, keys: 5000, keys_without_ttl: 5000, is_guarded: true, ..stampeded("a:*:b:") };
-        let expiring = PrefixRow { prefix: "a:*:c:".into(), keys_without_ttl: 0, ..lasting.clone() };
-        assert_eq!(commands(std::slice::from_ref(&lasting)), ["PREFIX SET \"a:\" DB 2 GUARD yes TTL 86400"]);
+        let lasting = PrefixRow {
+            db: 2,
+            keys: 5000,
+            keys_without_ttl: 5000,
+            is_guarded: true,
+            ..stampeded("a:*:b:")
+        };
+        let expiring = PrefixRow {
+            prefix: "a:*:c:".into(),
+            keys_without_ttl: 0,
+            ..lasting.clone()
+        };
+        assert_eq!(
+            commands(std::slice::from_ref(&lasting)),
+            ["PREFIX SET \"a:\" DB 2 GUARD yes TTL 86400"]
+        );
         assert!(commands(&[lasting, expiring]).is_empty());
     }
 }

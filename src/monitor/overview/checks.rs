@@ -1,5 +1,5 @@
-//! Checks of the setup: settings that differ between nodes, snapshots and their disks, certificates, and copies that share
-//! a zone. Recent losses of keys are shown in the same way.
+//! Checks of the setup: settings that differ between nodes, snapshots and their disks,
+//! certificates, and copies that share a zone. Recent losses of keys are shown in the same way.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
@@ -20,7 +20,8 @@ use larder_hub::overview::report::{Certificate, DiskRoom, Setup, Snapshot};
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
-/// A disk needs room for the next snapshot and for this part of it, so that the warning comes while the keys still fit.
+/// A disk needs room for the next snapshot and for this part of it, so that the warning comes while
+/// the keys still fit.
 const DISK_MARGIN_DIVISOR: u64 = 4;
 /// Parameters with the name of another server or its user. Only a single server uses them.
 const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
@@ -33,21 +34,36 @@ pub(crate) fn own_setup(hub: &Hub) -> Setup {
     let snapshot = (!config.dir.is_empty()).then(|| {
         let save = &hub.persistence.status().save;
         let saved_ms = (save.succeeded_ms != 0).then_some(save.succeeded_ms);
-        Snapshot { saved_ms, has_failed: save.error.is_some() }
+        Snapshot {
+            saved_ms,
+            has_failed: save.error.is_some(),
+        }
     });
-    let first_expiry = hub.security.certificate_expiries().into_iter().min_by_key(|expiry| expiry.at_ms);
-    let certificate = first_expiry
-        .map(|expiry| Certificate { parameter: expiry.parameter.to_owned(), expires_ms: expiry.at_ms });
-    Setup { settings: shared_settings(&config), snapshot, certificate }
+    let first_expiry = hub
+        .security
+        .certificate_expiries()
+        .into_iter()
+        .min_by_key(|expiry| expiry.at_ms);
+    let certificate = first_expiry.map(|expiry| Certificate {
+        parameter: expiry.parameter.to_owned(),
+        expires_ms: expiry.at_ms,
+    });
+    Setup {
+        settings: shared_settings(&config),
+        snapshot,
+        certificate,
+    }
 }
 
-/// The room for the next snapshot of this node. The last one stays until that is complete, so its space is not free.
+/// The room for the next snapshot of this node. The last one stays until that is complete, so its
+/// space is not free.
 pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     let config = hub.config.load();
     if config.dir.is_empty() || !config.saves_unasked() {
         return None;
     }
-    // A restart file has only stored bytes, so a disk that gets no RDB file needs no room for the plain values.
+    // A restart file has only stored bytes, so a disk that gets no RDB file needs no room for the
+    // plain values.
     let has_saved = {
         let save = &hub.persistence.status().save;
         save.succeeded_ms != 0 || save.error.is_some()
@@ -57,13 +73,19 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     } else {
         hub.final_snapshot_bytes()
     };
-    Some(DiskRoom { needed_bytes, free_bytes: hub.free_disk_bytes()? })
+    Some(DiskRoom {
+        needed_bytes,
+        free_bytes: hub.free_disk_bytes()?,
+    })
 }
 
 fn shared_settings(config: &Config) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     for param in PARAMS {
-        if param.secret || !param.effective || param.is_per_node() || PRIMARY_PARAMETERS.contains(&param.name)
+        if param.secret
+            || !param.effective
+            || param.is_per_node()
+            || PRIMARY_PARAMETERS.contains(&param.name)
         {
             continue;
         }
@@ -71,7 +93,10 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
         let value = if text.is_empty() {
             "empty".to_owned()
         } else if param.name == RULES_PARAMETER {
-            format!("a list with the checksum {:08x}", xxh3_64(text.as_bytes()) as u32)
+            format!(
+                "a list with the checksum {:08x}",
+                xxh3_64(text.as_bytes()) as u32
+            )
         } else {
             printable(text.as_bytes())
         };
@@ -89,7 +114,11 @@ pub(crate) struct CheckedNode<'a> {
 }
 
 /// Runs the checks that apply, and returns the failed ones first. A single server is no `cluster`.
-pub(crate) fn run(nodes: &[CheckedNode<'_>], cluster: Option<&Situation<'_>>, now_ms: u64) -> Vec<Check> {
+pub(crate) fn run(
+    nodes: &[CheckedNode<'_>],
+    cluster: Option<&Situation<'_>>,
+    now_ms: u64,
+) -> Vec<Check> {
     let results = [
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
@@ -103,8 +132,8 @@ pub(crate) fn run(nodes: &[CheckedNode<'_>], cluster: Option<&Situation<'_>>, no
     checks
 }
 
-/// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the cluster's health,
-/// because all slots are served again, and no step can undo it.
+/// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the
+/// cluster's health, because all slots are served again, and no step can undo it.
 pub(crate) fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
     let finding = losses::describe_recent(events, now_ms)?;
     let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
@@ -113,19 +142,35 @@ pub(crate) fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
 }
 
 fn passed(subject: &str, finding: String) -> Check {
-    Check { subject: subject.to_owned(), is_ok: true, finding, next_step: String::new() }
+    Check {
+        subject: subject.to_owned(),
+        is_ok: true,
+        finding,
+        next_step: String::new(),
+    }
 }
 
 fn failed(subject: &str, finding: String, next_step: String) -> Check {
-    Check { subject: subject.to_owned(), is_ok: false, finding, next_step }
+    Check {
+        subject: subject.to_owned(),
+        is_ok: false,
+        finding,
+        next_step,
+    }
 }
 
 /// The first items and the number of the others, as in `a, b, c and 2 more`.
 fn list(items: &[&str]) -> String {
     match items {
         [] | [_] => items.concat(),
-        [first @ .., last] if items.len() <= LISTED_MAX => format!("{} and {last}", first.join(", ")),
-        _ => format!("{} and {} more", items[..LISTED_MAX].join(", "), items.len() - LISTED_MAX),
+        [first @ .., last] if items.len() <= LISTED_MAX => {
+            format!("{} and {last}", first.join(", "))
+        }
+        _ => format!(
+            "{} and {} more",
+            items[..LISTED_MAX].join(", "),
+            items.len() - LISTED_MAX
+        ),
     }
 }
 
@@ -138,48 +183,80 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     let mut parameters: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
     for node in nodes {
         for (name, value) in &node.setup.settings {
-            parameters.entry(name).or_default().entry(value).or_default().push(node.name);
+            parameters
+                .entry(name)
+                .or_default()
+                .entry(value)
+                .or_default()
+                .push(node.name);
         }
     }
     parameters.retain(|_, values| values.len() > 1);
     let Some((name, values)) = parameters.pop_first() else {
-        return Some(passed("Settings", format!("The {} nodes have the same settings", nodes.len())));
+        return Some(passed(
+            "Settings",
+            format!("The {} nodes have the same settings", nodes.len()),
+        ));
     };
     let mut values: Vec<(&str, Vec<&str>)> = values.into_iter().collect();
     // The rarest value is the likely mistake.
     values.sort_by_key(|(_, names)| names.len());
-    let shown: Vec<String> =
-        values.iter().map(|(value, names)| format!("{value} on {}", list(names))).collect();
-    let mut finding = format!("{name} is {}", shown[..shown.len().min(LISTED_MAX)].join(", but "));
+    let shown: Vec<String> = values
+        .iter()
+        .map(|(value, names)| format!("{value} on {}", list(names)))
+        .collect();
+    let mut finding = format!(
+        "{name} is {}",
+        shown[..shown.len().min(LISTED_MAX)].join(", but ")
+    );
     if !parameters.is_empty() {
         let others: Vec<&str> = parameters.into_keys().collect();
         finding += &format!("; the nodes also differ in {}", list(&others));
     }
-    let next_step = if PARAMS.iter().any(|param| param.name == name && param.mutable) {
+    let next_step = if PARAMS
+        .iter()
+        .any(|param| param.name == name && param.mutable)
+    {
         format!("Give all nodes one value with `larder cluster config set {name} VALUE`")
     } else {
-        format!("Give {name} one value in the configuration of all nodes, and restart those that change")
+        format!(
+            "Give {name} one value in the configuration of all nodes, and restart those that change"
+        )
     };
     Some(failed("Settings", finding, next_step))
 }
 
 fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
-    let snapshots = || nodes.iter().filter_map(|node| Some((node.name, node.setup.snapshot?)));
-    let failing: Vec<&str> = snapshots().filter(|(_, last)| last.has_failed).map(|(name, _)| name).collect();
+    let snapshots = || {
+        nodes
+            .iter()
+            .filter_map(|node| Some((node.name, node.setup.snapshot?)))
+    };
+    let failing: Vec<&str> = snapshots()
+        .filter(|(_, last)| last.has_failed)
+        .map(|(name, _)| name)
+        .collect();
     if !failing.is_empty() {
         let finding = format!("The last snapshot has failed on {}", list(&failing));
         let next_step = "Remove the cause that the log names, then run BGSAVE there";
         return Some(failed("Snapshot", finding, next_step.to_owned()));
     }
     let (name, oldest) = snapshots().min_by_key(|(_, last)| last.saved_ms)?;
-    let age = oldest.saved_ms.map(|saved_ms| duration(now_ms.saturating_sub(saved_ms)));
+    let age = oldest
+        .saved_ms
+        .map(|saved_ms| duration(now_ms.saturating_sub(saved_ms)));
     let finding = match age {
         Some(age) if nodes.len() == 1 => format!("The snapshot is {age} old"),
         Some(age) => format!("The oldest snapshot is {age} old, on {name}"),
         None => {
-            let unsaved: Vec<&str> =
-                snapshots().filter(|(_, last)| last.saved_ms.is_none()).map(|(name, _)| name).collect();
-            format!("No snapshot was saved since the start of {}", list(&unsaved))
+            let unsaved: Vec<&str> = snapshots()
+                .filter(|(_, last)| last.saved_ms.is_none())
+                .map(|(name, _)| name)
+                .collect();
+            format!(
+                "No snapshot was saved since the start of {}",
+                list(&unsaved)
+            )
         }
     };
     Some(passed("Snapshot", finding))
@@ -191,7 +268,9 @@ fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
         let margin_bytes = disk.needed_bytes / DISK_MARGIN_DIVISOR;
         i128::from(disk.free_bytes) - i128::from(disk.needed_bytes) - i128::from(margin_bytes)
     };
-    let disks = nodes.iter().filter_map(|node| Some((node.name, node.disk?)));
+    let disks = nodes
+        .iter()
+        .filter_map(|node| Some((node.name, node.disk?)));
     let (name, disk) = disks.min_by_key(|(_, disk)| spare_bytes(disk))?;
     let finding = format!(
         "The next snapshot of {name} needs about {}, and its disk has {} free",
@@ -207,15 +286,25 @@ fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
 }
 
 fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
-    let certificates = || nodes.iter().filter_map(|node| Some((node.name, node.setup.certificate.as_ref()?)));
+    let certificates = || {
+        nodes
+            .iter()
+            .filter_map(|node| Some((node.name, node.setup.certificate.as_ref()?)))
+    };
     let (_, first) = certificates().min_by_key(|(_, certificate)| certificate.expires_ms)?;
-    let names: Vec<&str> =
-        certificates().filter(|(_, certificate)| *certificate == first).map(|(name, _)| name).collect();
+    let names: Vec<&str> = certificates()
+        .filter(|(_, certificate)| *certificate == first)
+        .map(|(name, _)| name)
+        .collect();
     let when = match first.expires_ms.checked_sub(now_ms) {
         Some(left_ms) => format!("expires in {}", duration(left_ms)),
         None => format!("has expired {} ago", duration(now_ms - first.expires_ms)),
     };
-    let finding = format!("The certificate of {} {when} on {}", first.parameter, list(&names));
+    let finding = format!(
+        "The certificate of {} {when} on {}",
+        first.parameter,
+        list(&names)
+    );
     if first.expires_ms >= now_ms + EXPIRY_WARNING_MS {
         return Some(passed("Certificate", finding));
     }
@@ -233,24 +322,31 @@ fn check_zones(cluster: &Situation<'_>) -> Option<Check> {
             format!("One zone is too important: {harm}"),
             format!("To survive that, {SPREAD_OVER_ZONES}"),
         ),
-        None => {
-            passed("Zones", "No zone has half of the voters, or a primary with all its replicas".to_owned())
-        }
+        None => passed(
+            "Zones",
+            "No zone has half of the voters, or a primary with all its replicas".to_owned(),
+        ),
     })
 }
 
 fn check_size(nodes: usize) -> Option<Check> {
     (nodes > CLUSTER_NODES_SUPPORTED).then(|| {
-        let finding =
-            format!("The cluster has {nodes} nodes, but only {CLUSTER_NODES_SUPPORTED} are supported");
-        failed("Size", finding, "Use fewer and larger nodes, or several clusters".to_owned())
+        let finding = format!(
+            "The cluster has {nodes} nodes, but only {CLUSTER_NODES_SUPPORTED} are supported"
+        );
+        failed(
+            "Size",
+            finding,
+            "Use fewer and larger nodes, or several clusters".to_owned(),
+        )
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        Certificate, CheckedNode, DiskRoom, Setup, Snapshot, check_losses, list, run, shared_settings,
+        Certificate, CheckedNode, DiskRoom, Setup, Snapshot, check_losses, list, run,
+        shared_settings,
     };
     use larder_config::{Config, param};
     use larder_hub::events::EventKind;
@@ -262,9 +358,15 @@ mod tests {
     fn configured(pairs: &[(&str, &str)]) -> Setup {
         let mut config = Config::default();
         for (name, value) in pairs {
-            param::find(name).unwrap().assign(&mut config, value).unwrap();
+            param::find(name)
+                .unwrap()
+                .assign(&mut config, value)
+                .unwrap();
         }
-        Setup { settings: shared_settings(&config), ..Setup::default() }
+        Setup {
+            settings: shared_settings(&config),
+            ..Setup::default()
+        }
     }
 
     /// The checks of nodes with the names `a`, `b` and `c`.
@@ -272,13 +374,20 @@ mod tests {
         let nodes: Vec<CheckedNode<'_>> = ["a", "b", "c"]
             .into_iter()
             .zip(setups)
-            .map(|(name, setup)| CheckedNode { name, setup, disk: None })
+            .map(|(name, setup)| CheckedNode {
+                name,
+                setup,
+                disk: None,
+            })
             .collect();
         run(&nodes, None, NOW_MS)
     }
 
     fn result(checks: &[Check], subject: &str) -> (bool, String) {
-        let check = checks.iter().find(|check| check.subject == subject).unwrap();
+        let check = checks
+            .iter()
+            .find(|check| check.subject == subject)
+            .unwrap();
         assert_eq!(check.is_ok, check.next_step.is_empty());
         (check.is_ok, check.finding.clone())
     }
@@ -294,7 +403,11 @@ mod tests {
         let found = checks(&[configured(&[]), odd, configured(&[])]);
         let finding = "maxmemory-policy is noeviction on b, but allkeys-lru on a and c; the nodes also differ in timeout";
         assert_eq!(result(&found, "Settings"), (false, finding.to_owned()));
-        assert!(found[0].next_step.contains("`larder cluster config set maxmemory-policy VALUE`"));
+        assert!(
+            found[0]
+                .next_step
+                .contains("`larder cluster config set maxmemory-policy VALUE`")
+        );
         let found = checks(&[configured(&[]), configured(&[("guard", "yes")])]);
         assert!(found[0].next_step.contains("restart"));
     }
@@ -319,7 +432,10 @@ mod tests {
     fn rules_are_compared_without_their_prefixes() {
         let rules = |prefix: &str| configured(&[("prefix-rule", &format!("{prefix} GUARD yes"))]);
         let (is_ok, finding) = result(&checks(&[rules("hidden:"), rules("hidden2:")]), "Settings");
-        assert!(!is_ok && finding.starts_with("prefix-rule is") && !finding.contains("hidden"), "{finding}");
+        assert!(
+            !is_ok && finding.starts_with("prefix-rule is") && !finding.contains("hidden"),
+            "{finding}"
+        );
     }
 
     #[test]
@@ -332,16 +448,31 @@ mod tests {
     #[test]
     fn the_oldest_snapshot_is_shown_and_a_failed_one_comes_first() {
         let saved = |age_ms: Option<u64>, has_failed| Setup {
-            snapshot: Some(Snapshot { saved_ms: age_ms.map(|age_ms| NOW_MS - age_ms), has_failed }),
+            snapshot: Some(Snapshot {
+                saved_ms: age_ms.map(|age_ms| NOW_MS - age_ms),
+                has_failed,
+            }),
             ..Setup::default()
         };
         let beside = |other| checks(&[saved(Some(1000), false), other]);
         let old = result(&beside(saved(Some(300_000), false)), "Snapshot");
-        assert_eq!(old, (true, "The oldest snapshot is 5 min old, on b".to_owned()));
+        assert_eq!(
+            old,
+            (true, "The oldest snapshot is 5 min old, on b".to_owned())
+        );
         let none = result(&beside(saved(None, false)), "Snapshot");
-        assert_eq!(none, (true, "No snapshot was saved since the start of b".to_owned()));
+        assert_eq!(
+            none,
+            (
+                true,
+                "No snapshot was saved since the start of b".to_owned()
+            )
+        );
         let failed = result(&beside(saved(Some(0), true))[..1], "Snapshot");
-        assert_eq!(failed, (false, "The last snapshot has failed on b".to_owned()));
+        assert_eq!(
+            failed,
+            (false, "The last snapshot has failed on b".to_owned())
+        );
     }
 
     #[test]
@@ -350,12 +481,20 @@ mod tests {
         let node = |name, free_bytes| CheckedNode {
             name,
             setup: &setup,
-            disk: Some(DiskRoom { needed_bytes: 8 << 30, free_bytes }),
+            disk: Some(DiskRoom {
+                needed_bytes: 8 << 30,
+                free_bytes,
+            }),
         };
         for (free_gb, is_ok) in [(10u64, true), (9, false), (1, false)] {
-            let found = run(&[node("a", 100 << 30), node("b", free_gb << 30)], None, NOW_MS);
-            let finding =
-                format!("The next snapshot of b needs about 8 GB, and its disk has {free_gb} GB free");
+            let found = run(
+                &[node("a", 100 << 30), node("b", free_gb << 30)],
+                None,
+                NOW_MS,
+            );
+            let finding = format!(
+                "The next snapshot of b needs about 8 GB, and its disk has {free_gb} GB free"
+            );
             assert_eq!(result(&found, "Disk"), (is_ok, finding));
         }
     }
@@ -363,7 +502,10 @@ mod tests {
     #[test]
     fn a_certificate_fails_in_its_last_two_weeks() {
         let until = |expires_ms| Setup {
-            certificate: Some(Certificate { parameter: "tls-cert-file".to_owned(), expires_ms }),
+            certificate: Some(Certificate {
+                parameter: "tls-cert-file".to_owned(),
+                expires_ms,
+            }),
             ..Setup::default()
         };
         for (expires_ms, is_ok, when) in [
@@ -371,7 +513,11 @@ mod tests {
             (NOW_MS + 13 * DAY_MS, false, "expires in 13 days"),
             (NOW_MS - 3 * DAY_MS, false, "has expired 3 days ago"),
         ] {
-            let found = checks(&[until(NOW_MS + 90 * DAY_MS), until(expires_ms), until(expires_ms)]);
+            let found = checks(&[
+                until(NOW_MS + 90 * DAY_MS),
+                until(expires_ms),
+                until(expires_ms),
+            ]);
             let finding = format!("The certificate of tls-cert-file {when} on b and c");
             assert_eq!(result(&found, "Certificate"), (is_ok, finding));
         }
@@ -387,11 +533,19 @@ mod tests {
 
     #[test]
     fn a_loss_is_shown_for_a_day() {
-        let loss = |at_ms| super::Event::new(String::new(), at_ms, EventKind::KeysLost, "text".to_owned());
+        let loss =
+            |at_ms| super::Event::new(String::new(), at_ms, EventKind::KeysLost, "text".to_owned());
         let events = [loss(NOW_MS - 1000), loss(NOW_MS)];
         let finding = |now_ms| check_losses(&events, now_ms).map(|check| check.finding);
-        assert_eq!(finding(NOW_MS + 300_000).unwrap(), "5 min ago, text; 1 more time before that");
-        assert!(finding(NOW_MS + DAY_MS - 1).unwrap().ends_with(" ago, text"));
+        assert_eq!(
+            finding(NOW_MS + 300_000).unwrap(),
+            "5 min ago, text; 1 more time before that"
+        );
+        assert!(
+            finding(NOW_MS + DAY_MS - 1)
+                .unwrap()
+                .ends_with(" ago, text")
+        );
         assert_eq!(finding(NOW_MS + DAY_MS), None);
     }
 

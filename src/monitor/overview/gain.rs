@@ -1,4 +1,5 @@
-//! The gain that compression would bring where it is off, and its limits where it is on: the estimate of this node, and the advice for all nodes.
+//! The gain that compression would bring where it is off, and its limits where it is on: the
+//! estimate of this node, and the advice for all nodes.
 
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ pub(crate) struct GainEstimator {
 }
 
 impl GainEstimator {
-    /// The latest result. It starts the next estimate when its time has come, and does not wait for it.
+    /// The latest result. It starts the next estimate when its time has come, and does not wait for
+    /// it.
     pub(crate) fn latest(&mut self, hub: &Hub) -> Gain {
         let config = hub.config.load();
         let limit_bytes = hub.keyspace.limit_bytes();
@@ -46,9 +48,16 @@ impl GainEstimator {
             return Gain::Unknown;
         }
         if is_off != self.was_off {
-            *self = Self { was_off: is_off, ..Self::default() };
+            *self = Self {
+                was_off: is_off,
+                ..Self::default()
+            };
         }
-        if let Some(ended) = self.running.as_mut().and_then(|running| running.now_or_never()) {
+        if let Some(ended) = self
+            .running
+            .as_mut()
+            .and_then(|running| running.now_or_never())
+        {
             self.running = None;
             // A panic was already reported by its thread.
             self.latest = Some(ended.unwrap_or_default());
@@ -56,7 +65,8 @@ impl GainEstimator {
         let now_ns = hub.clock.mono_ns();
         if self.running.is_none() && now_ns >= self.due_ns {
             // Nobody has asked for a while, so the last result may describe other keys.
-            self.latest.take_if(|_| now_ns >= self.due_ns + OBSTACLES_FRESH_NS);
+            self.latest
+                .take_if(|_| now_ns >= self.due_ns + OBSTACLES_FRESH_NS);
             self.due_ns = now_ns + if is_off { FRESH_NS } else { OBSTACLES_FRESH_NS };
             let keyspace = Arc::clone(&hub.keyspace);
             self.running = Some(spawn_blocking(move || estimate(&keyspace, is_off)));
@@ -67,24 +77,46 @@ impl GainEstimator {
 
 fn estimate(keyspace: &Keyspace, is_off: bool) -> Gain {
     if is_off {
-        let Some(Estimate { used_bytes, saved_bytes }) = keyspace.estimate_compression() else {
+        let Some(Estimate {
+            used_bytes,
+            saved_bytes,
+        }) = keyspace.estimate_compression()
+        else {
             return Gain::Unknown;
         };
-        return Gain::Estimated { used_bytes, saved_bytes };
+        return Gain::Estimated {
+            used_bytes,
+            saved_bytes,
+        };
     }
-    let Obstacles { large_bytes, random_bytes, exempt_bytes } = keyspace.compression_obstacles();
-    Gain::Limited { used_bytes: keyspace.counted_bytes(), large_bytes, random_bytes, exempt_bytes }
+    let Obstacles {
+        large_bytes,
+        random_bytes,
+        exempt_bytes,
+    } = keyspace.compression_obstacles();
+    Gain::Limited {
+        used_bytes: keyspace.counted_bytes(),
+        large_bytes,
+        random_bytes,
+        exempt_bytes,
+    }
 }
 
 /// See [`Storage::mixes_users`].
 pub(crate) fn mixes_users(hub: &Hub) -> bool {
     let users = hub.security.users.read(|sources| sources.all());
-    let mut restricted = users.values().filter(|user| user.is_enabled && !user.reads_all_keys());
+    let mut restricted = users
+        .values()
+        .filter(|user| user.is_enabled && !user.reads_all_keys());
     hub.config.load().compression != Compression::No
-        && restricted.any(|user| user.all_selectors().any(|selector| !selector.keys.is_empty()))
+        && restricted.any(|user| {
+            user.all_selectors()
+                .any(|selector| !selector.keys.is_empty())
+        })
 }
 
-/// Adds the sentences on the memory that does not shrink, on exempt values that are still compressed, and on users.
+/// Adds the sentences on the memory that does not shrink, on exempt values that are still
+/// compressed, and on users.
 pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Storage> + Clone) {
     const REASONS: [&str; 3] = [
         "large collections, long values or other types. Only strings and hashes of up to 128 KB are compressed, and no hash with field TTLs or more than 512 fields.",
@@ -94,11 +126,20 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
     let mut all_bytes = 0.0;
     let mut sums = [0.0; REASONS.len()];
     for node in nodes.clone() {
-        let Gain::Limited { used_bytes, large_bytes, random_bytes, exempt_bytes } = node.gain else {
+        let Gain::Limited {
+            used_bytes,
+            large_bytes,
+            random_bytes,
+            exempt_bytes,
+        } = node.gain
+        else {
             continue;
         };
         all_bytes += used_bytes as f64;
-        for (sum, bytes) in sums.iter_mut().zip([large_bytes, random_bytes, exempt_bytes]) {
+        for (sum, bytes) in sums
+            .iter_mut()
+            .zip([large_bytes, random_bytes, exempt_bytes])
+        {
             *sum += bytes.min(used_bytes) as f64;
         }
     }
@@ -110,7 +151,10 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
             ));
         }
     }
-    let lacking_bytes = nodes.clone().map(|node| node.lacking_bytes).fold(0, u64::saturating_add);
+    let lacking_bytes = nodes
+        .clone()
+        .map(|node| node.lacking_bytes)
+        .fold(0, u64::saturating_add);
     if lacking_bytes > 0 {
         advice.sentences.push(format!(
             "Some values keep an outdated compression, such as those of a new `COMPRESS no`, until {} more memory is free.",
@@ -133,7 +177,10 @@ pub(crate) fn add_advice(advice: &mut Advice, gains: impl Iterator<Item = Gain>)
         match gain {
             Gain::Unknown | Gain::Limited { .. } => {}
             Gain::Pending => advice.is_incomplete = true,
-            Gain::Estimated { used_bytes, saved_bytes } => {
+            Gain::Estimated {
+                used_bytes,
+                saved_bytes,
+            } => {
                 used = used.saturating_add(used_bytes);
                 saved = saved.saturating_add(saved_bytes);
             }
@@ -167,11 +214,25 @@ mod tests {
 
     #[test]
     fn the_estimates_of_the_nodes_add_up() {
-        let saving = |saved_bytes| Gain::Estimated { used_bytes: 2 << 30, saved_bytes };
-        let both = advice(&[saving(1 << 30), Gain::Unknown, saving(1 << 30)]).sentences.concat();
-        assert!(both.contains("about 2 GB instead of 4 GB") && both.contains("2.0 times as many"), "{both}");
+        let saving = |saved_bytes| Gain::Estimated {
+            used_bytes: 2 << 30,
+            saved_bytes,
+        };
+        let both = advice(&[saving(1 << 30), Gain::Unknown, saving(1 << 30)])
+            .sentences
+            .concat();
+        assert!(
+            both.contains("about 2 GB instead of 4 GB") && both.contains("2.0 times as many"),
+            "{both}"
+        );
         assert!(advice(&[saving(0)]).sentences[0].contains("would gain little"));
         assert_eq!(advice(&[Gain::Unknown]), Advice::default());
-        assert_eq!(advice(&[Gain::Pending]), Advice { is_incomplete: true, ..Advice::default() });
+        assert_eq!(
+            advice(&[Gain::Pending]),
+            Advice {
+                is_incomplete: true,
+                ..Advice::default()
+            }
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The numbers of the last minutes and of the last hour. Each node records its own from its start, in 40 KB.
+//! The numbers of the last minutes and of the last hour. Each node records its own from its start,
+//! in 40 KB.
 //!
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
@@ -16,13 +17,20 @@ pub(crate) struct Resolution {
 }
 
 /// Five minutes.
-pub(crate) const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 300 };
-pub(crate) const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
+pub(crate) const RECENT: Resolution = Resolution {
+    step_ms: 1_000,
+    steps_max: 300,
+};
+pub(crate) const HOUR: Resolution = Resolution {
+    step_ms: 10_000,
+    steps_max: 360,
+};
 /// Steps of [`RECENT`] of which the present rates are the mean.
 const PRESENT_STEPS: usize = 3;
 /// Readings of the CPU time of compression, a second apart, from which its present cost follows.
 const CPU_READINGS_MAX: usize = 11;
-/// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps than this.
+/// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps
+/// than this.
 const LAG_STEPS_MAX: u64 = 3;
 
 /// The counters of a node since its start.
@@ -91,7 +99,10 @@ impl History {
             self.compression.pop_front();
         }
         let cpu_ns = hub.keyspace.compression_stats().cpu_ns;
-        self.compression.push_back(CpuReading { at_ns: hub.clock.mono_ns(), cpu_ns });
+        self.compression.push_back(CpuReading {
+            at_ns: hub.clock.mono_ns(),
+            cpu_ns,
+        });
     }
 
     /// The CPU time of compression in the last seconds, as a share of one core.
@@ -118,7 +129,15 @@ impl History {
         let [requests, hits, misses, evictions, errors] =
             counts(series).map(|column| column[from..].iter().sum::<u64>() as f64 / seconds);
         let p99_us = series.p99_us[from..].iter().copied().max().unwrap_or(0);
-        Load { requests, hits, misses, evictions, errors, p99_us, ..Load::default() }
+        Load {
+            requests,
+            hits,
+            misses,
+            evictions,
+            errors,
+            p99_us,
+            ..Load::default()
+        }
     }
 }
 
@@ -133,7 +152,11 @@ struct Recorder {
 impl Recorder {
     fn new(resolution: Resolution, now_ms: u64) -> Self {
         let series = zeros(resolution, now_ms / resolution.step_ms, 0);
-        Self { resolution, series, before: Counters::default() }
+        Self {
+            resolution,
+            series,
+            before: Counters::default(),
+        }
     }
 
     fn record(&mut self, now: &Counters, now_ms: u64) {
@@ -156,7 +179,11 @@ impl Recorder {
             column.extend((0..steps).map(|step| count / steps + u64::from(step < count % steps)));
         }
         let length = self.series.requests.len();
-        let p99_us = now.latency.since(&self.before.latency).quantile_us(0.99).ceil() as u64;
+        let p99_us = now
+            .latency
+            .since(&self.before.latency)
+            .quantile_us(0.99)
+            .ceil() as u64;
         self.series.p99_us.resize(length, p99_us);
         self.series.used_bytes.resize(length, now.used_bytes);
         drop_oldest(&mut self.series, length.saturating_sub(steps_max as usize));
@@ -180,12 +207,16 @@ fn zeros(resolution: Resolution, first_step: u64, steps: u64) -> Series {
     }
 }
 
-/// The sum of the series of nodes that have answered, and of `former` ones. The first one is that of this node.
+/// The sum of the series of nodes that have answered, and of `former` ones. The first one is that
+/// of this node.
 pub(crate) fn sum(resolution: Resolution, current: &[&Series], former: &[&Series]) -> Series {
     let own_end = current.first().map_or(0, |own| end_step(own));
     // Otherwise the last step would lack the nodes whose report is a moment older.
     let ends = current.iter().map(|series| end_step(series));
-    let end = ends.filter(|end| own_end.abs_diff(*end) <= LAG_STEPS_MAX).min().unwrap_or(own_end);
+    let end = ends
+        .filter(|end| own_end.abs_diff(*end) <= LAG_STEPS_MAX)
+        .min()
+        .unwrap_or(own_end);
     let all = || current.iter().chain(former);
     let oldest = all().map(|series| first_step(series)).min().unwrap_or(end);
     let first = oldest.clamp(end.saturating_sub(resolution.steps_max), end);
@@ -201,7 +232,11 @@ fn add(total: &mut Series, other: &Series) {
     let total_skip = first_step(other).saturating_sub(first_step(total)) as usize;
     let other_skip = first_step(total).saturating_sub(first_step(other)) as usize;
     let combine = |sums: &mut [u64], values: &[u64], operation: fn(u64, u64) -> u64| {
-        for (sum, value) in sums.iter_mut().skip(total_skip).zip(values.iter().skip(other_skip)) {
+        for (sum, value) in sums
+            .iter_mut()
+            .skip(total_skip)
+            .zip(values.iter().skip(other_skip))
+        {
             *sum = operation(*sum, *value);
         }
     };
@@ -209,7 +244,11 @@ fn add(total: &mut Series, other: &Series) {
         combine(sums, values, u64::saturating_add);
     }
     combine(&mut total.p99_us, &other.p99_us, u64::max);
-    combine(&mut total.used_bytes, &other.used_bytes, u64::saturating_add);
+    combine(
+        &mut total.used_bytes,
+        &other.used_bytes,
+        u64::saturating_add,
+    );
 }
 
 fn drop_oldest(series: &mut Series, steps: usize) {
@@ -231,11 +270,23 @@ fn end_step(series: &Series) -> u64 {
 
 /// The columns that count something in each step.
 fn counts(series: &Series) -> [&Vec<u64>; 5] {
-    [&series.requests, &series.hits, &series.misses, &series.evictions, &series.errors]
+    [
+        &series.requests,
+        &series.hits,
+        &series.misses,
+        &series.evictions,
+        &series.errors,
+    ]
 }
 
 fn counts_mut(series: &mut Series) -> [&mut Vec<u64>; 5] {
-    [&mut series.requests, &mut series.hits, &mut series.misses, &mut series.evictions, &mut series.errors]
+    [
+        &mut series.requests,
+        &mut series.hits,
+        &mut series.misses,
+        &mut series.evictions,
+        &mut series.errors,
+    ]
 }
 
 #[cfg(test)]
@@ -244,14 +295,21 @@ mod tests {
     use larder_hub::overview::model::Series;
 
     fn after(requests: u64) -> Counters {
-        Counters { counts: [requests, 0, 0, 0, 0], used_bytes: 9, ..Counters::default() }
+        Counters {
+            counts: [requests, 0, 0, 0, 0],
+            used_bytes: 9,
+            ..Counters::default()
+        }
     }
 
     /// A series from this second on, with these requests in each.
     fn series(first_second: u64, requests: &[u64]) -> Series {
         let mut recorder = Recorder::new(RECENT, first_second * 1000);
         for end in 1..=requests.len() {
-            recorder.record(&after(requests[..end].iter().sum()), (first_second + end as u64) * 1000);
+            recorder.record(
+                &after(requests[..end].iter().sum()),
+                (first_second + end as u64) * 1000,
+            );
         }
         recorder.series
     }
@@ -270,7 +328,10 @@ mod tests {
     #[test]
     fn a_series_is_bounded_whatever_the_clock_does() {
         let long = series(1000, &[1; 400]);
-        assert_eq!((long.start_ms, long.requests.len(), long.p99_us.len()), (1_100_000, 300, 300));
+        assert_eq!(
+            (long.start_ms, long.requests.len(), long.p99_us.len()),
+            (1_100_000, 300, 300)
+        );
         for jump_to_ms in [10_000, u64::MAX / 2] {
             let mut recorder = Recorder::new(RECENT, 1_000_000);
             recorder.record(&after(5), jump_to_ms);

@@ -20,7 +20,8 @@ use larder_hub::overview::model::{
 };
 use larder_hub::overview::report::Report;
 
-/// Processes that have ended or do not answer, whose last report is kept for its history and events.
+/// Processes that have ended or do not answer, whose last report is kept for its history and
+/// events.
 const FORMER_REPORTS_MAX: usize = 32;
 
 /// The part of an overview that the collecting node knows without any report.
@@ -49,13 +50,19 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Takes the reports of a new round: that of this node, and those of the other nodes that have answered.
+    /// Takes the reports of a new round: that of this node, and those of the other nodes that have
+    /// answered.
     pub(crate) fn update(&mut self, own: Arc<Report>, others: &[Arc<Report>]) {
         self.former.append(&mut self.current);
         self.current.push(own);
         self.current.extend_from_slice(others);
-        self.former.retain(|former| self.current.iter().all(|report| report.run_id != former.run_id));
-        self.former.drain(..self.former.len().saturating_sub(FORMER_REPORTS_MAX));
+        self.former.retain(|former| {
+            self.current
+                .iter()
+                .all(|report| report.run_id != former.run_id)
+        });
+        self.former
+            .drain(..self.former.len().saturating_sub(FORMER_REPORTS_MAX));
     }
 
     /// The overview of the last round, with all names.
@@ -72,12 +79,19 @@ impl Reports {
         let prefixes = merge_prefixes(&current);
         let checked: Vec<CheckedNode<'_>> = current
             .iter()
-            .map(|report| CheckedNode { name: &report.name, setup: &report.setup, disk: report.storage.disk })
+            .map(|report| CheckedNode {
+                name: &report.name,
+                setup: &report.setup,
+                disk: report.storage.disk,
+            })
             .collect();
         let health = worst_health(&view.health, &current);
         let mut overview = Overview {
             at_ms: view.now_ms,
-            source: current.first().map(|own| own.name.clone()).unwrap_or_default(),
+            source: current
+                .first()
+                .map(|own| own.name.clone())
+                .unwrap_or_default(),
             is_cluster: view.table.is_some(),
             health: health.status,
             reason: health.reason.clone(),
@@ -88,53 +102,111 @@ impl Reports {
             has_names: true,
             total: total_load(&current),
             compression: total_compression(&current),
-            saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
+            saved_loads: current
+                .iter()
+                .map(|report| report.saved_loads)
+                .fold(0, u64::saturating_add),
             recent: sum_series(RECENT, |report| &report.recent),
             hour: sum_series(HOUR, |report| &report.hour),
-            events: events::merge(current.iter().chain(&former).flat_map(|report| &report.events)),
+            events: events::merge(
+                current
+                    .iter()
+                    .chain(&former)
+                    .flat_map(|report| &report.events),
+            ),
             slots: layout.as_ref().map(Layout::slot_runs).unwrap_or_default(),
             databases: layout.as_ref().map(Layout::databases).unwrap_or_default(),
             nodes,
-            hot_keys: greatest(&current, |report| &report.usage.hot_keys, |key| key.per_second),
-            largest_keys: greatest(&current, |report| &report.usage.largest_keys, |key| key.bytes),
-            slow_commands: greatest(&current, |report| &report.slow_commands, |command| command.at_ms),
-            clients: greatest(&current, |report| &report.clients, |client| client.per_second),
+            hot_keys: greatest(
+                &current,
+                |report| &report.usage.hot_keys,
+                |key| key.per_second,
+            ),
+            largest_keys: greatest(
+                &current,
+                |report| &report.usage.largest_keys,
+                |key| key.bytes,
+            ),
+            slow_commands: greatest(
+                &current,
+                |report| &report.slow_commands,
+                |command| command.at_ms,
+            ),
+            clients: greatest(
+                &current,
+                |report| &report.clients,
+                |client| client.per_second,
+            ),
             checks: checks::run(&checked, view.situation.as_ref(), view.now_ms),
             advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
-        overview.checks.splice(..0, checks::check_losses(&overview.events, view.now_ms));
+        overview
+            .checks
+            .splice(..0, checks::check_losses(&overview.events, view.now_ms));
         waits::add_advice(&mut overview.advice, &overview.waits);
         if overview.advice.curve.is_empty() {
-            overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
+            overview
+                .advice
+                .sentences
+                .splice(..0, describe_use(&overview.total, &overview.hour));
         }
-        gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));
-        gain::add_warnings(&mut overview.advice, current.iter().map(|report| report.storage));
+        gain::add_advice(
+            &mut overview.advice,
+            current.iter().map(|report| report.storage.gain),
+        );
+        gain::add_warnings(
+            &mut overview.advice,
+            current.iter().map(|report| report.storage),
+        );
         overview.stop_obstacle = stop_obstacle(&overview, health, view.stop_obstacle);
         overview
     }
 }
 
-/// The health status of this node, unless that is ok and another serving node has a problem of its own.
+/// The health status of this node, unless that is ok and another serving node has a problem of its
+/// own.
 fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
-    let mut others = reports.iter().skip(1).filter(|report| report.condition == Condition::Up);
+    let mut others = reports
+        .iter()
+        .skip(1)
+        .filter(|report| report.condition == Condition::Up);
     let problem = others.find_map(|report| report.problem.as_ref());
-    problem.filter(|_| own.is_ok_apart_from_zones()).unwrap_or(own)
+    problem
+        .filter(|_| own.is_ok_apart_from_zones())
+        .unwrap_or(own)
 }
 
 fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec<NodeRow> {
     let mut rows = Vec::new();
     if let Some(table) = view.table {
-        let sources = ClusterSources { table, leader: view.leader, current, former, now_ms: view.now_ms };
-        rows.extend(table.members.iter().map(|member| member_row(member, &sources)));
+        let sources = ClusterSources {
+            table,
+            leader: view.leader,
+            current,
+            former,
+            now_ms: view.now_ms,
+        };
+        rows.extend(
+            table
+                .members
+                .iter()
+                .map(|member| member_row(member, &sources)),
+        );
     }
     // A single server has no table, and a node is not in it before it has joined.
     if let Some(own) = current.first()
-        && view.table.is_none_or(|table| table.member(own.id).is_none())
+        && view
+            .table
+            .is_none_or(|table| table.member(own.id).is_none())
     {
         let id = view.table.map(|_| own.id.to_string()).unwrap_or_default();
-        rows.push(NodeRow { id, address: view.address.clone(), ..reported_row(own) });
+        rows.push(NodeRow {
+            id,
+            address: view.address.clone(),
+            ..reported_row(own)
+        });
     }
     // The length comes first, so that `cache-10` follows `cache-9`.
     rows.sort_by_cached_key(|row| (row.name.len(), row.name.clone(), row.id.clone()));
@@ -171,7 +243,11 @@ fn total_compression(reports: &[&Report]) -> CompressionEffect {
 }
 
 /// The rows of all nodes with the greatest value, the greatest first.
-fn greatest<T: Clone>(reports: &[&Report], rows_of: fn(&Report) -> &Vec<T>, value: fn(&T) -> u64) -> Vec<T> {
+fn greatest<T: Clone>(
+    reports: &[&Report],
+    rows_of: fn(&Report) -> &Vec<T>,
+    value: fn(&T) -> u64,
+) -> Vec<T> {
     let mut rows: Vec<&T> = reports.iter().copied().flat_map(rows_of).collect();
     rows.sort_by_key(|row| Reverse(value(row)));
     rows.into_iter().take(ROWS_MAX).cloned().collect()
@@ -180,7 +256,11 @@ fn greatest<T: Clone>(reports: &[&Report], rows_of: fn(&Report) -> &Vec<T>, valu
 fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
     let mut sums: BTreeMap<(usize, &str), PrefixRow> = BTreeMap::new();
     for row in reports.iter().flat_map(|report| &report.usage.prefixes) {
-        let empty = || PrefixRow { prefix: row.prefix.clone(), db: row.db, ..PrefixRow::default() };
+        let empty = || PrefixRow {
+            prefix: row.prefix.clone(),
+            db: row.db,
+            ..PrefixRow::default()
+        };
         let sum = sums.entry((row.db, &row.prefix)).or_insert_with(empty);
         sum.keys = sum.keys.saturating_add(row.keys);
         sum.keys_without_ttl = sum.keys_without_ttl.saturating_add(row.keys_without_ttl);
@@ -193,15 +273,28 @@ fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
     main_prefixes(sums.into_values().collect())
 }
 
-/// The reason why no node should be stopped now, if there is one. The forecast does not know the reports of the nodes.
-fn stop_obstacle(overview: &Overview, health: &Health, forecast: Option<Obstacle>) -> Option<String> {
+/// The reason why no node should be stopped now, if there is one. The forecast does not know the
+/// reports of the nodes.
+fn stop_obstacle(
+    overview: &Overview,
+    health: &Health,
+    forecast: Option<Obstacle>,
+) -> Option<String> {
     if !health.is_ok_apart_from_zones() {
         return Some(overview.reason.clone());
     }
-    if let Some(node) = overview.nodes.iter().find(|node| !node.waits_for.is_empty()) {
+    if let Some(node) = overview
+        .nodes
+        .iter()
+        .find(|node| !node.waits_for.is_empty())
+    {
         return Some(format!("{} waits for {}", node.name, node.waits_for));
     }
-    if let Some(node) = overview.nodes.iter().find(|node| node.condition != Condition::Up) {
+    if let Some(node) = overview
+        .nodes
+        .iter()
+        .find(|node| node.condition != Condition::Up)
+    {
         return Some(format!("{} is {}", node.name, node.condition.name()));
     }
     forecast.map(|obstacle| obstacle.reason)

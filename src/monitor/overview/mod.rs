@@ -1,13 +1,16 @@
-//! The thread that records the history of this node, and makes its reports and the overview when a viewer asks.
+//! The thread that records the history of this node, and makes its reports and the overview when a
+//! viewer asks.
 //!
-//! Each node makes a report on itself. The node that a viewer asks fetches the reports of the others, and merges them
-//! with its own slot table and health status. That needs no leader and no lease. The types are in [`larder_hub::overview`].
+//! Each node makes a report on itself. The node that a viewer asks fetches the reports of the
+//! others, and merges them with its own slot table and health status. That needs no leader and no
+//! lease. The types are in [`larder_hub::overview`].
 //!
 //! - `report`: the part of this node, with its `history`
 //! - `merge`: the overview from all reports, with the rows of the `nodes`
 //! - `checks`: checks of the setup
 //! - `advice`: the worth of more or less memory, and suggested rules
-//! - `gain`: the memory that compression would save where it is off, and the reasons why it saves no more
+//! - `gain`: the memory that compression would save where it is off, and the reasons why it saves
+//!   no more
 //! - `waits`: the wait timeouts under GUARD, and the advice on them
 
 mod advice;
@@ -44,12 +47,17 @@ use larder_hub::overview::model::Connect;
 use larder_hub::overview::report::Report;
 use larder_hub::overview::service::{REPORT_TIMEOUT, RenderedOverview, TimedReport};
 
-/// Longest wait of a report for the examination of the keys. After it, the report has the previous result.
+/// Longest wait of a report for the examination of the keys. After it, the report has the previous
+/// result.
 const EXAMINATION_WAIT: Duration = Duration::from_millis(200);
 
-/// Starts the thread of the overview, which ends with the process. `addresses` are those of the client port.
+/// Starts the thread of the overview, which ends with the process. `addresses` are those of the
+/// client port.
 pub fn start_overview(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()> {
-    let runtime = Builder::new_current_thread().enable_time().thread_name("larder-keys").build()?;
+    let runtime = Builder::new_current_thread()
+        .enable_time()
+        .thread_name("larder-keys")
+        .build()?;
     let hub = Arc::clone(hub);
     let address = addresses.first().copied();
     let run = move || {
@@ -61,12 +69,18 @@ pub fn start_overview(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()
         );
         runtime.block_on(tasks);
     };
-    thread::Builder::new().name("larder-overview".to_owned()).spawn(run).map(drop)
+    thread::Builder::new()
+        .name("larder-overview".to_owned())
+        .spawn(run)
+        .map(drop)
 }
 
 async fn record_history(hub: &Hub, history: &RefCell<History>) {
     loop {
-        sleep(Duration::from_millis(RECENT.step_ms - hub.clock.wall_ms() % RECENT.step_ms)).await;
+        sleep(Duration::from_millis(
+            RECENT.step_ms - hub.clock.wall_ms() % RECENT.step_ms,
+        ))
+        .await;
         history.borrow_mut().record(hub);
     }
 }
@@ -81,13 +95,24 @@ async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
         let usage = examination.latest(hub).await;
         let health = hub.health();
         let gain = estimator.latest(hub);
-        let report = Arc::new(report::own_report(hub, &history.borrow(), &mut clients, usage, gain));
+        let report = Arc::new(report::own_report(
+            hub,
+            &history.borrow(),
+            &mut clients,
+            usage,
+            gain,
+        ));
         increment(&hub.overviews.reports_made);
-        hub.overviews.own_report.publish(TimedReport { report, begun_ns, health });
+        hub.overviews.own_report.publish(TimedReport {
+            report,
+            begun_ns,
+            health,
+        });
     }
 }
 
-/// Examines the keys on another thread, because a script may hold a shard for minutes. The overview matters most then.
+/// Examines the keys on another thread, because a script may hold a shard for minutes. The overview
+/// matters most then.
 #[derive(Default)]
 struct Examination {
     /// `None` before the first examination, and while one runs.
@@ -100,7 +125,10 @@ impl Examination {
     async fn latest(&mut self, hub: &Arc<Hub>) -> KeyUsage {
         let running = self.running.get_or_insert_with(|| {
             let hub = Arc::clone(hub);
-            let mut examiner = self.examiner.take().unwrap_or_else(|| KeyExaminer::new(Rng::from_entropy()));
+            let mut examiner = self
+                .examiner
+                .take()
+                .unwrap_or_else(|| KeyExaminer::new(Rng::from_entropy()));
             spawn_blocking(move || {
                 let usage = examiner.examine(&hub);
                 (examiner, usage)
@@ -125,21 +153,29 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
         let begun_ns = hub.clock.mono_ns();
         let others = other_reports(hub).await;
         reports.update(hub.own_report().await, &others);
-        // The state is read first, so the overview counts as outdated if the table changes in between.
+        // The state is read first, so the overview counts as outdated if the table changes in
+        // between.
         let state = hub.cluster_state();
         let view = hub.cluster.router.view();
         let status = hub.cluster.status();
         let overview = reports.merge(OwnView {
             health: state.health.clone(),
             connect: connect(hub),
-            address: address.map(|address| address.to_string()).unwrap_or_default(),
+            address: address
+                .map(|address| address.to_string())
+                .unwrap_or_default(),
             table: hub.cluster.is_enabled().then_some(&view.table),
-            situation: hub.cluster.is_enabled().then(|| status.situation(&view.table)),
+            situation: hub
+                .cluster
+                .is_enabled()
+                .then(|| status.situation(&view.table)),
             leader: status.leader,
             stop_obstacle: status.situation(&view.table).forecast(Step::StopAny),
             now_ms: hub.clock.wall_ms(),
         });
-        hub.overviews.overview.publish(RenderedOverview::new(hub, &overview, state, begun_ns));
+        hub.overviews
+            .overview
+            .publish(RenderedOverview::new(hub, &overview, state, begun_ns));
         hub.cluster.wake_waiting_clients();
     }
 }
@@ -149,7 +185,12 @@ async fn other_reports(hub: &Hub) -> Arc<Vec<Arc<Report>>> {
     if hub.cluster.router.view().table.members.is_empty() {
         return Arc::default();
     }
-    timeout(2 * REPORT_TIMEOUT, hub.overviews.other_reports.get(|_| false)).await.unwrap_or_default()
+    timeout(
+        2 * REPORT_TIMEOUT,
+        hub.overviews.other_reports.get(|_| false),
+    )
+    .await
+    .unwrap_or_default()
 }
 
 fn connect(hub: &Hub) -> Connect {

@@ -1,4 +1,5 @@
-//! The nodes and their slots in the overview: the slot table, completed by the reports of the nodes that answer.
+//! The nodes and their slots in the overview: the slot table, completed by the reports of the nodes
+//! that answer.
 
 use larder_base::slot::SLOT_COUNT;
 use larder_base::text::{counted, duration};
@@ -41,14 +42,24 @@ pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeR
         Some(report) => reported_row(report),
         None => {
             let former = sources.former.iter().rfind(|report| report.id == member.id);
-            let version = former.map(|report| report.version.clone()).unwrap_or_default();
-            NodeRow { version, condition: Condition::Unreachable, ..NodeRow::default() }
+            let version = former
+                .map(|report| report.version.clone())
+                .unwrap_or_default();
+            NodeRow {
+                version,
+                condition: Condition::Unreachable,
+                ..NodeRow::default()
+            }
         }
     };
     let mut row = NodeRow {
         name: member.name.clone(),
         id: member.id.to_string(),
-        address: format!("{}:{}", member.client_address.name_or_host(), member.client_address.port),
+        address: format!(
+            "{}:{}",
+            member.client_address.name_or_host(),
+            member.client_address.port
+        ),
         zone: member.zone.clone(),
         is_leader: sources.leader == Some(member.id),
         down_since_ms: member.absence.map(|absence| absence.since_ms),
@@ -81,7 +92,8 @@ fn awaited_by_table(member: &Member, slots: u32, sources: &ClusterSources<'_>) -
             due => format!("{} from other nodes", counted(due, "slot")),
         };
     };
-    let left_ms = (absence.since_ms + u64::from(absence.wait_s) * 1000).saturating_sub(sources.now_ms);
+    let left_ms =
+        (absence.since_ms + u64::from(absence.wait_s) * 1000).saturating_sub(sources.now_ms);
     if slots == 0 || left_ms == 0 {
         return "its restart".to_owned();
     }
@@ -105,20 +117,35 @@ impl<'a> Layout<'a> {
             let id = member.id.to_string();
             rows.iter().position(|row| row.id == id)
         };
-        Self { table, positions: table.members.iter().map(position).collect() }
+        Self {
+            table,
+            positions: table.members.iter().map(position).collect(),
+        }
     }
 
     /// The runs of the hash slots. Before the bootstrap, there is one without an owner.
     pub(crate) fn slot_runs(&self) -> Vec<SlotRun> {
         let mut runs: Vec<SlotRun> = Vec::new();
-        for run in self.table.hash_ranges().iter().map(|range| self.run_of(range)) {
+        for run in self
+            .table
+            .hash_ranges()
+            .iter()
+            .map(|range| self.run_of(range))
+        {
             match runs.last_mut() {
-                Some(last) if last.owner == run.owner && last.target == run.target => last.end = run.end,
+                Some(last) if last.owner == run.owner && last.target == run.target => {
+                    last.end = run.end
+                }
                 _ => runs.push(run),
             }
         }
         if runs.is_empty() {
-            runs.push(SlotRun { start: 0, end: (SLOT_COUNT - 1) as u16, owner: None, target: None });
+            runs.push(SlotRun {
+                start: 0,
+                end: (SLOT_COUNT - 1) as u16,
+                owner: None,
+                target: None,
+            });
         }
         runs
     }
@@ -128,7 +155,11 @@ impl<'a> Layout<'a> {
         for slot in self.table.used_databases().iter() {
             if let Some(range) = self.table.range_containing(slot.number()) {
                 let SlotRun { owner, target, .. } = self.run_of(range);
-                rows.push(DatabaseRow { db: slot.database(), owner, target });
+                rows.push(DatabaseRow {
+                    db: slot.database(),
+                    owner,
+                    target,
+                });
             }
         }
         rows
@@ -139,7 +170,11 @@ impl<'a> Layout<'a> {
         let owner = position(range.owner);
         // The share of an absent member stays reserved for it, but does not move.
         let moves = range.target != range.owner
-            && self.table.members.get(usize::from(range.target)).is_some_and(Member::accepts_slots);
+            && self
+                .table
+                .members
+                .get(usize::from(range.target))
+                .is_some_and(Member::accepts_slots);
         SlotRun {
             start: range.start,
             end: range.end,

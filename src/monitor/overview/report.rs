@@ -38,7 +38,11 @@ pub(crate) fn own_report(
             limit_bytes: hub.keyspace.limit_bytes(),
             ..history.present_load()
         },
-        saved_loads: hub.stats.threads().map(|stats| stats.saved_loads.get()).sum(),
+        saved_loads: hub
+            .stats
+            .threads()
+            .map(|stats| stats.saved_loads.get())
+            .sum(),
         recent: history.recent().clone(),
         hour: history.hour().clone(),
         events: hub.events.recent(),
@@ -64,7 +68,11 @@ pub(crate) fn own_report(
 fn slow_commands(hub: &Hub, node: &str) -> Vec<SlowCommand> {
     let mut commands = Vec::new();
     for entry in hub.stats.slowlog.newest(ROWS_MAX) {
-        let client = if entry.name.is_empty() { &entry.peer } else { &entry.name };
+        let client = if entry.name.is_empty() {
+            &entry.peer
+        } else {
+            &entry.name
+        };
         commands.push(SlowCommand {
             at_ms: entry.at_seconds * 1000,
             node: node.to_owned(),
@@ -90,7 +98,9 @@ fn condition(hub: &Hub) -> (Condition, String) {
         NodeState::Joining => (Condition::Starting, "its admission to the cluster"),
         NodeState::LeaseExpired => (Condition::Waiting, "a lease"),
         NodeState::Draining => (Condition::Draining, "other nodes to take its slots"),
-        NodeState::Left | NodeState::Stopped => (Condition::Draining, "its clients to move to other nodes"),
+        NodeState::Left | NodeState::Stopped => {
+            (Condition::Draining, "its clients to move to other nodes")
+        }
     };
     if awaited.is_empty() || reason.is_empty() {
         return (condition, awaited.to_owned());

@@ -1,4 +1,5 @@
-//! The cost of GUARD: the wait timeouts for each prefix, and the shapes of keys for which it has stopped waiting.
+//! The cost of GUARD: the wait timeouts for each prefix, and the shapes of keys for which it has
+//! stopped waiting.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ use larder_hub::overview::model::{Advice, SuggestedRule, WaitRow};
 
 /// Prefixes that the advice describes.
 const DESCRIBED_ROWS_MAX: usize = 5;
-/// An exemption from GUARD is suggested after this many waits, if all have timed out. GUARD usually stops sooner.
+/// An exemption from GUARD is suggested after this many waits, if all have timed out. GUARD usually
+/// stops sooner.
 const WAIT_TIMEOUTS_MIN: u64 = 20;
 
 /// The rows of this node.
@@ -20,7 +22,10 @@ pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
     let rules = hub.rules.load();
     let mut rows = Vec::new();
     for waits in hub.key_shapes.prefixes(hub.clock.wall_ms()) {
-        if rows.len() < ROWS_MAX && rules.find(waits.db, &waits.prefix).is_some_and(|rule| rule.options.guard)
+        if rows.len() < ROWS_MAX
+            && rules
+                .find(waits.db, &waits.prefix)
+                .is_some_and(|rule| rule.options.guard)
         {
             rows.push(WaitRow {
                 prefix: printable(&waits.prefix),
@@ -28,7 +33,11 @@ pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
                 waits: waits.counts.waits,
                 wait_timeouts: waits.counts.wait_timeouts,
                 timed_out_wait_ms: waits.counts.timed_out_wait_ms,
-                stopped_shapes: waits.stopped_shapes.iter().map(|shape| printable(shape)).collect(),
+                stopped_shapes: waits
+                    .stopped_shapes
+                    .iter()
+                    .map(|shape| printable(shape))
+                    .collect(),
             });
         }
     }
@@ -39,13 +48,18 @@ pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
 pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
     let mut sums: BTreeMap<(usize, &str), WaitRow> = BTreeMap::new();
     for row in rows {
-        let empty = || WaitRow { prefix: row.prefix.clone(), db: row.db, ..WaitRow::default() };
+        let empty = || WaitRow {
+            prefix: row.prefix.clone(),
+            db: row.db,
+            ..WaitRow::default()
+        };
         let sum = sums.entry((row.db, &row.prefix)).or_insert_with(empty);
         sum.waits = sum.waits.saturating_add(row.waits);
         sum.wait_timeouts = sum.wait_timeouts.saturating_add(row.wait_timeouts);
         sum.timed_out_wait_ms = sum.timed_out_wait_ms.saturating_add(row.timed_out_wait_ms);
         for shape in &row.stopped_shapes {
-            if sum.stopped_shapes.len() < STOPPED_SHAPES_MAX && !sum.stopped_shapes.contains(shape) {
+            if sum.stopped_shapes.len() < STOPPED_SHAPES_MAX && !sum.stopped_shapes.contains(shape)
+            {
                 sum.stopped_shapes.push(shape.clone());
             }
         }
@@ -58,7 +72,9 @@ pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow>
 
 /// Adds the prefixes with wait timeouts or stopped shapes to the advice.
 pub(crate) fn add_advice(advice: &mut Advice, rows: &[WaitRow]) {
-    let costly = rows.iter().filter(|row| row.wait_timeouts > 0 || !row.stopped_shapes.is_empty());
+    let costly = rows
+        .iter()
+        .filter(|row| row.wait_timeouts > 0 || !row.stopped_shapes.is_empty());
     for row in costly.take(DESCRIBED_ROWS_MAX) {
         advice.waits.push(describe(row));
         let is_useless = row.wait_timeouts >= WAIT_TIMEOUTS_MIN && row.wait_timeouts == row.waits;
@@ -94,7 +110,10 @@ fn describe(row: &WaitRow) -> String {
         ),
     };
     if !row.stopped_shapes.is_empty() {
-        text += &format!(" GUARD has stopped waiting for \"{}\".", row.stopped_shapes.join("\", \""));
+        text += &format!(
+            " GUARD has stopped waiting for \"{}\".",
+            row.stopped_shapes.join("\", \"")
+        );
     }
     text
 }

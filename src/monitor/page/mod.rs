@@ -1,6 +1,7 @@
 //! The live page at the HTTP port. Its files are part of the binary, and are served as they are.
 //!
-//! The page asks for `overview.json` each second, see [`Overview`](larder_hub::overview::model::Overview).
+//! The page asks for `overview.json` each second, see
+//! [`Overview`](larder_hub::overview::model::Overview).
 //!
 //! - `index.html`, `page.css`, `panels.css`, `icon.svg`: the structure, the look, and the icon.
 //! - `main.js`: the start, and signing in.

@@ -1,10 +1,10 @@
-//! Detection of the node's advertised address where none is configured: at startup, and again when it
-//! changes. A container, for instance, gets a new address when it is reconnected to its network.
+//! Detection of the node's advertised address where none is configured: at startup, and again when
+//! it changes. A container, for instance, gets a new address when it is reconnected to its network.
 //!
-//! The address is the local end of the route to other nodes: to the seeds at startup, and to the members
-//! after that. DNS answers are not used, because they may name this machine's address in another network. An
-//! isolated node keeps its address, whatever other routes it has. Only a node whose lease is renewed is known
-//! to reach others.
+//! The address is the local end of the route to other nodes: to the seeds at startup, and to the
+//! members after that. DNS answers are not used, because they may name this machine's address in
+//! another network. An isolated node keeps its address, whatever other routes it has. Only a node
+//! whose lease is renewed is known to reach others.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,13 +18,15 @@ use crate::node::Node;
 use crate::tick;
 use crate::transport::net::Net;
 use larder_base::limits::{
-    ADVERTISED_ADDRESS_CHECK_MS, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START_MS, SEEDS_BACKOFF_MS,
+    ADVERTISED_ADDRESS_CHECK_MS, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START_MS,
+    SEEDS_BACKOFF_MS,
 };
 
 /// Reserved for documentation (RFC 5737), so no host has it. Its route is the default route.
 const PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// Returns the local address of the route to the first seed that resolves, or else that of the default route.
+/// Returns the local address of the route to the first seed that resolves, or else that of the
+/// default route.
 pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> Option<IpAddr> {
     let towards_seeds = async {
         loop {
@@ -37,22 +39,34 @@ pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> O
             sleep(Duration::from_millis(*SEEDS_BACKOFF_MS.start())).await;
         }
     };
-    let limit = Duration::from_millis(if seeds.is_empty() { 0 } else { ADVERTISED_ADDRESS_START_MS });
-    timeout(limit, towards_seeds).await.ok().or_else(|| net.local_ip_for(PROBE_ADDRESS))
+    let limit = Duration::from_millis(if seeds.is_empty() {
+        0
+    } else {
+        ADVERTISED_ADDRESS_START_MS
+    });
+    timeout(limit, towards_seeds)
+        .await
+        .ok()
+        .or_else(|| net.local_ip_for(PROBE_ADDRESS))
 }
 
-/// Changes the advertised address when the local one has changed and other nodes are reachable from it.
+/// Changes the advertised address when the local one has changed and other nodes are reachable from
+/// it.
 pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
     // A candidate, and the end of the lease when it was found.
     let mut found: Option<(IpAddr, u64)> = None;
     loop {
         let before = node.local().peer_address().ip();
         let lease_ns = node.hub().cluster.router.lease_until_ns();
-        // The members come from the slot table, not from gossip. If another node has taken this node's old
-        // address, replies to gossip go there, and gossip sees no node until the address is changed.
+        // The members come from the slot table, not from gossip. If another node has taken this
+        // node's old address, replies to gossip go there, and gossip sees no node until the address
+        // is changed.
         let table = node.ownership().table();
-        let others =
-            table.members.iter().filter(|member| member.id != node.id()).map(|member| member.peer_address);
+        let others = table
+            .members
+            .iter()
+            .filter(|member| member.id != node.id())
+            .map(|member| member.peer_address);
         found = match (changed_address(&*net, before, others), found) {
             (Some(ip), Some((known, since_ns))) if ip == known => {
                 if lease_ns > since_ns {
@@ -76,10 +90,15 @@ fn changed_address(
 ) -> Option<IpAddr> {
     let alike = others.filter(|other| other.is_ipv4() == before.is_ipv4());
     let mut sources: BTreeMap<IpAddr, usize> = BTreeMap::new();
-    for ip in alike.take(ADVERTISED_ADDRESS_PEERS_MAX).filter_map(|other| net.local_ip_for(other)) {
+    for ip in alike
+        .take(ADVERTISED_ADDRESS_PEERS_MAX)
+        .filter_map(|other| net.local_ip_for(other))
+    {
         *sources.entry(ip).or_default() += 1;
     }
-    let (most, _) = sources.into_iter().max_by_key(|&(ip, count)| (count, ip == before))?;
+    let (most, _) = sources
+        .into_iter()
+        .max_by_key(|&(ip, count)| (count, ip == before))?;
     (most != before).then_some(most)
 }
 
@@ -105,7 +124,10 @@ mod tests {
 
         fn local_ip_for(&self, to: SocketAddr) -> Option<IpAddr> {
             let IpAddr::V4(to) = to.ip() else { return None };
-            self.0.iter().find(|(net, _)| to.octets().starts_with(net)).map(|(_, source)| *source)
+            self.0
+                .iter()
+                .find(|(net, _)| to.octets().starts_with(net))
+                .map(|(_, source)| *source)
         }
     }
 
@@ -113,9 +135,15 @@ mod tests {
     struct One;
 
     impl Resolver for One {
-        fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
-            let found =
-                if name == "larder" { Ok(vec![ip("10.0.1.7")]) } else { Err(ResolveError::NoAddress) };
+        fn resolve_host<'a>(
+            &'a self,
+            name: &'a str,
+        ) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
+            let found = if name == "larder" {
+                Ok(vec![ip("10.0.1.7")])
+            } else {
+                Err(ResolveError::NoAddress)
+            };
             Box::pin(async move { found })
         }
 
@@ -142,12 +170,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_route_to_a_seed_gives_the_address() {
         let found = async |names: &[&str]| {
-            let seeds: Vec<Seed> = names.iter().filter_map(|name| Seed::parse(name, 1).ok()).collect();
+            let seeds: Vec<Seed> = names
+                .iter()
+                .filter_map(|name| Seed::parse(name, 1).ok())
+                .collect();
             detect(&routes(), &One, &seeds).await
         };
         assert_eq!(found(&["unknown", "larder"]).await, Some(ip("10.0.1.2")));
         assert_eq!(found(&["10.0.2.9:1"]).await, Some(ip("10.0.2.2")));
-        assert_eq!(found(&["unknown"]).await, Some(ip("10.0.3.2")), "the default route");
+        assert_eq!(
+            found(&["unknown"]).await,
+            Some(ip("10.0.3.2")),
+            "the default route"
+        );
         assert_eq!(found(&[]).await, Some(ip("10.0.3.2")));
         assert_eq!(detect(&Routes(Vec::new()), &One, &[]).await, None);
         assert!(PROBE_ADDRESS.ip().is_ipv4());
@@ -155,14 +190,26 @@ mod tests {
 
     #[test]
     fn the_route_to_most_members_gives_the_new_address() {
-        let others =
-            |texts: &[&str]| texts.iter().map(|text| SocketAddr::new(ip(text), 1)).collect::<Vec<_>>();
-        let new_address =
-            |before: &str, to: &[&str]| changed_address(&routes(), ip(before), others(to).into_iter());
+        let others = |texts: &[&str]| {
+            texts
+                .iter()
+                .map(|text| SocketAddr::new(ip(text), 1))
+                .collect::<Vec<_>>()
+        };
+        let new_address = |before: &str, to: &[&str]| {
+            changed_address(&routes(), ip(before), others(to).into_iter())
+        };
         assert_eq!(new_address("10.0.1.2", &["10.0.2.9", "10.0.1.9"]), None);
-        assert_eq!(new_address("10.0.1.2", &["10.0.2.9", "10.0.2.8", "10.0.1.9"]), Some(ip("10.0.2.2")));
+        assert_eq!(
+            new_address("10.0.1.2", &["10.0.2.9", "10.0.2.8", "10.0.1.9"]),
+            Some(ip("10.0.2.2"))
+        );
         assert_eq!(new_address("10.0.9.9", &["10.0.1.9"]), Some(ip("10.0.1.2")));
-        assert_eq!(new_address("10.0.9.9", &["10.0.8.8", "::1"]), None, "no route");
+        assert_eq!(
+            new_address("10.0.9.9", &["10.0.8.8", "::1"]),
+            None,
+            "no route"
+        );
         assert_eq!(new_address("10.0.9.9", &[]), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Cluster bootstrap: performs the actions of [`larder_cluster::bootstrap`] until this node has the slot
-//! table of a cluster.
+//! Cluster bootstrap: performs the actions of [`larder_cluster::bootstrap`] until this node has the
+//! slot table of a cluster.
 //!
 //! With a data directory, a promise is on disk before it is sent.
 
@@ -37,7 +37,11 @@ pub(crate) type ReceivedBootstrapMessage = (SenderIdentity, BootstrapMessage);
 
 /// Identity of a message's sender, as its connection has proved it.
 pub(crate) fn sender_identity(from: &PeerHello) -> SenderIdentity {
-    SenderIdentity { id: from.node_id, incarnation: from.incarnation, address: from.peer_addr }
+    SenderIdentity {
+        id: from.node_id,
+        incarnation: from.incarnation,
+        address: from.peer_addr,
+    }
 }
 
 /// Arguments of [`run`].
@@ -131,7 +135,11 @@ async fn execute(
 ) -> Result<(), BootstrapError> {
     let node = &context.node;
     match action {
-        BootstrapAction::CreateCluster { voters, members, all_present } => {
+        BootstrapAction::CreateCluster {
+            voters,
+            members,
+            all_present,
+        } => {
             if all_present && has_lost_former_voters(node, &members) {
                 reset_consensus(node).await?;
             }
@@ -150,21 +158,33 @@ async fn execute(
 }
 
 /// Saves the promise or sends a message.
-fn persist_or_send(context: &BootstrapContext, action: BootstrapAction) -> Result<(), BootstrapError> {
+fn persist_or_send(
+    context: &BootstrapContext,
+    action: BootstrapAction,
+) -> Result<(), BootstrapError> {
     match action {
-        BootstrapAction::Persist(promise) => {
-            Ok(bootstrap_files::save_promise(context.dir.as_deref(), promise)?)
-        }
-        BootstrapAction::Send { to, address, message } => {
+        BootstrapAction::Persist(promise) => Ok(bootstrap_files::save_promise(
+            context.dir.as_deref(),
+            promise,
+        )?),
+        BootstrapAction::Send {
+            to,
+            address,
+            message,
+        } => {
             context.node.rpc().set_address(to, address);
-            context.node.rpc().notify(to, &RpcRequest::Bootstrap(message), &[]);
+            context
+                .node
+                .rpc()
+                .notify(to, &RpcRequest::Bootstrap(message), &[]);
             Ok(())
         }
         BootstrapAction::CreateCluster { .. } | BootstrapAction::Join { .. } => Ok(()),
     }
 }
 
-/// Whether the Raft log belongs to an earlier bootstrap and most of its voters are not among `members`.
+/// Whether the Raft log belongs to an earlier bootstrap and most of its voters are not among
+/// `members`.
 fn has_lost_former_voters(node: &Arc<Node>, members: &[NodeId]) -> bool {
     let voters = node.consensus().status().borrow().voters.clone();
     let remaining = voters.iter().filter(|id| members.contains(id)).count();
@@ -179,8 +199,8 @@ async fn reset_consensus(node: &Arc<Node>) -> Result<(), BootstrapError> {
 
 /// Creates the cluster. All voters have promised this node, so no other node can create it.
 ///
-/// Retries until it succeeds, or until another node reports a cluster. If most voters are gone for good,
-/// returns the actions that start over.
+/// Retries until it succeeds, or until another node reports a cluster. If most voters are gone for
+/// good, returns the actions that start over.
 async fn create_cluster(
     context: &BootstrapContext,
     bootstrap_state: &mut Bootstrap,
@@ -197,13 +217,17 @@ async fn create_cluster(
     loop {
         let view = node.gossip().view().borrow().clone();
         let known = |id: &NodeId| view.peers.get(id).map(to_member);
-        let mut new_members: Vec<Member> =
-            members.iter().filter(|id| **id != node.id()).filter_map(known).collect();
+        let mut new_members: Vec<Member> = members
+            .iter()
+            .filter(|id| **id != node.id())
+            .filter_map(known)
+            .collect();
         new_members.push(node.local().properties());
         match propose_cluster(node, voters, cluster, new_members).await {
             Ok(()) => return Ok(Vec::new()),
             Err(reason) => {
-                node.local().set_status_reason(format!("cannot create the cluster yet: {reason}"));
+                node.local()
+                    .set_status_reason(format!("cannot create the cluster yet: {reason}"));
                 tracing::warn!("cannot create the cluster yet: {reason}");
             }
         }
@@ -232,14 +256,22 @@ async fn propose_cluster(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node.consensus().initialize(voters).await?;
     let replicas = node.hub().config.load().cluster_replicas as u8;
-    match node.tables().submit(TableChange::Bootstrap { cluster, members, replicas }).await {
+    match node
+        .tables()
+        .submit(TableChange::Bootstrap {
+            cluster,
+            members,
+            replicas,
+        })
+        .await
+    {
         Ok(_) | Err(SubmitError::Rejected(ChangeError::AlreadyBootstrapped)) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Sets the reason that there is no cluster yet. It includes seeds that do not resolve, as a wrong seed may
-/// be the cause.
+/// Sets the reason that there is no cluster yet. It includes seeds that do not resolve, as a wrong
+/// seed may be the cause.
 fn set_status_reason(context: &BootstrapContext, mut reason: String) {
     let status = context.seeds.status();
     let errors = &status.borrow().errors;
@@ -262,7 +294,10 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
     let node = &context.node;
     let hint = context.known_cluster.map_or("", |_| KNOWN_CLUSTER_HINT);
     while !node.ownership().table().cluster.is_bootstrapped() {
-        set_status_reason(context, format!("looking for nodes of the cluster {cluster}{hint}"));
+        set_status_reason(
+            context,
+            format!("looking for nodes of the cluster {cluster}{hint}"),
+        );
         let view = node.gossip().view().borrow().clone();
         for peer in view.alive().filter(|peer| peer.metadata.cluster == cluster) {
             node.rpc().set_address(peer.id, peer.peer_addr);
@@ -293,7 +328,13 @@ fn to_member(peer: &PeerMetadata) -> Member {
         lease_ms: peer.metadata.lease_ms,
         has_dir: peer.metadata.has_dir,
         levels: peer.metadata.levels,
-        ..Member::new(NodeProcess { id: peer.id, incarnation: peer.incarnation }, peer.peer_addr)
+        ..Member::new(
+            NodeProcess {
+                id: peer.id,
+                incarnation: peer.incarnation,
+            },
+            peer.peer_addr,
+        )
     }
 }
 
@@ -306,7 +347,11 @@ struct ObservedNodes {
 
 impl ObservedNodes {
     fn view(&self) -> BootstrapView<'_> {
-        BootstrapView { peers: &self.peers, seeds: &self.seeds, unresolved_names: self.unresolved_names }
+        BootstrapView {
+            peers: &self.peers,
+            seeds: &self.seeds,
+            unresolved_names: self.unresolved_names,
+        }
     }
 }
 
@@ -316,12 +361,24 @@ fn observe(node: &Arc<Node>, seeds: &Seeds) -> ObservedNodes {
         id: peer.id,
         incarnation: peer.incarnation,
         address: peer.peer_addr,
-        cluster: peer.metadata.cluster.is_bootstrapped().then_some(peer.metadata.cluster),
+        cluster: peer
+            .metadata
+            .cluster
+            .is_bootstrapped()
+            .then_some(peer.metadata.cluster),
     };
-    let peers = view.alive().filter(|peer| peer.id != node.id()).map(peer).collect();
+    let peers = view
+        .alive()
+        .filter(|peer| peer.id != node.id())
+        .map(peer)
+        .collect();
     // The order matters, see
     // [`SeedStatus::unresolved_names`](crate::gossip::seeds::SeedStatus::unresolved_names).
     let unresolved = seeds.status().borrow().unresolved_names;
     let seeds = seeds.addresses().borrow().clone();
-    ObservedNodes { peers, seeds, unresolved_names: unresolved }
+    ObservedNodes {
+        peers,
+        seeds,
+        unresolved_names: unresolved,
+    }
 }

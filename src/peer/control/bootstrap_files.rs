@@ -1,4 +1,5 @@
-//! Files of the bootstrap in the data directory: the promise to another node, and the id of the cluster.
+//! Files of the bootstrap in the data directory: the promise to another node, and the id of the
+//! cluster.
 
 use std::fs;
 use std::io;
@@ -25,7 +26,9 @@ pub enum BootstrapFileError {
 /// # Errors
 /// The file cannot be read or is invalid.
 pub(crate) fn load_promise(dir: Option<&Path>) -> Result<PersistedState, BootstrapFileError> {
-    let Some((path, bytes)) = read_file(dir, PROMISE_FILE)? else { return Ok(PersistedState::default()) };
+    let Some((path, bytes)) = read_file(dir, PROMISE_FILE)? else {
+        return Ok(PersistedState::default());
+    };
     postcard::from_bytes(&bytes).map_err(|_| BootstrapFileError::Invalid(path))
 }
 
@@ -33,8 +36,13 @@ pub(crate) fn load_promise(dir: Option<&Path>) -> Result<PersistedState, Bootstr
 ///
 /// # Errors
 /// The file cannot be written.
-pub(crate) fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Result<(), BootstrapFileError> {
-    write_file(dir, PROMISE_FILE, || postcard::to_allocvec(&promise).map_err(io::Error::other))
+pub(crate) fn save_promise(
+    dir: Option<&Path>,
+    promise: PersistedState,
+) -> Result<(), BootstrapFileError> {
+    write_file(dir, PROMISE_FILE, || {
+        postcard::to_allocvec(&promise).map_err(io::Error::other)
+    })
 }
 
 /// Reads the cluster id that an earlier process of this node has saved.
@@ -42,7 +50,9 @@ pub(crate) fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Resul
 /// # Errors
 /// The file cannot be read or is invalid.
 pub(crate) fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, BootstrapFileError> {
-    let Some((path, bytes)) = read_file(dir, CLUSTER_FILE)? else { return Ok(None) };
+    let Some((path, bytes)) = read_file(dir, CLUSTER_FILE)? else {
+        return Ok(None);
+    };
     let text = String::from_utf8_lossy(&bytes);
     match u128::from_str_radix(text.trim(), 16) {
         Ok(cluster) if cluster != 0 => Ok(Some(ClusterId(cluster))),
@@ -54,13 +64,25 @@ pub(crate) fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, B
 ///
 /// # Errors
 /// The file cannot be written.
-pub(crate) fn save_cluster_id(dir: Option<&Path>, cluster: ClusterId) -> Result<(), BootstrapFileError> {
-    write_file(dir, CLUSTER_FILE, || Ok(format!("{cluster}\n").into_bytes()))
+pub(crate) fn save_cluster_id(
+    dir: Option<&Path>,
+    cluster: ClusterId,
+) -> Result<(), BootstrapFileError> {
+    write_file(
+        dir,
+        CLUSTER_FILE,
+        || Ok(format!("{cluster}\n").into_bytes()),
+    )
 }
 
 /// Reads a file with its path. Returns `None` without a data directory or file.
-fn read_file(dir: Option<&Path>, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, BootstrapFileError> {
-    let Some(path) = dir.map(|dir| dir.join(name)) else { return Ok(None) };
+fn read_file(
+    dir: Option<&Path>,
+    name: &str,
+) -> Result<Option<(PathBuf, Vec<u8>)>, BootstrapFileError> {
+    let Some(path) = dir.map(|dir| dir.join(name)) else {
+        return Ok(None);
+    };
     match fs::read(&path) {
         Ok(bytes) => Ok(Some((path, bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -83,7 +105,8 @@ fn write_file(
 #[cfg(test)]
 mod tests {
     use super::{
-        BootstrapFileError, PROMISE_FILE, load_cluster_id, load_promise, save_cluster_id, save_promise,
+        BootstrapFileError, PROMISE_FILE, load_cluster_id, load_promise, save_cluster_id,
+        save_promise,
     };
     use larder_cluster::bootstrap::PersistedState;
     use larder_cluster::id::ClusterId;
@@ -92,10 +115,16 @@ mod tests {
     fn saved_files_are_loaded() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = Some(dir.path());
-        assert_eq!(load_promise(dir).expect("no file"), PersistedState::default());
+        assert_eq!(
+            load_promise(dir).expect("no file"),
+            PersistedState::default()
+        );
         save_promise(dir, PersistedState::default()).expect("written");
         assert_eq!(load_promise(dir).expect("read"), PersistedState::default());
-        assert_eq!(load_promise(None).expect("no directory"), PersistedState::default());
+        assert_eq!(
+            load_promise(None).expect("no directory"),
+            PersistedState::default()
+        );
 
         assert_eq!(load_cluster_id(dir).expect("no file"), None);
         save_cluster_id(dir, ClusterId(77)).expect("written");
@@ -106,6 +135,9 @@ mod tests {
     fn an_invalid_file_is_an_error() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join(PROMISE_FILE), [9; 40]).expect("written");
-        assert!(matches!(load_promise(Some(dir.path())), Err(BootstrapFileError::Invalid(_))));
+        assert!(matches!(
+            load_promise(Some(dir.path())),
+            Err(BootstrapFileError::Invalid(_))
+        ));
     }
 }

@@ -1,5 +1,5 @@
-//! Purges the keys of lost slots in small steps, so that the node's other tasks and the workers can run in
-//! between.
+//! Purges the keys of lost slots in small steps, so that the node's other tasks and the workers can
+//! run in between.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Control loop of the Raft leader: records absent members, places the slots, raises the format level, replaces
-//! voters and sends each new slot table to all members.
+//! Control loop of the Raft leader: records absent members, places the slots, raises the format
+//! level, replaces voters and sends each new slot table to all members.
 //!
-//! Every decision is proposed through Raft, so a former leader does no harm. A failed step is repeated in the
-//! next round. Rounds run at least every `TICK_MS`, when a lease expires, and after each change of the slot table.
+//! Every decision is proposed through Raft, so a former leader does no harm. A failed step is
+//! repeated in the next round. Rounds run at least every `TICK_MS`, when a lease expires, and after
+//! each change of the slot table.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,13 +17,16 @@ use crate::tick::{self, TICK_MS};
 use larder_cluster::absences::{Absences, Grace};
 use larder_cluster::id::NodeId;
 use larder_cluster::rebalance;
-use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange};
+use larder_cluster::slot_table::{
+    Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
+};
 use larder_cluster::voters::{self, VoterCandidate};
 use larder_raft::{RaftStatus, ReconfigureOutcome};
 
 /// Period of the checks of the voters.
 const VOTER_CHECK_MS: u64 = 500;
-/// Time for which a node may still have clients after it has left: it waits up to 5 s for its successor as a voter.
+/// Time for which a node may still have clients after it has left: it waits up to 5 s for its
+/// successor as a voter.
 const DEPARTED_INFORMED_MS: u64 = 10_000;
 
 /// Runs the control loop. It is idle while another node leads.
@@ -70,10 +74,16 @@ pub(crate) async fn run(node: Arc<Node>) {
             tracing::debug!("this node no longer leads the cluster");
             was_leader = false;
         }
-        // Waits end without an event, so rounds also run periodically. A failover does not wait for that period.
-        let pause_ms = node.lease_grantor().until_next_expiry_ms().unwrap_or(TICK_MS).min(TICK_MS);
+        // Waits end without an event, so rounds also run periodically. A failover does not wait for
+        // that period.
+        let pause_ms = node
+            .lease_grantor()
+            .until_next_expiry_ms()
+            .unwrap_or(TICK_MS)
+            .min(TICK_MS);
         tick::wait_for(pause_ms, table.changed()).await;
-        // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
+        // The yield lets `broadcast_table` run first, because paused slots resume only when the new
+        // table arrives.
         tokio::task::yield_now().await;
     }
 }
@@ -81,11 +91,15 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// The waits for absent members, by the configuration of this node.
 pub(super) fn configured_grace(node: &Node) -> Grace {
     let config = node.hub().config.load();
-    Grace { failure_s: config.cluster_failure_grace as u32, restart_s: config.cluster_restart_grace as u32 }
+    Grace {
+        failure_s: config.cluster_failure_grace as u32,
+        restart_s: config.cluster_restart_grace as u32,
+    }
 }
 
-/// Installs each committed slot table. The leader also sends it to all members, and for `DEPARTED_INFORMED_MS` to
-/// those that have left on request. Their last clients would otherwise read outdated slots from them.
+/// Installs each committed slot table. The leader also sends it to all members, and for
+/// `DEPARTED_INFORMED_MS` to those that have left on request. Their last clients would otherwise
+/// read outdated slots from them.
 pub(crate) async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
     let mut draining = Vec::new();
@@ -94,17 +108,33 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().install(Arc::clone(&table));
-        departed.extend(draining.drain(..).map(|id| (id, node.now_ms() + DEPARTED_INFORMED_MS)));
+        departed.extend(
+            draining
+                .drain(..)
+                .map(|id| (id, node.now_ms() + DEPARTED_INFORMED_MS)),
+        );
         departed.retain(|(id, until_ms)| table.member(*id).is_none() && node.now_ms() < *until_ms);
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
-        draining.extend(table.members.iter().filter(is_draining).map(|member| member.id));
+        draining.extend(
+            table
+                .members
+                .iter()
+                .filter(is_draining)
+                .map(|member| member.id),
+        );
         let known = last_version.replace(table.full_version());
         if node.consensus().status().borrow().is_leader {
             let encoded = abridged::encode(&table, known);
             // A member that has stopped still redirects clients.
-            let members = table.members.iter().filter(|member| member.is_present() || member.is_awaited());
+            let members = table
+                .members
+                .iter()
+                .filter(|member| member.is_present() || member.is_awaited());
             let members = members.map(|member| member.id);
-            for id in members.chain(departed.iter().map(|(id, _)| *id)).filter(|id| *id != node.id()) {
+            for id in members
+                .chain(departed.iter().map(|(id, _)| *id))
+                .filter(|id| *id != node.id())
+            {
                 node.rpc().notify(id, &RpcRequest::TableUpdate, &encoded);
             }
         }
@@ -118,12 +148,27 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
 async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
     let expired = node.lease_grantor().expire(table).await;
     let begin = |member: &Member| {
-        absences.begin(member, configured_grace(node), node.now_ms(), node.clock().wall_ms())
+        absences.begin(
+            member,
+            configured_grace(node),
+            node.now_ms(),
+            node.clock().wall_ms(),
+        )
     };
     let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
-    if !begun.is_empty() && matches!(node.consensus().propose(TableChange::SetAbsent(begun)).await, Ok(Ok(_)))
+    if !begun.is_empty()
+        && matches!(
+            node.consensus()
+                .propose(TableChange::SetAbsent(begun))
+                .await,
+            Ok(Ok(_))
+        )
     {
-        node.hub().cluster.counters.nodes_failed.fetch_add(expired.len() as u64, Ordering::Relaxed);
+        node.hub()
+            .cluster
+            .counters
+            .nodes_failed
+            .fetch_add(expired.len() as u64, Ordering::Relaxed);
     }
 }
 
@@ -146,8 +191,8 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     absences.ended_wait(&table, configured_grace(node), node.now_ms())
 }
 
-/// The members as candidates for a vote. A member is eligible if it is active, reachable and able to write
-/// its Raft state.
+/// The members as candidates for a vote. A member is eligible if it is active, reachable and able
+/// to write its Raft state.
 fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
     let view = node.gossip().view().borrow().clone();
     let can_vote = |id: NodeId| match view.peers.get(&id) {
@@ -163,21 +208,26 @@ fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
     table.members.iter().map(candidate).collect()
 }
 
-/// Replaces voters in a separate task. It may take several node timeouts, during which leases must be
-/// granted.
+/// Replaces voters in a separate task. It may take several node timeouts, during which leases must
+/// be granted.
 fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
     let candidates = voter_candidates(node, table);
-    let mut wanted =
-        voters::choose(&status.voters, &node.consensus().exclude_unreachable(candidates.clone()));
-    // A slow candidate gets its next attempt as soon as there is nothing else to do, because its vote is missing.
+    let mut wanted = voters::choose(
+        &status.voters,
+        &node.consensus().exclude_unreachable(candidates.clone()),
+    );
+    // A slow candidate gets its next attempt as soon as there is nothing else to do, because its
+    // vote is missing.
     if wanted == status.voters && !status.is_joint {
         wanted = voters::choose(&status.voters, &candidates);
     }
-    // The previous leader may have died during a change of the voters. Until the change is finished it needs
-    // a majority of the old voters as well, and one more death may block it.
+    // The previous leader may have died during a change of the voters. Until the change is finished
+    // it needs a majority of the old voters as well, and one more death may block it.
     let is_settled = status.learners.is_empty() && !status.is_joint;
     if wanted.is_empty() || wanted == status.voters && is_settled {
-        let eligible = candidates.iter().filter(|voter| voter.is_eligible && wanted.contains(&voter.id));
+        let eligible = candidates
+            .iter()
+            .filter(|voter| voter.is_eligible && wanted.contains(&voter.id));
         let eligible: Vec<NodeId> = eligible.map(|voter| voter.id).collect();
         // A leader that is about to stop spares the others an election.
         let is_stopping = node.local().properties().state != MembershipState::Active;
@@ -192,15 +242,23 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
     tokio::spawn(async move {
         match node.consensus().reconfigure_voters(&wanted).await {
             Ok(ReconfigureOutcome::Unchanged) => {}
-            Ok(ReconfigureOutcome::Changed) => tracing::debug!("voters are now {}", short_ids(&wanted)),
+            Ok(ReconfigureOutcome::Changed) => {
+                tracing::debug!("voters are now {}", short_ids(&wanted))
+            }
             Ok(ReconfigureOutcome::TransferredLeadership) => {
                 tracing::debug!("transferred leadership to another voter")
             }
-            Err(error) => tracing::debug!("cannot change the voters to {} yet: {error}", short_ids(&wanted)),
+            Err(error) => tracing::debug!(
+                "cannot change the voters to {} yet: {error}",
+                short_ids(&wanted)
+            ),
         }
     });
 }
 
 fn short_ids(ids: &[NodeId]) -> String {
-    ids.iter().map(|id| id.short()).collect::<Vec<_>>().join(", ")
+    ids.iter()
+        .map(|id| id.short())
+        .collect::<Vec<_>>()
+        .join(", ")
 }

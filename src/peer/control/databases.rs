@@ -10,10 +10,12 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{ChangeError, TableChange};
 use larder_hub::cluster::AdminError;
 
-/// Proposals for one database. Each of the other databases, or a change of the members, may make one outdated.
+/// Proposals for one database. Each of the other databases, or a change of the members, may make
+/// one outdated.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Places the databases for which commands wait. These commands repeat their request until their time is over.
+/// Places the databases for which commands wait. These commands repeat their request until their
+/// time is over.
 pub(crate) async fn place_requested(node: Arc<Node>) {
     loop {
         for slot in node.hub().cluster.requested_placements().await.iter() {
@@ -27,7 +29,14 @@ pub(crate) async fn place_requested(node: Arc<Node>) {
 /// Makes a member the target of a database. An unused database is placed there.
 pub(crate) async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), AdminError> {
     place(node, slot, Some(to)).await?;
-    match node.tables().submit(TableChange::MoveDatabase { slot: slot.number(), to }).await {
+    match node
+        .tables()
+        .submit(TableChange::MoveDatabase {
+            slot: slot.number(),
+            to,
+        })
+        .await
+    {
         Ok(version) => node.tables().wait_for_version(version).await,
         Err(SubmitError::Rejected(ChangeError::NoChange)) => {}
         Err(error) => return Err(error.into()),
@@ -42,7 +51,8 @@ async fn place(node: &Node, slot: Slot, wanted: Option<NodeId>) -> Result<(), Ad
         if !table.is_unused_database(slot) {
             return Ok(());
         }
-        let new = first_placement(&table, slot, wanted).ok_or(AdminError::Rejected(ChangeError::NoTarget))?;
+        let new = first_placement(&table, slot, wanted)
+            .ok_or(AdminError::Rejected(ChangeError::NoTarget))?;
         let owner = new.owner;
         match node.tables().submit(TableChange::PlaceDatabase(new)).await {
             Ok(version) => {

@@ -1,9 +1,10 @@
 //! Departure: a node hands its slots over, leaves or stops, and redirects clients for a while.
 //!
-//! The state in the slot table starts the hand-overs, so it makes no difference which node got the request for a
-//! drain. A drain and a restart differ only in the slots without a replica. A draining node copies them and then
-//! leaves the cluster. A restarting node stops as a member, and they wait for its return (R13). So does a node that
-//! shuts down and cannot finish its drain. With `cluster-drain-after`, a restart becomes a drain if other nodes stay.
+//! The state in the slot table starts the hand-overs, so it makes no difference which node got the
+//! request for a drain. A drain and a restart differ only in the slots without a replica. A
+//! draining node copies them and then leaves the cluster. A restarting node stops as a member, and
+//! they wait for its return (R13). So does a node that shuts down and cannot finish its drain. With
+//! `cluster-drain-after`, a restart becomes a drain if other nodes stay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,18 +26,22 @@ use larder_hub::cluster::AdminError;
 const CHECK_MS: u64 = 1_000;
 /// Pause before a retry.
 const RETRY_MS: u64 = 20;
-/// Time limit for the hand-overs of a restart. The slots that are left wait for the node, or fail over.
+/// Time limit for the hand-overs of a restart. The slots that are left wait for the node, or fail
+/// over.
 const HAND_OVER_MS: u64 = 5_000;
-/// Leases for which a node that shuts down waits for a leader. The other nodes have probably stopped, too.
+/// Leases for which a node that shuts down waits for a leader. The other nodes have probably
+/// stopped, too.
 const LEASES_WITHOUT_LEADER: u64 = 2;
 /// Part of `cluster-drain-timeout` that a node keeps for its stop.
 const STOP_MS: u64 = 500;
-/// Time limit for an unfinished departure, and for the table that shows it, before the node joins again.
+/// Time limit for an unfinished departure, and for the table that shows it, before the node joins
+/// again.
 const REJOIN_MS: u64 = DEMOTION_TIMEOUT_MS + 5_000;
 /// Time for which a change is submitted again if no leader responds.
 const SUBMIT_RETRY_MS: u64 = 5_000;
 
-/// Starts the drain of a member. An absent one is forgotten, and the slots that wait for it start empty.
+/// Starts the drain of a member. An absent one is forgotten, and the slots that wait for it start
+/// empty.
 pub(crate) async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     let table = node.ownership().table();
     let member = table.member(id).ok_or(AdminError::NotAMember)?;
@@ -45,10 +50,20 @@ pub(crate) async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError
     }
     match member.absence.filter(|_| id != node.id()) {
         Some(absence) => {
-            let change = TableChange::EndWait { id, absence: absence.version, forgets: true };
-            node.tables().submit(change).await.map(drop).map_err(AdminError::from)
+            let change = TableChange::EndWait {
+                id,
+                absence: absence.version,
+                forgets: true,
+            };
+            node.tables()
+                .submit(change)
+                .await
+                .map(drop)
+                .map_err(AdminError::from)
         }
-        None => submit_state(node, member.process(), MembershipState::Draining).await.map(drop),
+        None => submit_state(node, member.process(), MembershipState::Draining)
+            .await
+            .map(drop),
     }
 }
 
@@ -74,7 +89,11 @@ pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
 }
 
 /// Announces the state, and gives the slots away. Returns the state in which the node stops.
-async fn hand_over(node: &Arc<Node>, mut state: MembershipState, deadline_ms: u64) -> MembershipState {
+async fn hand_over(
+    node: &Arc<Node>,
+    mut state: MembershipState,
+    deadline_ms: u64,
+) -> MembershipState {
     if state == MembershipState::Restarting {
         tokio::select! {
             biased;
@@ -93,15 +112,19 @@ async fn hand_over(node: &Arc<Node>, mut state: MembershipState, deadline_ms: u6
     state
 }
 
-/// Waits for up to `cluster-drain-after` until all other nodes are stopping, too. Returns true if some stay.
+/// Waits for up to `cluster-drain-after` until all other nodes are stopping, too. Returns true if
+/// some stay.
 ///
-/// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so the wait evicts no key.
+/// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so
+/// the wait evicts no key.
 async fn must_drain_instead(node: &Node, deadline_ms: u64) -> bool {
     let wait_ms = node.hub().config.load().cluster_drain_after * 1_000;
     if wait_ms == 0 {
         return false;
     }
-    let until_ms = deadline_ms.saturating_sub(STOP_MS).min(node.now_ms() + wait_ms);
+    let until_ms = deadline_ms
+        .saturating_sub(STOP_MS)
+        .min(node.now_ms() + wait_ms);
     while node.ownership().table().has_successor_for(node.id()) {
         if node.now_ms() >= until_ms {
             return true;
@@ -111,7 +134,8 @@ async fn must_drain_instead(node: &Node, deadline_ms: u64) -> bool {
     false
 }
 
-/// Keeps this state in the slot table, even if an operator cancels the drain at another node. Never returns.
+/// Keeps this state in the slot table, even if an operator cancels the drain at another node. Never
+/// returns.
 async fn keep_state(node: &Arc<Node>, state: MembershipState) {
     loop {
         // A process that the table does not list now registers with this state.
@@ -124,20 +148,30 @@ async fn keep_state(node: &Arc<Node>, state: MembershipState) {
     }
 }
 
-/// Waits until this node can give no further slot away. A drain that succeeds ends in [`leave_when_drained`] instead.
+/// Waits until this node can give no further slot away. A drain that succeeds ends in
+/// [`leave_when_drained`] instead.
 async fn until_handed_over(node: &Node, state: MembershipState, deadline_ms: u64) {
     let is_restart = state == MembershipState::Restarting;
-    let limit_ms = if is_restart { node.now_ms() + HAND_OVER_MS } else { u64::MAX };
+    let limit_ms = if is_restart {
+        node.now_ms() + HAND_OVER_MS
+    } else {
+        u64::MAX
+    };
     let patience_ms = LEASES_WITHOUT_LEADER * node.local().lease_ns() / 1_000_000;
     let mut leased_ms = node.now_ms();
-    while node.now_ms() < limit_ms.min(deadline_ms.saturating_sub(STOP_MS)).min(leased_ms + patience_ms) {
+    while node.now_ms()
+        < limit_ms
+            .min(deadline_ms.saturating_sub(STOP_MS))
+            .min(leased_ms + patience_ms)
+    {
         let table = node.ownership().table();
         let owned = table.owned_slots(node.id());
         let is_done = match is_restart {
             true => !owned.intersects(&table.slots_with_successor()),
             false => !owned.is_empty() && !table.has_successor_for(node.id()),
         };
-        if !table.cluster.is_bootstrapped() || is_done && node.listed().is_some_and(|own| own.state == state)
+        if !table.cluster.is_bootstrapped()
+            || is_done && node.listed().is_some_and(|own| own.state == state)
         {
             return;
         }
@@ -165,8 +199,14 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         }
         slots => tracing::warn!("no other node has taken {slots} slots over; their keys are lost"),
     }
-    let Some(own) = node.listed().filter(|_| node.is_leased()) else { return };
-    let wait_s = if keeps_keys { configured_grace(node).with_snapshot_s() } else { 0 };
+    let Some(own) = node.listed().filter(|_| node.is_leased()) else {
+        return;
+    };
+    let wait_s = if keeps_keys {
+        configured_grace(node).with_snapshot_s()
+    } else {
+        0
+    };
     let absence = NewAbsence {
         id: own.id,
         joined_at: own.joined_at,
@@ -176,18 +216,30 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         has_failed: false,
     };
     // Without it, the leader records the absence when the lease has expired.
-    if node.tables().submit(TableChange::SetAbsent(vec![absence])).await.is_ok() {
+    if node
+        .tables()
+        .submit(TableChange::SetAbsent(vec![absence]))
+        .await
+        .is_ok()
+    {
         // It stays a voter, unless it is the only one.
         until_not_needed(node, |voters| voters != [node.id()]).await;
     }
 }
 
-/// Cancels the drain of a node, which gets its share of the slots again. If this node has left already, it
-/// joins again.
+/// Cancels the drain of a node, which gets its share of the slots again. If this node has left
+/// already, it joins again.
 pub(crate) async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     if id != node.id() {
-        let member = node.ownership().table().member(id).ok_or(AdminError::NotAMember)?.process();
-        return submit_state(node, member, MembershipState::Active).await.map(drop);
+        let member = node
+            .ownership()
+            .table()
+            .member(id)
+            .ok_or(AdminError::NotAMember)?
+            .process();
+        return submit_state(node, member, MembershipState::Active)
+            .await
+            .map(drop);
     }
     if node.local().has_left() {
         let rejoined = timeout(Duration::from_millis(REJOIN_MS), rejoin(node)).await;
@@ -207,7 +259,11 @@ pub(crate) async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminErr
 
 /// Joins the cluster again after the node has left it.
 async fn rejoin(node: &Arc<Node>) -> Result<(), AdminError> {
-    node.local().departed().wait_for(|departed| *departed).await.map_err(|_| AdminError::Stopping)?;
+    node.local()
+        .departed()
+        .wait_for(|departed| *departed)
+        .await
+        .map_err(|_| AdminError::Stopping)?;
     // A table from before the departure would show this node as a draining member.
     while node.listed().is_some() {
         node.tables().refresh().await;
@@ -216,11 +272,12 @@ async fn rejoin(node: &Arc<Node>) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Submits a new state for a process. Returns the table version with the change, or `None` if it has that
-/// state already.
+/// Submits a new state for a process. Returns the table version with the change, or `None` if it
+/// has that state already.
 ///
-/// Without a response the change may still be committed, for instance when the leader is replaced. So the
-/// slot table counts as the response, and the change is submitted again for [`SUBMIT_RETRY_MS`].
+/// Without a response the change may still be committed, for instance when the leader is replaced.
+/// So the slot table counts as the response, and the change is submitted again for
+/// [`SUBMIT_RETRY_MS`].
 async fn submit_state(
     node: &Arc<Node>,
     NodeProcess { id, incarnation }: NodeProcess,
@@ -228,11 +285,21 @@ async fn submit_state(
 ) -> Result<Option<u64>, AdminError> {
     let has_state = || {
         let table = node.ownership().table();
-        table.current_member(id, incarnation).is_some_and(|member| member.state == state)
+        table
+            .current_member(id, incarnation)
+            .is_some_and(|member| member.state == state)
     };
     let until_ms = node.now_ms() + SUBMIT_RETRY_MS;
     loop {
-        match node.tables().submit(TableChange::SetMemberState { id, incarnation, state }).await {
+        match node
+            .tables()
+            .submit(TableChange::SetMemberState {
+                id,
+                incarnation,
+                state,
+            })
+            .await
+        {
             Ok(version) => return Ok(Some(version)),
             Err(SubmitError::Rejected(ChangeError::NoChange)) => return Ok(None),
             Err(SubmitError::Rejected(error)) => return Err(AdminError::Rejected(error)),
@@ -247,11 +314,14 @@ async fn submit_state(
 
 /// Whether the slot table lists a later process of this node, so that this one cannot join again.
 fn is_superseded(node: &Arc<Node>) -> bool {
-    node.ownership().table().member(node.id()).is_some_and(|known| known.incarnation > node.incarnation())
+    node.ownership()
+        .table()
+        .member(node.id())
+        .is_some_and(|known| known.incarnation > node.incarnation())
 }
 
-/// Leaves the cluster after a drain, when this node has no slots and its [`Linger`] is over. After `CLUSTER UNDRAIN`
-/// the node may join and drain again.
+/// Leaves the cluster after a drain, when this node has no slots and its [`Linger`] is over. After
+/// `CLUSTER UNDRAIN` the node may join and drain again.
 pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut linger = None;
@@ -259,7 +329,9 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     let mut has_drained = false;
     loop {
         let table = tables.borrow_and_update().clone();
-        let state = table.current_member(node.id(), node.incarnation()).map(|member| member.state);
+        let state = table
+            .current_member(node.id(), node.incarnation())
+            .map(|member| member.state);
         let is_draining = state == Some(MembershipState::Draining);
         if is_draining {
             node.local().set_state(MembershipState::Draining);
@@ -271,13 +343,24 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
         let now_ms = node.now_ms();
         // Only the drain of a shutdown has a time limit.
         deadline_ms = node.hub().shutdown_signal.requested().map(|_| {
-            deadline_ms.unwrap_or_else(|| now_ms + node.hub().config.load().cluster_drain_timeout * 1_000)
+            deadline_ms
+                .unwrap_or_else(|| now_ms + node.hub().config.load().cluster_drain_timeout * 1_000)
         });
         let is_empty = is_draining && table.owned_slots(node.id()).is_empty();
         linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now_ms)));
-        if linger.as_mut().is_some_and(|linger| linger.is_over(&node, deadline_ms)) && leave(&node).await {
+        if linger
+            .as_mut()
+            .is_some_and(|linger| linger.is_over(&node, deadline_ms))
+            && leave(&node).await
+        {
             node.local().set_departed();
-            if node.local().departed().wait_for(|departed| !*departed).await.is_err() {
+            if node
+                .local()
+                .departed()
+                .wait_for(|departed| !*departed)
+                .await
+                .is_err()
+            {
                 return;
             }
             linger = None;
@@ -291,17 +374,22 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     }
 }
 
-/// Removes this node from the slot table, and waits a little until another node votes in its place. Returns false if
-/// the node has received slots again.
+/// Removes this node from the slot table, and waits a little until another node votes in its place.
+/// Returns false if the node has received slots again.
 async fn leave(node: &Arc<Node>) -> bool {
     node.local().set_left(true);
     let may_return = node.hub().shutdown_signal.requested().is_some();
-    let change = TableChange::Leave { id: node.id(), incarnation: node.incarnation(), may_return };
+    let change = TableChange::Leave {
+        id: node.id(),
+        incarnation: node.incarnation(),
+        may_return,
+    };
     loop {
         match node.tables().submit(change.clone()).await {
             Err(SubmitError::NoLeader) => sleep(Duration::from_millis(RETRY_MS)).await,
             Err(SubmitError::Rejected(ChangeError::OwnsSlots)) => {
-                node.local().set_left(node.hub().cluster.router.is_stopped());
+                node.local()
+                    .set_left(node.hub().cluster.router.is_stopped());
                 return false;
             }
             Ok(_) | Err(SubmitError::Rejected(_)) => break,
@@ -312,19 +400,32 @@ async fn leave(node: &Arc<Node>) -> bool {
     true
 }
 
-/// Waits a little until another node leads and reports voters that `are_enough` without this node, or until all others
-/// are about to stop, too. Raft does not inform a former voter.
+/// Waits a little until another node leads and reports voters that `are_enough` without this node,
+/// or until all others are about to stop, too. Raft does not inform a former voter.
 async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
     let is_active = |member: &Member| member.id != node.id() && member.is_active();
     let wait = async {
         while node.ownership().table().members.iter().any(is_active) {
-            if let Some(leader) = node.tables().probable_leader().filter(|leader| *leader != node.id()) {
+            if let Some(leader) = node
+                .tables()
+                .probable_leader()
+                .filter(|leader| *leader != node.id())
+            {
                 let reply = node
                     .rpc()
-                    .call(leader, &RpcRequest::GetVoters, &[], Duration::from_millis(CHECK_MS))
+                    .call(
+                        leader,
+                        &RpcRequest::GetVoters,
+                        &[],
+                        Duration::from_millis(CHECK_MS),
+                    )
                     .await;
                 match reply.map(|reply| reply.response) {
-                    Ok(RpcResponse::Voters(voters)) if !voters.is_empty() && are_enough(&voters) => return,
+                    Ok(RpcResponse::Voters(voters))
+                        if !voters.is_empty() && are_enough(&voters) =>
+                    {
+                        return;
+                    }
                     Ok(_) => {}
                     Err(_) => node.tables().leader_hint().set_leader(leader, None),
                 }
@@ -332,7 +433,10 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
             sleep(Duration::from_millis(RETRY_MS)).await;
         }
     };
-    if timeout(Duration::from_millis(DEMOTION_TIMEOUT_MS), wait).await.is_err() {
+    if timeout(Duration::from_millis(DEMOTION_TIMEOUT_MS), wait)
+        .await
+        .is_err()
+    {
         tracing::warn!("no other node has taken over this node's part in the consensus in time");
     }
 }

@@ -1,12 +1,12 @@
-//! Control tasks of a node: bootstrap, recovery, the decisions of the leader, and the node's own place in the
-//! cluster.
+//! Control tasks of a node: bootstrap, recovery, the decisions of the leader, and the node's own
+//! place in the cluster.
 //!
 //! - `bootstrap`: creates or finds the cluster
 //! - `bootstrap_files`: its files in the data directory
 //! - `controller`: control loop of the Raft leader
 //! - `recovery`: `CLUSTER RECOVER`, and the fencing of the old generation
-//! - `registration`: registers this node in the slot table, and follows the addresses and tables of other
-//!   nodes
+//! - `registration`: registers this node in the slot table, and follows the addresses and tables of
+//!   other nodes
 //! - `duplicate_nodes`: keeps a second process with the id of a member out of the cluster
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes

@@ -1,5 +1,5 @@
-//! Registers this node in the slot table, and follows the addresses and slot tables that other nodes
-//! announce.
+//! Registers this node in the slot table, and follows the addresses and slot tables that other
+//! nodes announce.
 
 use std::sync::Arc;
 
@@ -34,19 +34,28 @@ pub(crate) async fn register(node: Arc<Node>) {
         }
         let listed = node.listed();
         let own = local.properties();
-        let earlier_weight = table.member(own.id).map_or(own.weight, |earlier| earlier.weight);
+        let earlier_weight = table
+            .member(own.id)
+            .map_or(own.weight, |earlier| earlier.weight);
         let load = load.get_or_insert_with(|| DatabaseLoad::resumed(own.weight, earlier_weight));
         let member = Member {
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
             joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
-            weight: if local.is_aside() { 0 } else { weight_for_hash_slots(&node, load, own.weight) },
+            weight: if local.is_aside() {
+                0
+            } else {
+                weight_for_hash_slots(&node, load, own.weight)
+            },
             ..own
         };
         if listed.as_ref() == Some(&member) {
             continue;
         }
         let change = match node.ownership().predecessor() {
-            Some(predecessor) => TableChange::Resume { member, predecessor },
+            Some(predecessor) => TableChange::Resume {
+                member,
+                predecessor,
+            },
             None => TableChange::Join(member),
         };
         match node.tables().submit(change).await {
@@ -61,21 +70,32 @@ pub(crate) async fn register(node: Arc<Node>) {
     }
 }
 
-/// Lowers a weight that follows `maxmemory` by the load of the databases. An operator's `cluster-weight` stays as it is.
+/// Lowers a weight that follows `maxmemory` by the load of the databases. An operator's
+/// `cluster-weight` stays as it is.
 fn weight_for_hash_slots(node: &Node, load: &mut DatabaseLoad, weight: u64) -> u64 {
     let hub = node.hub();
-    load.update(hub.keyspace.all_databases_bytes(), hub.keyspace.limit_bytes(), node.now_ms());
-    if hub.config.load().cluster_weight < 0 { load.remaining_weight(weight) } else { weight }
+    load.update(
+        hub.keyspace.all_databases_bytes(),
+        hub.keyspace.limit_bytes(),
+        node.now_ms(),
+    );
+    if hub.config.load().cluster_weight < 0 {
+        load.remaining_weight(weight)
+    } else {
+        weight
+    }
 }
 
-/// Takes over the addresses that gossip finds, and fetches a slot table that another node announces as newer.
+/// Takes over the addresses that gossip finds, and fetches a slot table that another node announces
+/// as newer.
 pub(crate) async fn track_peers(node: Arc<Node>) {
     let mut view = node.gossip().view();
     loop {
         let current = view.borrow_and_update().clone();
         update_addresses(&node, &current).await;
         let table = node.ownership().table();
-        node.rpc().retain_addresses(|id| table.member(*id).is_some() || current.peers.contains_key(id));
+        node.rpc()
+            .retain_addresses(|id| table.member(*id).is_some() || current.peers.contains_key(id));
         let is_newer = |peer: &&PeerMetadata| {
             table.cluster.is_bootstrapped()
                 && peer.metadata.cluster == table.cluster
@@ -91,12 +111,19 @@ pub(crate) async fn track_peers(node: Arc<Node>) {
     }
 }
 
-/// Takes over new addresses, except those of duplicate nodes. A node without a slot table may have spread them.
+/// Takes over new addresses, except those of duplicate nodes. A node without a slot table may have
+/// spread them.
 async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
     let mut checks = JoinSet::new();
-    for peer in view.alive().filter(|peer| node.rpc().address(peer.id) != Some(peer.peer_addr)) {
+    for peer in view
+        .alive()
+        .filter(|peer| node.rpc().address(peer.id) != Some(peer.peer_addr))
+    {
         let node = Arc::clone(node);
-        let process = NodeProcess { id: peer.id, incarnation: peer.incarnation };
+        let process = NodeProcess {
+            id: peer.id,
+            incarnation: peer.incarnation,
+        };
         let address = peer.peer_addr;
         checks.spawn(async move {
             if duplicate_nodes::is_admitted(&node, process).await {

@@ -1,9 +1,9 @@
-//! Status of this node: published for `CLUSTER INFO` and metrics, announced to other nodes by gossip, and
-//! logged when the state changes. It only reports. [`crate::lease::expiry`] acts when the lease
-//! expires.
+//! Status of this node: published for `CLUSTER INFO` and metrics, announced to other nodes by
+//! gossip, and logged when the state changes. It only reports. [`crate::lease::expiry`] acts when
+//! the lease expires.
 //!
-//! It is published periodically, not computed on request: commands and metrics do not depend on this crate, and run
-//! on other threads.
+//! It is published periodically, not computed on request: commands and metrics do not depend on
+//! this crate, and run on other threads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,12 +26,14 @@ use larder_raft::RaftStatus;
 
 /// Longest time between two updates of the status.
 const PERIOD_MS: u64 = tick::TICK_MS;
-/// Time without progress after which unfinished work no longer keeps a node unready: the cluster may be full.
+/// Time without progress after which unfinished work no longer keeps a node unready: the cluster
+/// may be full.
 const STALL_MS: u64 = 30_000;
 /// Minimum time between two announcements of this node's memory.
 const MEMORY_PERIOD_MS: u64 = 1_000;
 
-/// Updates the status periodically. `queues` hold published messages that wait for their connection.
+/// Updates the status periodically. `queues` hold published messages that wait for their
+/// connection.
 pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
     let mut memory_at_ns = 0;
@@ -45,7 +47,12 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
         }
         if status.state != before {
             let version = node.ownership().table().version;
-            tracing::debug!(version, reason = status.reason, "the state is now {}", status.state.name());
+            tracing::debug!(
+                version,
+                reason = status.reason,
+                "the state is now {}",
+                status.state.name()
+            );
             before = status.state;
         }
         announce_status(&node, &status);
@@ -62,12 +69,14 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
 /// Progress of this process towards the moment at which a rollout may go on.
 #[derive(Default)]
 struct Readiness {
-    /// It stays true. When a node leaves, all others are about to receive slots, and must not become unready together.
+    /// It stays true. When a node leaves, all others are about to receive slots, and must not
+    /// become unready together.
     is_reached: bool,
     /// The forecast and the number of slots that lack replicas, and the time of their last change.
     progress: (Option<Obstacle>, usize),
     changed_ms: u64,
-    /// Progress within the copy of a slot. That of a large database may take longer than `STALL_MS`.
+    /// Progress within the copy of a slot. That of a large database may take longer than
+    /// `STALL_MS`.
     copy_progress: u64,
 }
 
@@ -89,10 +98,10 @@ impl Readiness {
             self.progress = progress;
             self.changed_ms = node.now_ms();
         }
-        let is_stalled =
-            node.now_ms() >= self.changed_ms + STALL_MS + node.hub().config.load().cluster_join_delay * 1_000;
-        // Without this node's vote, the next step of a rollout could end the quorum, so that wait has no limit. It
-        // has one for the nodes that vote, so some nodes always become ready.
+        let is_stalled = node.now_ms()
+            >= self.changed_ms + STALL_MS + node.hub().config.load().cluster_join_delay * 1_000;
+        // Without this node's vote, the next step of a rollout could end the quorum, so that wait
+        // has no limit. It has one for the nodes that vote, so some nodes always become ready.
         let voters: Vec<NodeId> = situation.working_voters().map(|voter| voter.id).collect();
         let owes_vote =
             awaited == Some(Awaited::Voters) && !voters.is_empty() && !voters.contains(&node.id());
@@ -116,11 +125,17 @@ fn copy_gossip_counters(node: &Arc<Node>) {
 
 fn peer_error_counts(node: &Arc<Node>) -> Vec<(&'static str, u64)> {
     let errors = node.rpc().pool().peer_errors();
-    PeerError::ALL.into_iter().map(|error| (error.name(), errors.get(error))).collect()
+    PeerError::ALL
+        .into_iter()
+        .map(|error| (error.name(), errors.get(error)))
+        .collect()
 }
 
 fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
-    let TableVersion { generation, version } = node.ownership().table().full_version();
+    let TableVersion {
+        generation,
+        version,
+    } = node.ownership().table().full_version();
     node.gossip().update_metadata(|metadata| {
         metadata.cluster = status.cluster_id;
         metadata.table_generation = u64::from(generation.0);
@@ -128,7 +143,8 @@ fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
     });
 }
 
-/// Announces the memory of this node, from which others forecast a drain. Small changes are not worth a message.
+/// Announces the memory of this node, from which others forecast a drain. Small changes are not
+/// worth a message.
 fn announce_memory(node: &Arc<Node>) {
     let memory = node_memory(&node.hub().keyspace);
     node.gossip().update_metadata(|metadata| {
@@ -152,20 +168,29 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         Some(_) => NodeState::Serving,
     };
     let now_ms = node.clock().wall_ms();
-    let peers = view.peers.values().filter(|peer| peer.id != node.id()).map(|peer| PeerStatus {
-        id: peer.id,
-        alive: peer.alive,
-        last_heard_ms: if peer.alive { now_ms } else { 0 },
-        table_version: peer.metadata.table_version,
-    });
+    let peers = view
+        .peers
+        .values()
+        .filter(|peer| peer.id != node.id())
+        .map(|peer| PeerStatus {
+            id: peer.id,
+            alive: peer.alive,
+            last_heard_ms: if peer.alive { now_ms } else { 0 },
+            table_version: peer.metadata.table_version,
+        });
     let connections = connection_status(node, queues);
-    // In a small cluster each node gossips with all others. A lost connection shows a crash seconds before gossip does.
+    // In a small cluster each node gossips with all others. A lost connection shows a crash seconds
+    // before gossip does.
     let is_connected = |id: &NodeId| {
         table.members.len() as u64 > GOSSIP_FULL_NODES
             || connections.iter().any(|connection| connection.node == *id)
     };
-    let reachable =
-        view.alive().map(|peer| peer.id).filter(|id| *id != node.id()).filter(is_connected).collect();
+    let reachable = view
+        .alive()
+        .map(|peer| peer.id)
+        .filter(|id| *id != node.id())
+        .filter(is_connected)
+        .collect();
     NodeStatus {
         node_id: node.id(),
         incarnation: node.incarnation(),
@@ -178,57 +203,88 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         are_voters_changing: is_voter(node, &raft) && (raft.is_joint || raft.is_leaving_joint),
         term: raft.term.0,
         peers: peers.collect(),
-        sizes: view.peers.values().map(|peer| (peer.id, announced_size(peer))).collect(),
+        sizes: view
+            .peers
+            .values()
+            .map(|peer| (peer.id, announced_size(peer)))
+            .collect(),
         connections,
         reachable,
         replica_lag_ms: node.streams().lag_ns() / 1_000_000,
         dropped: peer_error_counts(node),
-        unable_to_vote: view.alive().filter(|peer| peer.metadata.cannot_vote).map(|peer| peer.id).collect(),
+        unable_to_vote: view
+            .alive()
+            .filter(|peer| peer.metadata.cannot_vote)
+            .map(|peer| peer.id)
+            .collect(),
         awaited: None,
     }
 }
 
 fn announced_size(peer: &PeerMetadata) -> NodeSize {
-    NodeSize { memory: peer.metadata.memory, key_count: peer.metadata.key_count }
+    NodeSize {
+        memory: peer.metadata.memory,
+        key_count: peer.metadata.key_count,
+    }
 }
 
 fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {
     raft.leader.or_else(|| node.tables().leader_hint().leader())
 }
 
-/// A voter that was removed while it was unreachable never receives that entry of the log. So the voters
-/// that the leader names with each lease take precedence if they exclude this node.
+/// A voter that was removed while it was unreachable never receives that entry of the log. So the
+/// voters that the leader names with each lease take precedence if they exclude this node.
 fn is_voter(node: &Arc<Node>, raft: &RaftStatus) -> bool {
     let named = node.tables().leader_hint().voters();
-    let is_removed = !named.is_empty() && !named.contains(&node.id()) && raft.leader != Some(node.id());
+    let is_removed =
+        !named.is_empty() && !named.contains(&node.id()) && raft.leader != Some(node.id());
     raft.is_voter && !is_removed
 }
 
 fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
-    if is_voter(node, raft) { raft.voters.clone() } else { node.tables().leader_hint().voters() }
+    if is_voter(node, raft) {
+        raft.voters.clone()
+    } else {
+        node.tables().leader_hint().voters()
+    }
 }
 
-/// The reason that the node does not serve, and a failure of Raft, which does not keep it from serving.
-fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &MembershipView) -> String {
+/// The reason that the node does not serve, and a failure of Raft, which does not keep it from
+/// serving.
+fn status_reason(
+    node: &Arc<Node>,
+    state: NodeState,
+    raft: &RaftStatus,
+    view: &MembershipView,
+) -> String {
     let reason = match state {
         NodeState::Serving => String::new(),
         NodeState::LeaseExpired => missing_lease_reason(node, raft, view),
         NodeState::Discovering | NodeState::Joining => not_joined_reason(node),
         _ => node.local().status_reason(),
     };
-    let reasons = [Some(reason).filter(|reason| !reason.is_empty()), vote_failure(raft)];
+    let reasons = [
+        Some(reason).filter(|reason| !reason.is_empty()),
+        vote_failure(raft),
+    ];
     reasons.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 fn vote_failure(raft: &RaftStatus) -> Option<String> {
-    raft.failure.as_ref().map(|failure| format!("this node cannot vote: {failure}"))
+    raft.failure
+        .as_ref()
+        .map(|failure| format!("this node cannot vote: {failure}"))
 }
 
-/// The reason that the node has not joined, with a misconfiguration that keeps it apart from other nodes.
+/// The reason that the node has not joined, with a misconfiguration that keeps it apart from other
+/// nodes.
 fn not_joined_reason(node: &Arc<Node>) -> String {
     let mut reason = node.local().status_reason();
     let cluster = node.ownership().table().cluster;
-    if reason.is_empty() && cluster.is_bootstrapped() && node.consensus().status().borrow().leader.is_none() {
+    if reason.is_empty()
+        && cluster.is_bootstrapped()
+        && node.consensus().status().borrow().leader.is_none()
+    {
         // The slot table comes from the node's own Raft state.
         reason = no_leader_reason(cluster);
     }
@@ -242,22 +298,31 @@ fn not_joined_reason(node: &Arc<Node>) -> String {
 /// The reason that a member has no lease, by the reachable voters.
 fn missing_lease_reason(node: &Arc<Node>, raft: &RaftStatus, view: &MembershipView) -> String {
     let voters = known_voters(node, raft);
-    let is_alive = |id: &&NodeId| **id == node.id() || view.peers.get(id).is_some_and(|peer| peer.alive);
+    let is_alive =
+        |id: &&NodeId| **id == node.id() || view.peers.get(id).is_some_and(|peer| peer.alive);
     let alive = voters.iter().filter(is_alive).count();
     match known_leader(node, raft) {
         _ if !voters.is_empty() && 2 * alive <= voters.len() => {
-            format!("{alive} of {} voters are reachable, too few for a leader", voters.len())
+            format!(
+                "{alive} of {} voters are reachable, too few for a leader",
+                voters.len()
+            )
         }
         Some(leader) => format!("the leader {} has not granted a lease yet", leader.short()),
         None => "no leader is known".to_owned(),
     }
 }
 
-/// The established connections. Published messages that wait for a connection count as queued there.
+/// The established connections. Published messages that wait for a connection count as queued
+/// there.
 fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectionStatus> {
     let to_status = |connection: PeerConnectionState| {
         let has_queue = connection.outgoing && connection.class == LinkClass::Publish;
-        let waiting_bytes = if has_queue { queues.queued_bytes(connection.node) } else { 0 };
+        let waiting_bytes = if has_queue {
+            queues.queued_bytes(connection.node)
+        } else {
+            0
+        };
         PeerConnectionStatus {
             node: connection.node,
             outgoing: connection.outgoing,
@@ -266,5 +331,10 @@ fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectio
             allocated_bytes: connection.allocated_bytes + waiting_bytes,
         }
     };
-    node.rpc().pool().connections().into_iter().map(to_status).collect()
+    node.rpc()
+        .pool()
+        .connections()
+        .into_iter()
+        .map(to_status)
+        .collect()
 }

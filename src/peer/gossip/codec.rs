@@ -1,11 +1,12 @@
 //! Compact wire format of gossip messages. Pure: no sockets, no clock.
 //!
-//! All messages but one kind carry a digest of all nodes. chitchat's own format needs some 50 bytes for a
-//! node, which is most of the cost of gossip in a large cluster. This format needs 20: ids take four bytes,
-//! and integers have a variable length. The rest of a message stays in chitchat's format.
+//! All messages but one kind carry a digest of all nodes. chitchat's own format needs some 50 bytes
+//! for a node, which is most of the cost of gossip in a large cluster. This format needs 20: ids
+//! take four bytes, and integers have a variable length. The rest of a message stays in chitchat's
+//! format.
 //!
-//! Input is bounded before chitchat sees it: the nodes of a digest, and the size of the decompressed part.
-//! Nodes beyond the maximum are removed from the message.
+//! Input is bounded before chitchat sees it: the nodes of a digest, and the size of the
+//! decompressed part. Nodes beyond the maximum are removed from the message.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use larder_base::limits::{CLUSTER_NODES_MAX, GOSSIP_BLOCKS_MAX, GOSSIP_MESSAGE_M
 
 /// First byte of a gossip message. Other messages on the same connections have another one.
 pub const GOSSIP_TAG: u8 = b'G';
-/// Length of a node's name in gossip: the first digits of its id. Address and incarnation complete it.
+/// Length of a node's name in gossip: the first digits of its id. Address and incarnation complete
+/// it.
 pub(crate) const ID_PREFIX_DIGITS: usize = 8;
 
 /// Magic number and version of chitchat's format, the same in each message.
@@ -36,10 +38,14 @@ pub fn is_syn(message: &ChitchatMessage) -> bool {
 
 /// Whether `message` ends an exchange without any news. No node waits for it.
 pub(crate) fn is_empty_ack(message: &ChitchatMessage) -> bool {
-    *message == ChitchatMessage::Ack { delta: Default::default() }
+    *message
+        == ChitchatMessage::Ack {
+            delta: Default::default(),
+        }
 }
 
-/// Encodes a message. Returns `None` if the name of a node does not have [`ID_PREFIX_DIGITS`] hex digits.
+/// Encodes a message. Returns `None` if the name of a node does not have [`ID_PREFIX_DIGITS`] hex
+/// digits.
 pub fn encode(message: &ChitchatMessage) -> Option<Vec<u8>> {
     let original = message.serialize_to_vec();
     let mut input = original.strip_prefix(&CHITCHAT_HEADER)?;
@@ -136,10 +142,21 @@ fn from_compact(input: &mut &[u8]) -> Option<(ChitchatId, [u64; 3])> {
     };
     let port = u16::from_be_bytes(read_array(input)?);
     let generation_id = read_varint(input)?;
-    let numbers = [read_varint(input)?, read_varint(input)?, read_varint(input)?];
+    let numbers = [
+        read_varint(input)?,
+        read_varint(input)?,
+        read_varint(input)?,
+    ];
     let node_id: Arc<str> = format!("{name:08x}").into();
     let gossip_advertise_addr = SocketAddr::new(ip, port);
-    Some((ChitchatId { node_id, generation_id, gossip_advertise_addr }, numbers))
+    Some((
+        ChitchatId {
+            node_id,
+            generation_id,
+            gossip_advertise_addr,
+        },
+        numbers,
+    ))
 }
 
 /// Number of compressed blocks in a delta. Each decompresses to 64 KiB at most.
@@ -213,30 +230,53 @@ mod tests {
             }
         }
         original.extend_from_slice(rest);
-        ChitchatMessage::deserialize(&mut original.as_slice()).unwrap_or_else(|error| panic!("{error}"))
+        ChitchatMessage::deserialize(&mut original.as_slice())
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     #[test]
     fn messages_survive_a_round_trip() {
         let syn = message(0, 100, b"\x06\x00larder");
         let body = encode(&syn).unwrap_or_default();
-        assert!(body.len() < syn.serialized_len() * 3 / 4, "{} bytes", body.len());
+        assert!(
+            body.len() < syn.serialized_len() * 3 / 4,
+            "{} bytes",
+            body.len()
+        );
         assert_eq!(decode(&body, |_| true), Ok(syn));
         let syn_ack = message(1, 3, &[0]);
-        assert_eq!(decode(&encode(&syn_ack).unwrap_or_default(), |_| true), Ok(syn_ack));
+        assert_eq!(
+            decode(&encode(&syn_ack).unwrap_or_default(), |_| true),
+            Ok(syn_ack)
+        );
         let known = decode(&body, |id| id.gossip_advertise_addr.is_ipv4());
         let known = encode(&known.unwrap_or(ChitchatMessage::BadCluster)).unwrap_or_default();
-        assert_eq!(known.get(2..4), Some(&[0, 50][..]), "refused nodes are removed");
+        assert_eq!(
+            known.get(2..4),
+            Some(&[0, 50][..]),
+            "refused nodes are removed"
+        );
     }
 
     #[test]
     fn truncated_and_oversized_messages_are_refused() {
         let body = encode(&message(1, 3, &[0])).unwrap_or_default();
         for length in 0..body.len() {
-            assert_eq!(decode(&body[..length], |_| true), Err(MalformedGossip), "{length}");
+            assert_eq!(
+                decode(&body[..length], |_| true),
+                Err(MalformedGossip),
+                "{length}"
+            );
         }
-        assert_eq!(decode(&[GOSSIP_TAG, 0, 0xff, 0xff], |_| true), Err(MalformedGossip));
-        let bomb: Vec<u8> = [GOSSIP_TAG, 2].into_iter().chain([2, 0, 0].repeat(1000)).chain([0]).collect();
+        assert_eq!(
+            decode(&[GOSSIP_TAG, 0, 0xff, 0xff], |_| true),
+            Err(MalformedGossip)
+        );
+        let bomb: Vec<u8> = [GOSSIP_TAG, 2]
+            .into_iter()
+            .chain([2, 0, 0].repeat(1000))
+            .chain([0])
+            .collect();
         assert_eq!(decode(&bomb, |_| true), Err(MalformedGossip));
     }
 

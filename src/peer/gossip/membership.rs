@@ -1,12 +1,13 @@
 //! Cluster membership: chitchat over the connections between nodes.
 //!
-//! chitchat would use its own UDP transport; here it uses [`ConnectionPool::notify`]. So a node needs a
-//! single open port, all messages are authenticated, and recorded ones cannot be replayed.
+//! chitchat would use its own UDP transport; here it uses [`ConnectionPool::notify`]. So a node
+//! needs a single open port, all messages are authenticated, and recorded ones cannot be replayed.
 //!
-//! Gossip is a hint. It discovers nodes and spreads their metadata, and never decides slot ownership. A node
-//! is identified by its id. Of two processes with one id, the view shows the latest live one, at any
-//! address. Undecodable metadata and nodes of other clusters are counted, logged and ignored. chitchat panics
-//! on some invalid messages; that restarts chitchat, not the node.
+//! Gossip is a hint. It discovers nodes and spreads their metadata, and never decides slot
+//! ownership. A node is identified by its id. Of two processes with one id, the view shows the
+//! latest live one, at any address. Undecodable metadata and nodes of other clusters are counted,
+//! logged and ignored. chitchat panics on some invalid messages; that restarts chitchat, not the
+//! node.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -31,18 +32,18 @@ use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::ConnectionPool;
 use larder_base::limits::{
-    CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION_MS, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX, GOSSIP_PERIOD_MS,
-    GOSSIP_SEED_PERIOD_MS, GOSSIP_SEEDS_TRIED,
+    CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION_MS, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX,
+    GOSSIP_PERIOD_MS, GOSSIP_SEED_PERIOD_MS, GOSSIP_SEEDS_TRIED,
 };
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
 use larder_cluster::id::{ClusterId, NodeId};
 
-/// Maximum number of chitchat restarts in a process. The number of the restart is part of chitchat's
-/// generation id.
+/// Maximum number of chitchat restarts in a process. The number of the restart is part of
+/// chitchat's generation id.
 const RESTARTS_MAX: u64 = 255;
-/// A node counts as alive after three heartbeats. A new one contacts the seeds this often within the first period, so that
-/// chitchat has them at its end.
+/// A node counts as alive after three heartbeats. A new one contacts the seeds this often within
+/// the first period, so that chitchat has them at its end.
 const QUICK_ROUNDS: u64 = 6;
 const QUICK_ROUND_MS: u64 = GOSSIP_PERIOD_MS / QUICK_ROUNDS;
 
@@ -137,7 +138,12 @@ impl Gossip {
         });
         let (view_sender, view) = watch::channel(Arc::default());
         let (done_sender, done) = watch::channel(false);
-        let task = GossipTask { shared: shared.clone(), view: view_sender, seeds, contacts: reached };
+        let task = GossipTask {
+            shared: shared.clone(),
+            view: view_sender,
+            seeds,
+            contacts: reached,
+        };
         tokio::spawn(async move {
             task.run().await;
             done_sender.send_replace(true);
@@ -159,10 +165,12 @@ impl Gossip {
         });
     }
 
-    /// Sets a new address for this node. The address is part of its name in gossip, so chitchat restarts.
-    /// Restarts are limited to `RESTARTS_MAX`.
+    /// Sets a new address for this node. The address is part of its name in gossip, so chitchat
+    /// restarts. Restarts are limited to `RESTARTS_MAX`.
     pub(crate) fn change_address(&self, addr: SocketAddr) {
-        self.shared.peer_addr.send_if_modified(|known| std::mem::replace(known, addr) != addr);
+        self.shared
+            .peer_addr
+            .send_if_modified(|known| std::mem::replace(known, addr) != addr);
     }
 
     /// Contacts the node at `addr` soon. Dropped when many contacts are queued.
@@ -178,7 +186,10 @@ impl Gossip {
         }
         let shared = &self.shared;
         shared.counters.received.fetch_add(1, Ordering::Relaxed);
-        shared.counters.received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
+        shared
+            .counters
+            .received_bytes
+            .fetch_add(body.len() as u64, Ordering::Relaxed);
         let error = match codec::decode(body, |id| shared.accepts_node(id)) {
             Ok(message) => {
                 let taken = shared.inbox.lock().try_send((from.peer_addr, message));
@@ -209,17 +220,19 @@ impl Gossip {
 impl Shared {
     /// Whether messages may mention this node: it is known, or there is space for another one.
     fn accepts_node(&self, id: &ChitchatId) -> bool {
-        self.known_count.load(Ordering::Relaxed) < CLUSTER_NODES_MAX || self.known_nodes.lock().contains(id)
+        self.known_count.load(Ordering::Relaxed) < CLUSTER_NODES_MAX
+            || self.known_nodes.lock().contains(id)
     }
 
-    /// Whether to start an exchange. In a large cluster only some are started, by the number of live nodes.
+    /// Whether to start an exchange. In a large cluster only some are started, by the number of
+    /// live nodes.
     fn should_initiate(&self) -> bool {
         let nodes = self.live_count.load(Ordering::Relaxed) as u64;
         nodes <= GOSSIP_FULL_NODES || self.rng.lock().below(nodes) < GOSSIP_FULL_NODES
     }
 }
 
-// ---- transport for chitchat -----------------------------------------------------------------------------
+// ---- transport for chitchat ---------------------------------------------------------------------
 
 struct ChitchatTransport {
     shared: Arc<Shared>,
@@ -230,7 +243,10 @@ impl Transport for ChitchatTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (inbox, messages) = mpsc::channel(GOSSIP_INBOX_MAX);
         *self.shared.inbox.lock() = inbox;
-        Ok(Box::new(ChitchatSocket { shared: self.shared.clone(), messages }))
+        Ok(Box::new(ChitchatSocket {
+            shared: self.shared.clone(),
+            messages,
+        }))
     }
 }
 
@@ -242,7 +258,9 @@ struct ChitchatSocket {
 #[async_trait]
 impl Socket for ChitchatSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        if codec::is_empty_ack(&message) || codec::is_syn(&message) && !self.shared.should_initiate() {
+        if codec::is_empty_ack(&message)
+            || codec::is_syn(&message) && !self.shared.should_initiate()
+        {
             return Ok(());
         }
         // Gossip tolerates lost messages.
@@ -250,18 +268,24 @@ impl Socket for ChitchatSocket {
             let bytes = body.len() as u64;
             if self.shared.pool.notify(to, body) {
                 self.shared.counters.sent.fetch_add(1, Ordering::Relaxed);
-                self.shared.counters.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+                self.shared
+                    .counters
+                    .sent_bytes
+                    .fetch_add(bytes, Ordering::Relaxed);
             }
         }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        self.messages.recv().await.ok_or_else(|| anyhow::anyhow!("gossip was restarted"))
+        self.messages
+            .recv()
+            .await
+            .ok_or_else(|| anyhow::anyhow!("gossip was restarted"))
     }
 }
 
-// ---- gossip task ----------------------------------------------------------------------------------------
+// ---- gossip task --------------------------------------------------------------------------------
 
 /// Reason that chitchat stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -301,7 +325,10 @@ impl GossipTask {
             if end == GossipStopReason::AddressChanged {
                 continue;
             }
-            self.shared.counters.restarts.fetch_add(1, Ordering::Relaxed);
+            self.shared
+                .counters
+                .restarts
+                .fetch_add(1, Ordering::Relaxed);
             error!(restarts, "gossip panicked on a peer message; restarting");
             sleep(Duration::from_secs(1)).await;
         }
@@ -321,7 +348,8 @@ impl GossipTask {
             cluster_id: own.cluster_name.clone(),
             gossip_interval: period,
             listen_addr: peer_addr,
-            // chitchat would use the system's resolver. `contact_seeds` takes the place of this list.
+            // chitchat would use the system's resolver. `contact_seeds` takes the place of this
+            // list.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 initial_interval: period,
@@ -332,9 +360,19 @@ impl GossipTask {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let values = self.shared.metadata.borrow().encode(own.node_id, own.incarnation);
-        match chitchat::spawn_chitchat(config, values, &ChitchatTransport { shared: self.shared.clone() })
-            .await
+        let values = self
+            .shared
+            .metadata
+            .borrow()
+            .encode(own.node_id, own.incarnation);
+        match chitchat::spawn_chitchat(
+            config,
+            values,
+            &ChitchatTransport {
+                shared: self.shared.clone(),
+            },
+        )
+        .await
         {
             Ok(handle) => Some(handle),
             Err(error) => {
@@ -347,7 +385,9 @@ impl GossipTask {
     /// Publishes the metadata, updates the view and contacts other nodes.
     async fn run_until_failure(&mut self, handle: &ChitchatHandle) {
         let mut member = self.shared.metadata.subscribe();
-        let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+        let mut live = handle
+            .with_chitchat(|chitchat| chitchat.live_nodes_watcher())
+            .await;
         let mut next_round = pin!(tick::within_ms(0));
         let mut rounds = 0;
         let mut since_seed_ms = GOSSIP_SEED_PERIOD_MS;
@@ -381,8 +421,13 @@ impl GossipTask {
     /// Starts an exchange with one seed, or with several while this node knows no other.
     fn contact_seeds(&self, handle: &ChitchatHandle, is_alone: bool) {
         let own = *self.shared.peer_addr.borrow();
-        let mut seeds: Vec<SocketAddr> =
-            self.seeds.borrow().iter().copied().filter(|seed| *seed != own).collect();
+        let mut seeds: Vec<SocketAddr> = self
+            .seeds
+            .borrow()
+            .iter()
+            .copied()
+            .filter(|seed| *seed != own)
+            .collect();
         for _ in 0..if is_alone { GOSSIP_SEEDS_TRIED } else { 1 } {
             if seeds.is_empty() {
                 return;
@@ -398,17 +443,31 @@ impl GossipTask {
     }
 
     async fn refresh_view(&self, handle: &ChitchatHandle) {
-        let ChitchatSnapshot { view, known, live, malformed } =
-            handle.with_chitchat(|chitchat| take_snapshot(chitchat, &self.shared.config)).await;
+        let ChitchatSnapshot {
+            view,
+            known,
+            live,
+            malformed,
+        } = handle
+            .with_chitchat(|chitchat| take_snapshot(chitchat, &self.shared.config))
+            .await;
         for addr in malformed {
-            self.shared.pool.peer_errors().record(PeerError::InvalidMetadata, addr);
+            self.shared
+                .pool
+                .peer_errors()
+                .record(PeerError::InvalidMetadata, addr);
         }
-        self.shared.known_count.store(known.len(), Ordering::Relaxed);
+        self.shared
+            .known_count
+            .store(known.len(), Ordering::Relaxed);
         self.shared.live_count.store(live, Ordering::Relaxed);
         *self.shared.known_nodes.lock() = known;
         let before = self.view.borrow().foreign_nodes;
         if view.foreign_nodes > before {
-            warn!(nodes = view.foreign_nodes, "ignored nodes of a different cluster with the same name");
+            warn!(
+                nodes = view.foreign_nodes,
+                "ignored nodes of a different cluster with the same name"
+            );
         }
         self.view.send_if_modified(|current| {
             let is_new = **current != view;
@@ -451,12 +510,17 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
             Err(MetadataError::Malformed) => malformed.push(id.gossip_advertise_addr),
         }
     }
-    let is_own = |peer: &PeerMetadata| peer.id == own.node_id && peer.incarnation == own.incarnation;
-    let cluster =
-        peers.iter().find(|(_, peer)| is_own(peer)).map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
-    // A process with a new address or restarted gossip appears several times for a while. A duplicate node that has exited
-    // must not hide the member.
-    peers.sort_by_key(|(generation, peer)| (is_own(peer), peer.alive, peer.incarnation, *generation));
+    let is_own =
+        |peer: &PeerMetadata| peer.id == own.node_id && peer.incarnation == own.incarnation;
+    let cluster = peers
+        .iter()
+        .find(|(_, peer)| is_own(peer))
+        .map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
+    // A process with a new address or restarted gossip appears several times for a while. A
+    // duplicate node that has exited must not hide the member.
+    peers.sort_by_key(|(generation, peer)| {
+        (is_own(peer), peer.alive, peer.incarnation, *generation)
+    });
     for (_, peer) in peers {
         let theirs = peer.metadata.cluster;
         if cluster.is_bootstrapped() && theirs.is_bootstrapped() && theirs != cluster {
@@ -480,7 +544,9 @@ fn read_peer<'a>(
     alive: bool,
 ) -> Result<PeerMetadata, MetadataError> {
     let (node_id, incarnation, member) = metadata::decode(values)?;
-    if node_id.to_string()[..ID_PREFIX_DIGITS] != *id.node_id || incarnation != id.generation_id >> 8 {
+    if node_id.to_string()[..ID_PREFIX_DIGITS] != *id.node_id
+        || incarnation != id.generation_id >> 8
+    {
         return Err(MetadataError::Malformed);
     }
     Ok(PeerMetadata {

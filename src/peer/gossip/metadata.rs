@@ -1,7 +1,7 @@
 //! Metadata that a node publishes by gossip, and its encoding. Pure.
 //!
-//! Values of other nodes are untrusted, as they appear in replies to clients and in logs. One invalid value
-//! makes the node invalid, and gossip ignores it.
+//! Values of other nodes are untrusted, as they appear in replies to clients and in logs. One
+//! invalid value makes the node invalid, and gossip ignores it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -47,7 +47,8 @@ pub struct NodeMetadata {
     pub key_count: KeyCount,
     /// The same for the databases from 1 to 15 that the node owns, by their numbers.
     pub database_keys: BTreeMap<usize, u64>,
-    /// Number of the last step of its wall clock while that is recent, and 0 afterwards. `None` before the first one.
+    /// Number of the last step of its wall clock while that is recent, and 0 afterwards. `None`
+    /// before the first one.
     pub clock_step: Option<u64>,
 }
 
@@ -56,13 +57,25 @@ const ID: &str = "id";
 const INCARNATION: &str = "inc";
 
 impl NodeMetadata {
-    /// Encodes the metadata as gossip values. No key is ever removed, so that each value replaces its previous
-    /// version. The identity is last: once it has arrived, the others have, too.
+    /// Encodes the metadata as gossip values. No key is ever removed, so that each value replaces
+    /// its previous version. The identity is last: once it has arrived, the others have, too.
     pub fn encode(&self, id: NodeId, incarnation: u64) -> Vec<(String, String)> {
         let text = |key: &str, value: String| (key.to_owned(), value);
-        let flag = |key: &str, is_set: bool| text(key, if is_set { "yes".to_owned() } else { String::new() });
+        let flag = |key: &str, is_set: bool| {
+            text(
+                key,
+                if is_set {
+                    "yes".to_owned()
+                } else {
+                    String::new()
+                },
+            )
+        };
         let mut values = vec![
-            text("ip", self.client_ip.map(|ip| ip.to_string()).unwrap_or_default()),
+            text(
+                "ip",
+                self.client_ip.map(|ip| ip.to_string()).unwrap_or_default(),
+            ),
             text("port", self.client_port.to_string()),
             text("host", self.client_hostname.clone()),
             text("gw", self.gateway_port.to_string()),
@@ -75,18 +88,40 @@ impl NodeMetadata {
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
             text("levels", self.levels.to_string()),
-            text("table", format!("{}:{}", self.table_generation, self.table_version)),
+            text(
+                "table",
+                format!("{}:{}", self.table_generation, self.table_version),
+            ),
             text(
                 "cluster",
-                if self.cluster.is_bootstrapped() { self.cluster.to_string() } else { String::new() },
+                if self.cluster.is_bootstrapped() {
+                    self.cluster.to_string()
+                } else {
+                    String::new()
+                },
             ),
             flag("voteless", self.cannot_vote),
-            text("memory", format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes)),
-            text("keys", format!("{}:{}", self.key_count.keys, self.key_count.slots)),
-            text("dbkeys", self.database_keys.iter().map(|(db, keys)| format!("{db}:{keys};")).collect()),
+            text(
+                "memory",
+                format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes),
+            ),
+            text(
+                "keys",
+                format!("{}:{}", self.key_count.keys, self.key_count.slots),
+            ),
+            text(
+                "dbkeys",
+                self.database_keys
+                    .iter()
+                    .map(|(db, keys)| format!("{db}:{keys};"))
+                    .collect(),
+            ),
         ];
         values.extend(self.clock_step.map(|step| text("step", step.to_string())));
-        values.extend([text(INCARNATION, incarnation.to_string()), text(ID, id.to_string())]);
+        values.extend([
+            text(INCARNATION, incarnation.to_string()),
+            text(ID, id.to_string()),
+        ]);
         values
     }
 }
@@ -151,12 +186,16 @@ impl NodeMetadata {
             "step" => self.clock_step = Some(value.parse().ok()?),
             "keys" => {
                 let (keys, slots) = value.split_once(':')?;
-                self.key_count = KeyCount { keys: keys.parse().ok()?, slots: slots.parse().ok()? };
+                self.key_count = KeyCount {
+                    keys: keys.parse().ok()?,
+                    slots: slots.parse().ok()?,
+                };
             }
             "dbkeys" => {
                 for count in value.split_terminator(';') {
                     let (db, keys) = count.split_once(':')?;
-                    self.database_keys.insert(db.parse().ok()?, keys.parse().ok()?);
+                    self.database_keys
+                        .insert(db.parse().ok()?, keys.parse().ok()?);
                 }
             }
             "memory" => {
@@ -170,9 +209,11 @@ impl NodeMetadata {
     }
 }
 
-/// Whether `value` is short and has no separators, so that replies such as `CLUSTER NODES` stay parseable.
+/// Whether `value` is short and has no separators, so that replies such as `CLUSTER NODES` stay
+/// parseable.
 pub fn is_safe_text(value: &str) -> bool {
-    let is_safe = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'' | b'\\' | b'=');
+    let is_safe =
+        |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'' | b'\\' | b'=');
     value.len() <= GOSSIP_VALUE_MAX_BYTES && value.bytes().all(is_safe)
 }
 
@@ -203,7 +244,11 @@ mod tests {
     use larder_cluster::id::{ClusterId, NodeId};
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
-        decode(values.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+        decode(
+            values
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.as_str())),
+        )
     }
 
     #[test]
@@ -227,13 +272,19 @@ mod tests {
             table_version: 77,
             cluster: ClusterId(5),
             cannot_vote: true,
-            memory: NodeMemory { used_bytes: 3, limit_bytes: 1 << 40 },
+            memory: NodeMemory {
+                used_bytes: 3,
+                limit_bytes: 1 << 40,
+            },
             key_count: KeyCount { keys: 9, slots: 4 },
             database_keys: [(1, 70), (15, 0)].into(),
             clock_step: Some(2),
         };
         assert_eq!(read(&member.encode(id, 9)), Ok((id, 9, member)));
-        assert_eq!(read(&NodeMetadata::default().encode(id, 9)), Ok((id, 9, NodeMetadata::default())));
+        assert_eq!(
+            read(&NodeMetadata::default().encode(id, 9)),
+            Ok((id, 9, NodeMetadata::default()))
+        );
     }
 
     #[test]

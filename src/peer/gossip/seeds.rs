@@ -1,10 +1,10 @@
 //! Seeds: configured names, which are resolved repeatedly into addresses of possible nodes.
 //!
-//! A seed is an address or a host name (A and AAAA records, `/etc/hosts`), with or without a port, or an SRV
-//! name that starts with `_`. Names are resolved every few seconds until the node belongs to a cluster, and
-//! every minute after that. Addresses are never stored on disk. A name that fails keeps its last addresses,
-//! and the next attempt follows after a growing pause. [`SeedStatus`] has the reason, and the log has it once
-//! a minute. An address is only a place to look for nodes.
+//! A seed is an address or a host name (A and AAAA records, `/etc/hosts`), with or without a port,
+//! or an SRV name that starts with `_`. Names are resolved every few seconds until the node belongs
+//! to a cluster, and every minute after that. Addresses are never stored on disk. A name that fails
+//! keeps its last addresses, and the next attempt follows after a growing pause. [`SeedStatus`] has
+//! the reason, and the log has it once a minute. An address is only a place to look for nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,8 +19,8 @@ use tracing::{info, warn};
 use crate::transport::net::BoxFuture;
 use larder_base::clock::Clock;
 use larder_base::limits::{
-    PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS, SEEDS_MAX,
-    SEEDS_RESOLVE_MS,
+    PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS,
+    SEEDS_MAX, SEEDS_RESOLVE_MS,
 };
 use larder_client::dns;
 
@@ -62,26 +62,35 @@ impl ResolveError {
 }
 
 impl Seed {
-    /// Parses `host`, `host:port`, `_service._tcp.name`, or an address with or without a port. An IPv6
-    /// address with a port needs brackets.
+    /// Parses `host`, `host:port`, `_service._tcp.name`, or an address with or without a port. An
+    /// IPv6 address with a port needs brackets.
     pub fn parse(text: &str, default_port: u16) -> Result<Self, SeedError> {
         let text = text.trim_ascii();
         if let Ok(addr) = text.parse::<SocketAddr>() {
             return Ok(Self::Address(addr));
         }
-        if let Ok(ip) = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
+        if let Ok(ip) = text
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .parse::<IpAddr>()
+        {
             return Ok(Self::Address(SocketAddr::new(ip, default_port)));
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => {
-                let invalid = |_| SeedError::InvalidPort { seed: text.to_owned(), port: port.to_owned() };
+                let invalid = |_| SeedError::InvalidPort {
+                    seed: text.to_owned(),
+                    port: port.to_owned(),
+                };
                 (host, port.parse().map_err(invalid)?)
             }
             None => (text, default_port),
         };
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         if host.is_empty() || host.len() > 253 || !host.bytes().all(is_name) {
-            return Err(SeedError::InvalidName { seed: text.to_owned() });
+            return Err(SeedError::InvalidName {
+                seed: text.to_owned(),
+            });
         }
         if host.starts_with('_') {
             return Ok(Self::Service(host.to_owned()));
@@ -103,7 +112,10 @@ impl fmt::Display for Seed {
 /// Resolves names to addresses.
 pub trait Resolver: Send + Sync + 'static {
     /// Returns the addresses of a host, or the reason that there are none.
-    fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>>;
+    fn resolve_host<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>>;
 
     /// Returns the hosts and ports of a service.
     fn resolve_service<'a>(
@@ -116,9 +128,14 @@ pub trait Resolver: Send + Sync + 'static {
 pub struct SystemResolver;
 
 impl Resolver for SystemResolver {
-    fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
+    fn resolve_host<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
         Box::pin(async move {
-            let mut found = dns::resolve_host(name).await.map_err(ResolveError::failed)?;
+            let mut found = dns::resolve_host(name)
+                .await
+                .map_err(ResolveError::failed)?;
             found.truncate(SEED_ADDRESSES_MAX);
             Ok(found)
         })
@@ -129,7 +146,9 @@ impl Resolver for SystemResolver {
         name: &'a str,
     ) -> BoxFuture<'a, Result<Vec<(String, u16)>, ResolveError>> {
         Box::pin(async move {
-            let mut found = dns::resolve_service(name).await.map_err(ResolveError::failed)?;
+            let mut found = dns::resolve_service(name)
+                .await
+                .map_err(ResolveError::failed)?;
             found.truncate(SEEDS_MAX);
             Ok(found)
         })
@@ -142,8 +161,8 @@ pub struct SeedStatus {
     /// Whether each name was tried at least once.
     pub tried: bool,
     pub addresses: usize,
-    /// Names that have never resolved. Updated after the addresses: a reader that checks this number first
-    /// and then the addresses misses none.
+    /// Names that have never resolved. Updated after the addresses: a reader that checks this
+    /// number first and then the addresses misses none.
     pub unresolved_names: usize,
     /// Names that failed in the last attempt, with the reason.
     pub errors: Vec<String>,
@@ -156,8 +175,8 @@ pub struct Seeds {
 }
 
 impl Seeds {
-    /// Starts to resolve `seeds` in a task, which ends with the last receiver of the addresses. `joined` says
-    /// whether the node belongs to a cluster.
+    /// Starts to resolve `seeds` in a task, which ends with the last receiver of the addresses.
+    /// `joined` says whether the node belongs to a cluster.
     pub fn start(
         seeds: Vec<Seed>,
         resolver: Arc<dyn Resolver>,
@@ -165,12 +184,21 @@ impl Seeds {
         clock: Clock,
     ) -> Self {
         let names = seeds.into_iter().take(SEEDS_MAX).map(|seed| match seed {
-            Seed::Address(addr) => ResolvedSeed { seed, addresses: vec![addr] },
-            _ => ResolvedSeed { seed, addresses: Vec::new() },
+            Seed::Address(addr) => ResolvedSeed {
+                seed,
+                addresses: vec![addr],
+            },
+            _ => ResolvedSeed {
+                seed,
+                addresses: Vec::new(),
+            },
         });
         let names: Vec<ResolvedSeed> = names.collect();
         let (address_sender, addresses) = watch::channel(known_addresses(&names));
-        let beginning = SeedStatus { unresolved_names: count_unresolved(&names), ..SeedStatus::default() };
+        let beginning = SeedStatus {
+            unresolved_names: count_unresolved(&names),
+            ..SeedStatus::default()
+        };
         let (status_sender, status) = watch::channel(beginning);
         let rounds = ResolveLoop {
             seeds: names,
@@ -212,13 +240,19 @@ struct ResolveLoop {
 
 /// All current addresses, sorted and without duplicates.
 fn known_addresses(names: &[ResolvedSeed]) -> Vec<SocketAddr> {
-    let all: BTreeSet<SocketAddr> = names.iter().flat_map(|name| name.addresses.iter().copied()).collect();
+    let all: BTreeSet<SocketAddr> = names
+        .iter()
+        .flat_map(|name| name.addresses.iter().copied())
+        .collect();
     all.into_iter().take(SEED_ADDRESSES_MAX).collect()
 }
 
 /// Number of names that have never resolved.
 fn count_unresolved(names: &[ResolvedSeed]) -> usize {
-    names.iter().filter(|name| name.addresses.is_empty()).count()
+    names
+        .iter()
+        .filter(|name| name.addresses.is_empty())
+        .count()
 }
 
 impl ResolveLoop {
@@ -227,8 +261,16 @@ impl ResolveLoop {
         loop {
             let errors = self.resolve_all().await;
             let has_joined = *joined.borrow_and_update();
-            let period_ms = if has_joined { SEEDS_JOINED_MS } else { SEEDS_JOINING_MS };
-            let pause_ms = if errors.is_empty() { period_ms } else { backoff_ms.min(period_ms) };
+            let period_ms = if has_joined {
+                SEEDS_JOINED_MS
+            } else {
+                SEEDS_JOINING_MS
+            };
+            let pause_ms = if errors.is_empty() {
+                period_ms
+            } else {
+                backoff_ms.min(period_ms)
+            };
             backoff_ms = match errors.is_empty() {
                 true => *SEEDS_BACKOFF_MS.start(),
                 false => (backoff_ms * 2).min(*SEEDS_BACKOFF_MS.end()),
@@ -253,7 +295,10 @@ impl ResolveLoop {
         for name in &mut self.seeds {
             let resolving = resolve(&*self.resolver, &name.seed);
             let limit = Duration::from_millis(SEEDS_RESOLVE_MS);
-            match timeout(limit, resolving).await.unwrap_or(Err(ResolveError::Timeout)) {
+            match timeout(limit, resolving)
+                .await
+                .unwrap_or(Err(ResolveError::Timeout))
+            {
                 Ok(found) => name.addresses = found,
                 Err(error) => errors.push(format!("{}: {error}", name.seed)),
             }
@@ -264,8 +309,9 @@ impl ResolveLoop {
     fn publish(&mut self, errors: Vec<String>) {
         let all = known_addresses(&self.seeds);
         let now_ms = self.clock.mono_ns() / 1_000_000;
-        let is_due =
-            self.logged_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= PEER_LOG_PERIOD_MS);
+        let is_due = self
+            .logged_ms
+            .is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= PEER_LOG_PERIOD_MS);
         if !errors.is_empty() && is_due {
             self.logged_ms = Some(now_ms);
             warn!("cannot resolve seeds: {}", errors.join("; "));
@@ -279,7 +325,12 @@ impl ResolveLoop {
             *shown = all;
             is_new
         });
-        self.status.send_replace(SeedStatus { tried: true, addresses, unresolved_names: unresolved, errors });
+        self.status.send_replace(SeedStatus {
+            tried: true,
+            addresses,
+            unresolved_names: unresolved,
+            errors,
+        });
     }
 }
 
@@ -287,7 +338,10 @@ impl ResolveLoop {
 ///
 /// # Errors
 /// The reason that there is no address.
-pub async fn resolve(resolver: &dyn Resolver, seed: &Seed) -> Result<Vec<SocketAddr>, ResolveError> {
+pub async fn resolve(
+    resolver: &dyn Resolver,
+    seed: &Seed,
+) -> Result<Vec<SocketAddr>, ResolveError> {
     let hosts = match seed {
         Seed::Address(addr) => return Ok(vec![*addr]),
         Seed::Name(name, port) => vec![(name.clone(), *port)],
@@ -327,9 +381,16 @@ mod tests {
     }
 
     impl Resolver for Names {
-        fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
-            let found =
-                self.hosts.lock().get(name).cloned().ok_or(ResolveError::Failed("no such name".to_owned()));
+        fn resolve_host<'a>(
+            &'a self,
+            name: &'a str,
+        ) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
+            let found = self
+                .hosts
+                .lock()
+                .get(name)
+                .cloned()
+                .ok_or(ResolveError::Failed("no such name".to_owned()));
             Box::pin(async move { found })
         }
 
@@ -359,9 +420,15 @@ mod tests {
             ("::1", Some(Seed::Address(addr("[::1]:7")))),
             ("[::1]", Some(Seed::Address(addr("[::1]:7")))),
             ("[::1]:99", Some(Seed::Address(addr("[::1]:99")))),
-            ("larder-0.larder", Some(Seed::Name("larder-0.larder".to_owned(), 7))),
+            (
+                "larder-0.larder",
+                Some(Seed::Name("larder-0.larder".to_owned(), 7)),
+            ),
             ("larder:99", Some(Seed::Name("larder".to_owned(), 99))),
-            ("_peer._tcp.larder", Some(Seed::Service("_peer._tcp.larder".to_owned()))),
+            (
+                "_peer._tcp.larder",
+                Some(Seed::Service("_peer._tcp.larder".to_owned())),
+            ),
             ("larder:port", None),
             ("a b", None),
             ("", None),
@@ -373,32 +440,75 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn names_are_resolved_repeatedly() {
         let names = Arc::new(Names::default());
-        names.hosts.lock().insert("a".to_owned(), vec![[10, 0, 0, 1].into()]);
+        names
+            .hosts
+            .lock()
+            .insert("a".to_owned(), vec![[10, 0, 0, 1].into()]);
         let seeds = ["a", "b:5", "10.0.0.9:9", "_x._tcp.a"];
-        let seeds = seeds.iter().filter_map(|seed| Seed::parse(seed, 7).ok()).collect();
+        let seeds = seeds
+            .iter()
+            .filter_map(|seed| Seed::parse(seed, 7).ok())
+            .collect();
         let joined = watch::Sender::new(false);
         let seeds = Seeds::start(seeds, names.clone(), joined.subscribe(), Clock::system());
         let mut addresses = seeds.addresses();
         let status = seeds.status();
-        assert_eq!(*addresses.borrow_and_update(), [addr("10.0.0.9:9")], "an address needs no resolver");
-        assert_eq!(status.borrow().unresolved_names, 3, "the names are not resolved yet");
+        assert_eq!(
+            *addresses.borrow_and_update(),
+            [addr("10.0.0.9:9")],
+            "an address needs no resolver"
+        );
+        assert_eq!(
+            status.borrow().unresolved_names,
+            3,
+            "the names are not resolved yet"
+        );
         assert!(addresses.changed().await.is_ok());
         let first = ["10.0.0.1:1", "10.0.0.1:7", "10.0.0.9:9"].map(addr);
         assert_eq!(*addresses.borrow_and_update(), first);
         assert_eq!(status.borrow().errors, ["b:5: no such name"]);
         assert_eq!(status.borrow().unresolved_names, 1);
 
-        names.hosts.lock().insert("b".to_owned(), vec![[10, 0, 0, 2].into()]);
+        names
+            .hosts
+            .lock()
+            .insert("b".to_owned(), vec![[10, 0, 0, 2].into()]);
         names.hosts.lock().remove("a");
-        assert!(tokio::time::timeout(Duration::from_secs(1), addresses.changed()).await.is_ok());
-        assert_eq!(addresses.borrow_and_update().len(), 4, "a name that fails keeps its addresses");
-        assert_eq!(status.borrow().unresolved_names, 0, "each name has resolved once");
-        names.hosts.lock().insert("a".to_owned(), vec![[10, 0, 0, 3].into()]);
-        assert!(tokio::time::timeout(Duration::from_secs(6), addresses.changed()).await.is_ok());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(1), addresses.changed())
+                .await
+                .is_ok()
+        );
+        assert_eq!(
+            addresses.borrow_and_update().len(),
+            4,
+            "a name that fails keeps its addresses"
+        );
+        assert_eq!(
+            status.borrow().unresolved_names,
+            0,
+            "each name has resolved once"
+        );
+        names
+            .hosts
+            .lock()
+            .insert("a".to_owned(), vec![[10, 0, 0, 3].into()]);
+        assert!(
+            tokio::time::timeout(Duration::from_secs(6), addresses.changed())
+                .await
+                .is_ok()
+        );
         assert!(addresses.borrow_and_update().contains(&addr("10.0.0.3:7")));
         assert!(status.borrow().errors.is_empty());
         joined.send_replace(true);
-        names.hosts.lock().insert("a".to_owned(), vec![[10, 0, 0, 4].into()]);
-        assert!(tokio::time::timeout(Duration::from_secs(66), addresses.changed()).await.is_ok());
+        names
+            .hosts
+            .lock()
+            .insert("a".to_owned(), vec![[10, 0, 0, 4].into()]);
+        assert!(
+            tokio::time::timeout(Duration::from_secs(66), addresses.changed())
+                .await
+                .is_ok()
+        );
     }
 }

@@ -2,26 +2,28 @@
 //!
 //! The leader grants a lease if all of these hold:
 //! - A quorum has confirmed, after the request arrived, that this node leads (R2).
-//! - The slot table lists the process. If the process has another version, the response includes the table (R3).
+//! - The slot table lists the process. If the process has another version, the response includes
+//!   the table (R3).
 //! - [`LeaseGrantor::begin_leadership`] has started the waiting time of a new leader (R4).
 //! - The leader is not about to declare the process dead.
 //!
-//! Requests within a twentieth of a lease share a confirmation, in large clusters within a tenth. With thirty
-//! nodes, one confirmation for each request was half of the leader's traffic.
+//! Requests within a twentieth of a lease share a confirmation, in large clusters within a tenth.
+//! With thirty nodes, one confirmation for each request was half of the leader's traffic.
 //!
-//! Members are declared dead only while a quorum keeps confirming this leader. Without a quorum no member can
-//! renew its lease. After a pause of all machines or voters, the leader would otherwise declare all healthy
-//! members dead.
+//! Members are declared dead only while a quorum keeps confirming this leader. Without a quorum no
+//! member can renew its lease. After a pause of all machines or voters, the leader would otherwise
+//! declare all healthy members dead.
 //!
-//! For the same reason the leader does not count its own pauses. Before it declares a member dead, it answers
-//! the requests that arrived during a pause (R12).
+//! For the same reason the leader does not count its own pauses. Before it declares a member dead,
+//! it answers the requests that arrived during a pause (R12).
 //!
-//! A leader that receives no request at all, although a quorum confirms it, is the one at fault: its port is closed. It
-//! resigns instead of declaring all others dead.
+//! A leader that receives no request at all, although a quorum confirms it, is the one at fault:
+//! its port is closed. It resigns instead of declaring all others dead.
 //!
-//! Without a confirmation for the length of a lease, the leadership becomes inactive. An operator may have
-//! recovered the cluster without its voters, which would still confirm each other. It becomes active again
-//! after [`is_newest_generation`](crate::control::recovery::is_newest_generation) has ruled that out.
+//! Without a confirmation for the length of a lease, the leadership becomes inactive. An operator
+//! may have recovered the cluster without its voters, which would still confirm each other. It
+//! becomes active again after
+//! [`is_newest_generation`](crate::control::recovery::is_newest_generation) has ruled that out.
 
 use std::iter::from_fn;
 use std::sync::Arc;
@@ -46,14 +48,14 @@ use larder_raft::Consensus;
 
 /// Maximum number of confirmations during the shortest lease.
 const CONFIRMATIONS_PER_LEASE: u32 = 20;
-/// The same from [`LARGE_CLUSTER_NODES`] on: requests arrive all the time, and each confirmation goes to
-/// every voter.
+/// The same from [`LARGE_CLUSTER_NODES`] on: requests arrive all the time, and each confirmation
+/// goes to every voter.
 const CONFIRMATIONS_PER_LEASE_LARGE: u32 = 10;
 /// Number of members that makes a cluster large.
 const LARGE_CLUSTER_NODES: usize = 12;
 
-/// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not count as pauses, because
-/// the leader still answers in time.
+/// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not
+/// count as pauses, because the leader still answers in time.
 const PAUSE_CHECK_MS: u64 = tick::TICK_MS;
 
 /// Grants leases while this node leads; see the module.
@@ -68,7 +70,8 @@ pub struct LeaseGrantor {
     heard_ns: AtomicU64,
 }
 
-/// Identifies a leadership. A term alone does not, because each generation has a Raft group of its own.
+/// Identifies a leadership. A term alone does not, because each generation has a Raft group of its
+/// own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderTerm {
     generation: Generation,
@@ -94,8 +97,8 @@ impl Leadership {
         now_ns.saturating_sub(self.confirmed_at_ns) <= self.leases.lease_ns() / 2
     }
 
-    /// Records that a quorum confirmed the leadership after `asked_ns`. Returns false if the leadership is
-    /// inactive. After a gap all members get a new timeout.
+    /// Records that a quorum confirmed the leadership after `asked_ns`. Returns false if the
+    /// leadership is inactive. After a gap all members get a new timeout.
     fn record_confirmation(&mut self, requested_ns: u64, now_ns: u64) -> bool {
         if !self.is_active(requested_ns) {
             return false;
@@ -130,10 +133,9 @@ impl LeaseGrantor {
     /// Whether leases are granted under this leadership.
     pub fn is_active(&self, leadership: LeaderTerm) -> bool {
         let now_ns = self.clock.boot_ns();
-        self.leadership
-            .lock()
-            .as_ref()
-            .is_some_and(|current| current.generation_and_term == leadership && current.is_active(now_ns))
+        self.leadership.lock().as_ref().is_some_and(|current| {
+            current.generation_and_term == leadership && current.is_active(now_ns)
+        })
     }
 
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
@@ -147,19 +149,26 @@ impl LeaseGrantor {
             current => {
                 let mut leases = LeaseTable::begin(table, self.lease_ns, now_ns);
                 leases.inherit(self.consensus.earlier_leases_ns(leadership.term), now_ns);
-                *current =
-                    Some(Leadership { generation_and_term: leadership, leases, confirmed_at_ns: now_ns });
+                *current = Some(Leadership {
+                    generation_and_term: leadership,
+                    leases,
+                    confirmed_at_ns: now_ns,
+                });
                 increment(&self.hub.cluster.counters.elections_won);
             }
         }
     }
 
-    /// Confirms the leadership if no lease request did so recently, so that dead members can be detected.
+    /// Confirms the leadership if no lease request did so recently, so that dead members can be
+    /// detected.
     pub(crate) async fn confirm_leadership(&self) {
         let requested_ns = self.clock.boot_ns();
-        let is_outdated =
-            |current: &Leadership| requested_ns.saturating_sub(current.confirmed_at_ns) > self.lease_ns / 4;
-        if self.leadership.lock().as_ref().is_some_and(is_outdated) && self.request_confirmation().await {
+        let is_outdated = |current: &Leadership| {
+            requested_ns.saturating_sub(current.confirmed_at_ns) > self.lease_ns / 4
+        };
+        if self.leadership.lock().as_ref().is_some_and(is_outdated)
+            && self.request_confirmation().await
+        {
             self.record_confirmation(requested_ns);
         }
     }
@@ -172,15 +181,18 @@ impl LeaseGrantor {
 
     fn record_confirmation(&self, requested_ns: u64) {
         let leadership = generation_and_term(&self.consensus);
-        if let Some(current) =
-            self.leadership.lock().as_mut().filter(|current| current.generation_and_term == leadership)
+        if let Some(current) = self
+            .leadership
+            .lock()
+            .as_mut()
+            .filter(|current| current.generation_and_term == leadership)
         {
             current.record_confirmation(requested_ns, self.clock.boot_ns());
         }
     }
 
-    /// Returns the members whose leases have certainly expired although they could have renewed them. They
-    /// get no further lease.
+    /// Returns the members whose leases have certainly expired although they could have renewed
+    /// them. They get no further lease.
     pub(crate) async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
         let checked_ns = self.clock.boot_ns();
         let has_expired = match self.leadership.lock().as_mut() {
@@ -193,8 +205,9 @@ impl LeaseGrantor {
         if !has_expired {
             return Vec::new();
         }
-        // The runtime reads all sockets before this timer ends. So requests that arrived during a pause are
-        // answered by the same confirmation, and their grants are recorded before this task continues.
+        // The runtime reads all sockets before this timer ends. So requests that arrived during a
+        // pause are answered by the same confirmation, and their grants are recorded before this
+        // task continues.
         sleep(Duration::from_millis(1)).await;
         let requested_ns = self.clock.boot_ns();
         if !self.request_confirmation().await {
@@ -209,7 +222,9 @@ impl LeaseGrantor {
         }
         let leadership = generation_and_term(&self.consensus);
         let mut current = self.leadership.lock();
-        let Some(current) = current.as_mut().filter(|current| current.generation_and_term == leadership)
+        let Some(current) = current
+            .as_mut()
+            .filter(|current| current.generation_and_term == leadership)
         else {
             return Vec::new();
         };
@@ -223,36 +238,58 @@ impl LeaseGrantor {
     /// Time until the timeout of a further member ends, unless it renews its lease.
     pub(crate) fn until_next_expiry_ms(&self) -> Option<u64> {
         let now_ns = self.clock.boot_ns();
-        let expiry_ns = self.leadership.lock().as_ref()?.leases.next_expiry_ns(now_ns)?;
+        let expiry_ns = self
+            .leadership
+            .lock()
+            .as_ref()?
+            .leases
+            .next_expiry_ns(now_ns)?;
         Some((expiry_ns - now_ns).div_ceil(1_000_000))
     }
 
     /// Whether all other nodes have missed two renewals.
     fn hears_no_requests(&self, table: &SlotTable) -> bool {
-        let longest_ns = table.present().map(Member::lease_ns).fold(self.lease_ns, u64::max);
+        let longest_ns = table
+            .present()
+            .map(Member::lease_ns)
+            .fold(self.lease_ns, u64::max);
         self.clock.boot_ns() > self.heard_ns.load(Ordering::Relaxed) + longest_ns / 2
     }
 
-    /// Grants or refuses a lease. The response includes the current table if the requester has another one.
-    pub(crate) async fn grant(&self, request: LeaseRequest) -> (RpcResponse, Option<Arc<SlotTable>>) {
+    /// Grants or refuses a lease. The response includes the current table if the requester has
+    /// another one.
+    pub(crate) async fn grant(
+        &self,
+        request: LeaseRequest,
+    ) -> (RpcResponse, Option<Arc<SlotTable>>) {
         let requested_ns = self.clock.boot_ns();
         if self.consensus.status().borrow().leader != Some(request.id) {
             self.heard_ns.store(requested_ns, Ordering::Relaxed);
         }
         if !self.request_confirmation().await {
-            return (RpcResponse::NotLeader(self.consensus.status().borrow().leader), None);
+            return (
+                RpcResponse::NotLeader(self.consensus.status().borrow().leader),
+                None,
+            );
         }
         let leadership = generation_and_term(&self.consensus);
         let now_ns = self.clock.boot_ns();
         let mut current = self.leadership.lock();
-        // Read under the lock, so that no request is checked against an older table than the one before.
+        // Read under the lock, so that no request is checked against an older table than the one
+        // before.
         let table = Arc::clone(&self.consensus.table().borrow());
         let Some(member) = table.current_member(request.id, request.incarnation) else {
             return (RpcResponse::UnknownMember, Some(table));
         };
-        let current = current.as_mut().filter(|current| current.generation_and_term == leadership);
+        let current = current
+            .as_mut()
+            .filter(|current| current.generation_and_term == leadership);
         let active = current.and_then(|current| {
-            if current.record_confirmation(requested_ns, now_ns) { Some(current) } else { None }
+            if current.record_confirmation(requested_ns, now_ns) {
+                Some(current)
+            } else {
+                None
+            }
         });
         let Some(Leadership { leases, .. }) = active else {
             let reason = "the leader was just elected or lost its quorum";
@@ -265,12 +302,25 @@ impl LeaseGrantor {
         } else if leases.grant(member, now_ns) {
             increment(&self.hub.cluster.counters.leases_issued);
             let voters = self.consensus.status().borrow().voters.clone();
-            let unknown_voters = Some(voters).filter(|voters| voters_digest(voters) != request.voters_digest);
+            let unknown_voters =
+                Some(voters).filter(|voters| voters_digest(voters) != request.voters_digest);
             let lease_ns = member.lease_ns();
             let table_version = table.full_version();
-            (RpcResponse::LeaseGranted { lease_ns, table_version, voters: unknown_voters }, newer)
+            (
+                RpcResponse::LeaseGranted {
+                    lease_ns,
+                    table_version,
+                    voters: unknown_voters,
+                },
+                newer,
+            )
         } else {
-            (RpcResponse::Refused("the lease has expired and the node is being removed".to_owned()), None)
+            (
+                RpcResponse::Refused(
+                    "the lease has expired and the node is being removed".to_owned(),
+                ),
+                None,
+            )
         }
     }
 }
@@ -279,7 +329,10 @@ impl LeaseGrantor {
 pub(crate) fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
     let status = consensus.status();
     let status = status.borrow();
-    LeaderTerm { generation: status.generation, term: status.term }
+    LeaderTerm {
+        generation: status.generation,
+        term: status.term,
+    }
 }
 
 /// Measures how late a timer ends, and excludes that time from the timeouts of the members.
@@ -297,8 +350,8 @@ async fn measure_pauses(grantor: Arc<LeaseGrantor>) {
     }
 }
 
-/// Confirms the leadership in rounds, each for all waiting requests. Rounds are a fraction of the shortest
-/// lease apart. A request that arrives during a round waits for the next one.
+/// Confirms the leadership in rounds, each for all waiting requests. Rounds are a fraction of the
+/// shortest lease apart. A request that arrives during a round waits for the next one.
 async fn run_confirmations(
     consensus: Consensus,
     mut requests: mpsc::Receiver<oneshot::Sender<bool>>,
@@ -316,7 +369,10 @@ async fn run_confirmations(
         round.extend(from_fn(|| requests.try_recv().ok()).take(CLUSTER_NODES_MAX));
         let (members, shortest_ns) = {
             let table = table.borrow();
-            let shortest_ns = table.present().map(Member::lease_ns).fold(lease_ns, u64::min);
+            let shortest_ns = table
+                .present()
+                .map(Member::lease_ns)
+                .fold(lease_ns, u64::min);
             (table.members.len(), shortest_ns)
         };
         let rounds = if members < LARGE_CLUSTER_NODES {

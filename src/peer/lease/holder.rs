@@ -1,13 +1,14 @@
-//! Lease of this node: requested every quarter of its length, and valid from the time of the request (R1).
+//! Lease of this node: requested every quarter of its length, and valid from the time of the
+//! request (R1).
 //!
-//! It is valid only with the slot table that the leader had when it granted it, or a later one of the same
-//! generation (R3). A response includes that table if this node has another one.
+//! It is valid only with the slot table that the leader had when it granted it, or a later one of
+//! the same generation (R3). A response includes that table if this node has another one.
 //!
-//! A request goes to the leader, or through another voter if the leader is unreachable (R11). After a request
-//! without a response, all paths are used at once for a while: both connections to the leader, and a relay. A
-//! lost packet delays everything behind it on its connection, sometimes for longer than a lease, but rarely
-//! on all connections. With a fifth of all packets lost, one path at a time is not enough. The connection for bulk
-//! data is used only until the lease expires.
+//! A request goes to the leader, or through another voter if the leader is unreachable (R11). After
+//! a request without a response, all paths are used at once for a while: both connections to the
+//! leader, and a relay. A lost packet delays everything behind it on its connection, sometimes for
+//! longer than a lease, but rarely on all connections. With a fifth of all packets lost, one path
+//! at a time is not enough. The connection for bulk data is used only until the lease expires.
 //!
 //! Slow responses are still useful: requests overlap, and a late lease counts from its own request.
 
@@ -25,8 +26,9 @@ use larder_hub::cluster::counters::increment;
 
 /// Maximum number of slot tables installed during one attempt.
 const TABLES_PER_RENEWAL: usize = 8;
-/// Maximum number of concurrent attempts. During an election, each twentieth of a lease may start a round, and a response
-/// after a whole lease is useless. With less room, the attempts at a silent leader would keep out those at its successor.
+/// Maximum number of concurrent attempts. During an election, each twentieth of a lease may start a
+/// round, and a response after a whole lease is useless. With less room, the attempts at a silent
+/// leader would keep out those at its successor.
 const ATTEMPTS_MAX: usize = 20 * RenewalPath::ALL.len();
 /// Rounds that use all paths after a missing response: half a minute by default.
 const REDUNDANT_ROUNDS: u32 = 64;
@@ -61,8 +63,9 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         } else if node.hub().cluster.router.is_leased(began_ns) {
             &RenewalPath::ALL
         } else {
-            // This node may be able to send but not to receive, and then each request that arrives delays its failover. An
-            // idle connection begins to time out only when it is used, so each guess at the leader would add seconds.
+            // This node may be able to send but not to receive, and then each request that arrives
+            // delays its failover. An idle connection begins to time out only when it is used, so
+            // each guess at the leader would add seconds.
             &[RenewalPath::Direct, RenewalPath::Relayed]
         };
         redundant_rounds = redundant_rounds.saturating_sub(1);
@@ -79,7 +82,11 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
             had_lease = true;
         }
         let counters = &node.hub().cluster.counters;
-        increment(if is_granted { &counters.leases_granted } else { &counters.leases_refused });
+        increment(if is_granted {
+            &counters.leases_granted
+        } else {
+            &counters.leases_refused
+        });
         let took = Duration::from_nanos(node.clock().boot_ns().saturating_sub(began_ns));
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
@@ -87,8 +94,8 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
     }
 }
 
-/// Returns whether an attempt was granted, or `None` without a response within a quarter of a lease. After a
-/// refusal it waits a little for the other attempts.
+/// Returns whether an attempt was granted, or `None` without a response within a quarter of a
+/// lease. After a refusal it waits a little for the other attempts.
 async fn await_renewal(attempts: &mut JoinSet<bool>, lease: Duration) -> Option<bool> {
     let mut limit = lease / 4;
     loop {
@@ -113,12 +120,18 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
             table_version: version,
             voters_digest: voters_digest(&tables.leader_hint().voters()),
         };
-        let Ok(Some((response, payload))) = timeout(lease, send_request(&node, request, path)).await else {
+        let Ok(Some((response, payload))) =
+            timeout(lease, send_request(&node, request, path)).await
+        else {
             return false;
         };
         let newer_table = tables.decode(&payload);
         match response {
-            RpcResponse::LeaseGranted { lease_ns, table_version, voters } => {
+            RpcResponse::LeaseGranted {
+                lease_ns,
+                table_version,
+                voters,
+            } => {
                 if let Some(voters) = voters {
                     tables.leader_hint().set_voters(voters);
                 }
@@ -126,9 +139,15 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                     tables.install(table);
                 }
                 let installed = node.ownership().table().full_version();
-                let granted = Lease { requested_ns, duration_ns: lease_ns, table: table_version };
+                let granted = Lease {
+                    requested_ns,
+                    duration_ns: lease_ns,
+                    table: table_version,
+                };
                 if let Some(end_ns) = granted.end_ns(installed) {
-                    node.hub().settings_installer.confirm(node.hub(), &node.ownership().table());
+                    node.hub()
+                        .settings_installer
+                        .confirm(node.hub(), &node.ownership().table());
                     node.hub().cluster.router.extend_lease(end_ns);
                     return true;
                 }
@@ -151,8 +170,8 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
     false
 }
 
-/// Sends a lease request over `path`. Returns the response and its payload, or `None` without a usable
-/// response.
+/// Sends a lease request over `path`. Returns the response and its payload, or `None` without a
+/// usable response.
 async fn send_request(
     node: &Arc<Node>,
     request: LeaseRequest,
@@ -201,7 +220,8 @@ mod tests {
 
     use super::await_renewal;
 
-    /// Result of attempts, each with a duration in ms and an outcome. It must be known within `within_ms`.
+    /// Result of attempts, each with a duration in ms and an outcome. It must be known within
+    /// `within_ms`.
     async fn result_of(attempts_ms: &[(u64, bool)], within_ms: u64) -> Option<bool> {
         let mut attempts = JoinSet::new();
         for &(after_ms, granted) in attempts_ms {
@@ -211,13 +231,18 @@ mod tests {
             });
         }
         let outcome = await_renewal(&mut attempts, Duration::from_millis(2_000));
-        timeout(Duration::from_millis(within_ms), outcome).await.expect("the result is known in time")
+        timeout(Duration::from_millis(within_ms), outcome)
+            .await
+            .expect("the result is known in time")
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_granted_attempt_is_enough() {
         assert_eq!(result_of(&[(10, true)], 15).await, Some(true));
-        assert_eq!(result_of(&[(10, false), (60, true), (9_000, true)], 65).await, Some(true));
+        assert_eq!(
+            result_of(&[(10, false), (60, true), (9_000, true)], 65).await,
+            Some(true)
+        );
         assert_eq!(result_of(&[(10, false)], 15).await, Some(false));
         assert_eq!(
             result_of(&[(10, false), (9_000, true)], 115).await,

@@ -1,5 +1,5 @@
-//! Leases: the leader grants them, and each member renews its own. A node serves slots only while its lease
-//! is valid.
+//! Leases: the leader grants them, and each member renews its own. A node serves slots only while
+//! its lease is valid.
 //!
 //! - `grantor`: grants leases while this node leads
 //! - `holder`: renews this node's lease

@@ -1,8 +1,9 @@
-//! Tells the other members whether this node's gateway [wants their keyspace events](larder_hub::pubsub::event_demand).
+//! Tells the other members whether this node's gateway
+//! [wants their keyspace events](larder_hub::pubsub::event_demand).
 //!
-//! A node sends its events to each gateway that has not declined them. So a member that joins, restarts or returns from an
-//! absence withholds none while it has yet to hear from the others. This needs no leader, and sends no message while the
-//! members and the demand stay the same.
+//! A node sends its events to each gateway that has not declined them. So a member that joins,
+//! restarts or returns from an absence withholds none while it has yet to hear from the others.
+//! This needs no leader, and sends no message while the members and the demand stay the same.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::rpc::message::{DemandNotice, RpcRequest, RpcResponse};
 use crate::tick;
 use larder_cluster::id::NodeId;
 
-/// Period of the checks for the end of a demand, and of the attempts to reach a member that has not responded.
+/// Period of the checks for the end of a demand, and of the attempts to reach a member that has not
+/// responded.
 const CHECK_MS: u64 = 500;
 
 /// Keeps the present members informed as long as the node runs, if it has a gateway.
@@ -31,13 +33,20 @@ pub(crate) async fn announce(node: Arc<Node>) {
         let is_wanted = demand.begin_announcement(node.clock().mono_ns());
         informed.retain(|id, notice| {
             notice.is_wanted == is_wanted
-                && table.member(*id).is_some_and(|member| member.joined_at == notice.receiver_joined_at)
+                && table
+                    .member(*id)
+                    .is_some_and(|member| member.joined_at == notice.receiver_joined_at)
         });
         let mut requests = JoinSet::new();
-        for member in
-            table.present().filter(|member| member.id != node.id() && !informed.contains_key(&member.id))
+        for member in table
+            .present()
+            .filter(|member| member.id != node.id() && !informed.contains_key(&member.id))
         {
-            let notice = DemandNotice { number, receiver_joined_at: member.joined_at, is_wanted };
+            let notice = DemandNotice {
+                number,
+                receiver_joined_at: member.joined_at,
+                is_wanted,
+            };
             requests.spawn(inform(Arc::clone(&node), member.id, notice));
         }
         let outcomes = requests.join_all().await;
@@ -57,8 +66,16 @@ pub(crate) async fn announce(node: Arc<Node>) {
 }
 
 /// Sends a notice to a member. Returns both if the member has put the notice into effect.
-async fn inform(node: Arc<Node>, id: NodeId, notice: DemandNotice) -> Option<(NodeId, DemandNotice)> {
+async fn inform(
+    node: Arc<Node>,
+    id: NodeId,
+    notice: DemandNotice,
+) -> Option<(NodeId, DemandNotice)> {
     let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
-    let reply = node.rpc().call(id, &RpcRequest::EventDemand(notice), &[], timeout).await.ok()?;
+    let reply = node
+        .rpc()
+        .call(id, &RpcRequest::EventDemand(notice), &[], timeout)
+        .await
+        .ok()?;
     (reply.response == RpcResponse::Done).then_some((id, notice))
 }

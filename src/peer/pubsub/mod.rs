@@ -1,7 +1,8 @@
 //! Published messages and keyspace events between nodes.
 //!
 //! - `forwarding`: sends them to the other members, and receives theirs
-//! - `event_demand`: tells the other members whether this node's gateway wants their keyspace events
+//! - `event_demand`: tells the other members whether this node's gateway wants their keyspace
+//!   events
 //! - `state`: the state that other tasks share with the forwarding
 
 pub(crate) mod event_demand;

@@ -1,14 +1,17 @@
-//! Anti-entropy: a primary compares the checksums of its slots with those of its replicas, some slots at a time.
+//! Anti-entropy: a primary compares the checksums of its slots with those of its replicas, some
+//! slots at a time.
 //!
-//! Only slots without writes during the comparison count. A key expires a little later at a replica, so checksums may
-//! differ by chance. A replica has diverged if the *same* difference is still there after two leases. It then leaves
-//! the in-sync members, so that it cannot be promoted, and a new first copy repairs the slot.
+//! Only slots without writes during the comparison count. A key expires a little later at a
+//! replica, so checksums may differ by chance. A replica has diverged if the *same* difference is
+//! still there after two leases. It then leaves the in-sync members, so that it cannot be promoted,
+//! and a new first copy repairs the slot.
 //!
-//! A database or a large hash slot may never be without writes, and its checksum would take seconds. So it is compared
-//! in samples of its keys, one each second. There, only keys without writes during the comparison count.
+//! A database or a large hash slot may never be without writes, and its checksum would take
+//! seconds. So it is compared in samples of its keys, one each second. There, only keys without
+//! writes during the comparison count.
 //!
-//! After a restart or a step of a clock, differences are expected. A [repair](super::repair) then sends them through
-//! the log, and the replica stays in sync.
+//! After a restart or a step of a clock, differences are expected. A [repair](super::repair) then
+//! sends them through the log, and the replica stays in sync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +37,8 @@ use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
 /// Time between two samples.
 const SAMPLE_PERIOD_MS: u64 = 1_000;
-/// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and large.
+/// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and
+/// large.
 const PERIOD_MS: u64 = 4_000;
 /// Time between two passes over the slots that are compared in samples.
 const BETWEEN_PASSES_MS: u64 = 60_000;
@@ -54,9 +58,16 @@ async fn compare_small_slots(node: &Node) {
             let mut left = node.streams().slots(replica);
             while !left.is_empty() {
                 let slots = next_slots(node.hub(), &left);
-                verify(node, replica, &slots.without(&sampled_slots(node.hub(), &slots))).await;
+                verify(
+                    node,
+                    replica,
+                    &slots.without(&sampled_slots(node.hub(), &slots)),
+                )
+                .await;
                 sleep(Duration::from_millis(PERIOD_MS)).await;
-                left = left.without(&slots).intersection(&node.streams().slots(replica));
+                left = left
+                    .without(&slots)
+                    .intersection(&node.streams().slots(replica));
             }
         }
     }
@@ -66,8 +77,9 @@ async fn compare_sampled_slots(node: &Node) {
     loop {
         sleep(Duration::from_millis(BETWEEN_PASSES_MS)).await;
         for replica in node.streams().replicas() {
-            for slot in
-                sampled_slots(node.hub(), &node.streams().slots(replica)).iter().collect::<Vec<Slot>>()
+            for slot in sampled_slots(node.hub(), &node.streams().slots(replica))
+                .iter()
+                .collect::<Vec<Slot>>()
             {
                 let mut sampler = KeySampler::new(node, replica, slot);
                 while sampler.verify_next().await {
@@ -84,11 +96,15 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     if first.is_empty() {
         return;
     }
-    // A replica removes expired keys one lease late. A difference that lasts twice as long has another cause.
+    // A replica removes expired keys one lease late. A difference that lasts twice as long has
+    // another cause.
     sleep(Duration::from_nanos(2 * node.local().lease_ns())).await;
     let second = differences(node, replica, &first.keys().copied().collect()).await;
-    let diverged: SlotSet =
-        first.keys().copied().filter(|slot| first.get(slot) == second.get(slot)).collect();
+    let diverged: SlotSet = first
+        .keys()
+        .copied()
+        .filter(|slot| first.get(slot) == second.get(slot))
+        .collect();
     replace_copies(node, replica, &diverged);
 }
 
@@ -114,11 +130,14 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     let streams = node.streams();
     let seed = digest_seed(node.id(), node.incarnation());
     let in_sync = slots.intersection(&attached_slots(node, replica));
-    let before: Vec<(Slot, u64)> =
-        in_sync.iter().filter_map(|slot| Some((slot, last_change(node, slot)?))).collect();
+    let before: Vec<(Slot, u64)> = in_sync
+        .iter()
+        .filter_map(|slot| Some((slot, last_change(node, slot)?)))
+        .collect();
     let at_rest = || -> SlotSet {
-        let unchanged =
-            before.iter().filter(|(slot, changeset)| last_change(node, *slot) == Some(*changeset));
+        let unchanged = before
+            .iter()
+            .filter(|(slot, changeset)| last_change(node, *slot) == Some(*changeset));
         unchanged.map(|(slot, _)| *slot).collect()
     };
     let mut positions = vec![0; node.hub().keyspace.shards()];
@@ -132,24 +151,43 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     if slots.is_empty() || !streams.has_applied(replica, &positions) {
         return BTreeMap::new();
     }
-    let request = RpcRequest::Checksums { slots: slots.to_ranges(), seed };
-    let reply = node.rpc().call(replica.id, &request, &[], Duration::from_millis(RESPONSE_TIMEOUT_MS)).await;
+    let request = RpcRequest::Checksums {
+        slots: slots.to_ranges(),
+        seed,
+    };
+    let reply = node
+        .rpc()
+        .call(
+            replica.id,
+            &request,
+            &[],
+            Duration::from_millis(RESPONSE_TIMEOUT_MS),
+        )
+        .await;
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
     };
     let own = checksums(node.hub(), slots, seed).await;
-    // The two nodes have computed their checksums at different times, so a write or a lost copy in between explains a
-    // difference.
+    // The two nodes have computed their checksums at different times, so a write or a lost copy in
+    // between explains a difference.
     let valid = at_rest().intersection(&streams.slots(replica));
     let difference = |(slot, (own, theirs)): (Slot, (u64, u64))| {
         (valid.contains(slot) && own != theirs).then(|| (slot, own.wrapping_sub(theirs)))
     };
-    slots.iter().zip(own.into_iter().zip(theirs)).filter_map(difference).collect()
+    slots
+        .iter()
+        .zip(own.into_iter().zip(theirs))
+        .filter_map(difference)
+        .collect()
 }
 
-/// The slots in which a replica is in sync and follows the changes. A detached copy may differ until its repair has ended.
+/// The slots in which a replica is in sync and follows the changes. A detached copy may differ
+/// until its repair has ended.
 fn attached_slots(node: &Node, replica: NodeProcess) -> SlotSet {
-    let streamed = node.streams().slots(replica).intersection(&node.streams().counted_slots(replica));
+    let streamed = node
+        .streams()
+        .slots(replica)
+        .intersection(&node.streams().counted_slots(replica));
     streamed.intersection(&node.ownership().table().in_sync_slots(replica.id))
 }
 
@@ -157,10 +195,13 @@ fn attached_slots(node: &Node, replica: NodeProcess) -> SlotSet {
 fn last_change(node: &Node, slot: Slot) -> Option<u64> {
     let keyspace = &node.hub().keyspace;
     let shard_map = node.hub().keyspace.shard_map();
-    keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot))
+    keyspace
+        .try_lock(shard_map.shard_of(slot))?
+        .last_change(shard_map.slot_in_shard(slot))
 }
 
-/// One pass over the keys of a slot, in samples. Both nodes contribute names, because either may lack a key.
+/// One pass over the keys of a slot, in samples. Both nodes contribute names, because either may
+/// lack a key.
 pub struct KeySampler<'a> {
     node: &'a Node,
     replica: NodeProcess,
@@ -182,10 +223,17 @@ impl<'a> KeySampler<'a> {
     /// Begins with the first keys.
     pub fn new(node: &'a Node, replica: NodeProcess, slot: Slot) -> Self {
         let first = ScanPosition::default();
-        Self { node, replica, slot, own_next: Some(first), replica_next: Some(first.to_bits()) }
+        Self {
+            node,
+            replica,
+            slot,
+            own_next: Some(first),
+            replica_next: Some(first.to_bits()),
+        }
     }
 
-    /// Compares the next sample, and ends the replica's copy if it has diverged. Returns whether samples are left.
+    /// Compares the next sample, and ends the replica's copy if it has diverged. Returns whether
+    /// samples are left.
     pub async fn verify_next(&mut self) -> bool {
         let names = self.next_names().await;
         let suspects = self.differences(names).await;
@@ -198,8 +246,12 @@ impl<'a> KeySampler<'a> {
     async fn next_names(&mut self) -> Vec<Vec<u8>> {
         let mut sample = Vec::new();
         if let Some(from) = self.replica_next.take()
-            && let Some(RpcResponse::KeySample { names, next }) =
-                self.call(&RpcRequest::SampleKeys { slot: self.slot.number(), from }).await
+            && let Some(RpcResponse::KeySample { names, next }) = self
+                .call(&RpcRequest::SampleKeys {
+                    slot: self.slot.number(),
+                    from,
+                })
+                .await
         {
             sample = names;
             self.replica_next = next;
@@ -213,17 +265,29 @@ impl<'a> KeySampler<'a> {
         sample
     }
 
-    /// Whether a key keeps its difference for two leases without a write. Equal checksums would not show that there was
-    /// no write: a lock has the same value whenever it is taken. So the keys are watched.
+    /// Whether a key keeps its difference for two leases without a write. Equal checksums would not
+    /// show that there was no write: a lock has the same value whenever it is taken. So the keys
+    /// are watched.
     async fn is_confirmed(&self, suspects: Vec<KeyDifference>) -> bool {
         let hub = self.node.hub();
-        let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> =
-            suspects.into_iter().map(|suspect| (suspect.name, Arc::default())).collect();
+        let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> = suspects
+            .into_iter()
+            .map(|suspect| (suspect.name, Arc::default()))
+            .collect();
         for (name, flag) in &flags {
-            with_db(hub, self.slot, |db| db.observers_mut().watch(name, Arc::clone(flag))).await;
+            with_db(hub, self.slot, |db| {
+                db.observers_mut().watch(name, Arc::clone(flag))
+            })
+            .await;
         }
         let is_at_rest = |name: &Vec<u8>| !flags[name].load(Ordering::Relaxed);
-        let at_rest = || flags.keys().filter(|name| is_at_rest(name)).cloned().collect();
+        let at_rest = || {
+            flags
+                .keys()
+                .filter(|name| is_at_rest(name))
+                .cloned()
+                .collect()
+        };
         let first = self.differences(at_rest()).await;
         let mut second = Vec::new();
         if first.iter().any(|difference| is_at_rest(&difference.name)) {
@@ -233,21 +297,37 @@ impl<'a> KeySampler<'a> {
         for (name, flag) in &flags {
             with_db(hub, self.slot, |db| db.observers_mut().unwatch(name, flag)).await;
         }
-        second.iter().any(|difference| is_at_rest(&difference.name) && first.contains(difference))
+        second
+            .iter()
+            .any(|difference| is_at_rest(&difference.name) && first.contains(difference))
     }
 
-    /// The keys whose checksums differ once the replica has the changes until now; none if the replica lags.
+    /// The keys whose checksums differ once the replica has the changes until now; none if the
+    /// replica lags.
     async fn differences(&self, names: Vec<Vec<u8>>) -> Vec<KeyDifference> {
         let keyspace = &self.node.hub().keyspace;
-        wait_for_shards(keyspace, ShardSet::of(keyspace.shard_map().shard_of(self.slot))).await;
-        let positions = self.node.streams().log_positions(&SlotSet::from_iter([self.slot]));
+        wait_for_shards(
+            keyspace,
+            ShardSet::of(keyspace.shard_map().shard_of(self.slot)),
+        )
+        .await;
+        let positions = self
+            .node
+            .streams()
+            .log_positions(&SlotSet::from_iter([self.slot]));
         sleep(Duration::from_millis(SETTLE_MS)).await;
         if names.is_empty() || !self.node.streams().has_applied(self.replica, &positions) {
             return Vec::new();
         }
         let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let request = RpcRequest::KeyChecksums { slot: self.slot.number(), names: names.clone(), seed };
-        let Some(RpcResponse::Checksums(theirs)) = self.call(&request).await else { return Vec::new() };
+        let request = RpcRequest::KeyChecksums {
+            slot: self.slot.number(),
+            names: names.clone(),
+            seed,
+        };
+        let Some(RpcResponse::Checksums(theirs)) = self.call(&request).await else {
+            return Vec::new();
+        };
         let own = key_checksums(self.node.hub(), self.slot, &names, seed).await;
         // The replica may have dropped its copy while it computed the checksums.
         if !self.is_in_sync() {
@@ -255,7 +335,9 @@ impl<'a> KeySampler<'a> {
         }
         let compared = names.into_iter().zip(own.into_iter().zip(theirs));
         let different = compared.filter(|(_, (own, theirs))| own != theirs);
-        different.map(|(name, (own, theirs))| KeyDifference { name, own, theirs }).collect()
+        different
+            .map(|(name, (own, theirs))| KeyDifference { name, own, theirs })
+            .collect()
     }
 
     fn is_in_sync(&self) -> bool {
@@ -264,7 +346,11 @@ impl<'a> KeySampler<'a> {
 
     async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        let reply = self.node.rpc().call_bulk(self.replica.id, request, &[], timeout).await;
+        let reply = self
+            .node
+            .rpc()
+            .call_bulk(self.replica.id, request, &[], timeout)
+            .await;
         reply.ok().map(|reply| reply.response)
     }
 }

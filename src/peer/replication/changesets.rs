@@ -7,10 +7,12 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica their database.
+//! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica
+//! their database.
 //!
-//! The changes of a long changeset are split into several parts. A replica accepts a split at any byte. It joins the parts of
-//! a shard until one ends the atomic batch, and then applies all their changes.
+//! The changes of a long changeset are split into several parts. A replica accepts a split at any
+//! byte. It joins the parts of a shard until one ends the atomic batch, and then applies all their
+//! changes.
 
 use std::iter::from_fn;
 use std::mem::replace;
@@ -58,17 +60,38 @@ impl<'a> ChangesetPart<'a> {
     /// Splits the first part off a payload. `None` if it is malformed.
     fn split_first(payload: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (head, rest) = payload.split_first_chunk::<PART_HEAD_BYTES>()?;
-        let [shard, ends_batch @ (0 | 1), n0, n1, n2, n3, n4, n5, n6, n7, length @ ..] = *head else {
+        let [
+            shard,
+            ends_batch @ (0 | 1),
+            n0,
+            n1,
+            n2,
+            n3,
+            n4,
+            n5,
+            n6,
+            n7,
+            length @ ..,
+        ] = *head
+        else {
             return None;
         };
         let number = u64::from_le_bytes([n0, n1, n2, n3, n4, n5, n6, n7]);
         let (changes, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
-        Some((Self { shard, ends_batch: ends_batch == 1, number, changes }, rest))
+        Some((
+            Self {
+                shard,
+                ends_batch: ends_batch == 1,
+                number,
+                changes,
+            },
+            rest,
+        ))
     }
 }
 
-/// The changes of an atomic batch that arrives in several parts. They are kept in chunks, because growing one buffer would
-/// copy the whole atomic batch.
+/// The changes of an atomic batch that arrives in several parts. They are kept in chunks, because
+/// growing one buffer would copy the whole atomic batch.
 #[derive(Debug, Default)]
 pub(crate) struct PartialBatch {
     /// Each has whole changes only.
@@ -89,11 +112,14 @@ impl PartialBatch {
         self.bytes += part.len();
         self.rest.extend_from_slice(part);
         if self.rest.len() >= CHUNK_BYTES {
-            let whole =
-                changes(&self.rest).flatten().map(|(_, records)| CHANGE_HEAD_BYTES + records.len()).sum();
+            let whole = changes(&self.rest)
+                .flatten()
+                .map(|(_, records)| CHANGE_HEAD_BYTES + records.len())
+                .sum();
             if whole > 0 {
                 let behind = self.rest.split_off(whole);
-                self.chunks.push(replace(&mut self.rest, behind).into_boxed_slice().into());
+                self.chunks
+                    .push(replace(&mut self.rest, behind).into_boxed_slice().into());
             }
         }
     }
@@ -119,7 +145,8 @@ pub fn put_change(slot: Slot, records: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(records);
 }
 
-/// The changes of an atomic batch, each with its slot and records. The last item is `None` if they are malformed.
+/// The changes of an atomic batch, each with its slot and records. The last item is `None` if they
+/// are malformed.
 pub fn changes(batch: &[u8]) -> impl Iterator<Item = Option<(Slot, &[u8])>> {
     split_all(batch, |rest| {
         let (head, rest) = rest.split_first_chunk::<CHANGE_HEAD_BYTES>()?;
@@ -167,9 +194,24 @@ mod tests {
         }
         let (first, second) = batch.split_at(5);
         let sent = [
-            ChangesetPart { shard: 3, ends_batch: false, number: 1 << 40, changes: first },
-            ChangesetPart { shard: 3, ends_batch: true, number: 1 << 40, changes: second },
-            ChangesetPart { shard: 255, ends_batch: true, number: 0, changes: &[] },
+            ChangesetPart {
+                shard: 3,
+                ends_batch: false,
+                number: 1 << 40,
+                changes: first,
+            },
+            ChangesetPart {
+                shard: 3,
+                ends_batch: true,
+                number: 1 << 40,
+                changes: second,
+            },
+            ChangesetPart {
+                shard: 255,
+                ends_batch: true,
+                number: 0,
+                changes: &[],
+            },
         ];
         let mut payload = Vec::new();
         for part in &sent {
@@ -179,14 +221,22 @@ mod tests {
         assert_eq!(received.as_deref(), Some(&sent[..]));
         let found: Option<Vec<(Slot, &[u8])>> = changes(&batch).collect();
         let found = found.expect("valid changes");
-        assert!(found.iter().all(|(slot, records)| slot.number().to_be_bytes() == *records));
+        assert!(
+            found
+                .iter()
+                .all(|(slot, records)| slot.number().to_be_bytes() == *records)
+        );
         assert_eq!(found.len(), slots.len());
         for length in 1..payload.len() {
             let is_whole = parts(&payload[..length]).all(|part| part.is_some());
             let ends = [14 + first.len(), payload.len() - 14];
             assert_eq!(is_whole, ends.contains(&length), "cut to {length} bytes");
         }
-        assert_eq!(changes(&[0, 0x50, 0, 0, 0, 0]).collect::<Vec<_>>(), [None], "a slot beyond the last");
+        assert_eq!(
+            changes(&[0, 0x50, 0, 0, 0, 0]).collect::<Vec<_>>(),
+            [None],
+            "a slot beyond the last"
+        );
     }
 
     #[test]
@@ -205,7 +255,9 @@ mod tests {
             let chunks = batch.into_chunks();
             assert!(chunks.concat() == sent);
             for chunk in chunks {
-                assert!(chunk.len() < 2 * CHUNK_BYTES && changes(&chunk).all(|change| change.is_some()));
+                assert!(
+                    chunk.len() < 2 * CHUNK_BYTES && changes(&chunk).all(|change| change.is_some())
+                );
             }
         }
     }

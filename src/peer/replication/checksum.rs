@@ -22,12 +22,14 @@ const SMALL_SLOT_KEYS_MAX: usize = 8_192;
 const SLOTS_MAX: usize = 512;
 const KEYS_MAX: usize = 32_768;
 
-/// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
+/// Seed of the digests that a primary asks for. It differs between processes, so no collision
+/// lasts.
 pub(crate) fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
     of_bytes(incarnation, 0, &id.0)
 }
 
-/// The response to a primary's request for checksums or for a sample; `None` for any other or an invalid request.
+/// The response to a primary's request for checksums or for a sample; `None` for any other or an
+/// invalid request.
 pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
     Some(match request {
         RpcRequest::Checksums { slots, seed } => {
@@ -38,8 +40,17 @@ pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
         }
         RpcRequest::SampleKeys { slot, from } => {
             let mut names = Vec::new();
-            let next = sample_keys(hub, Slot::new(*slot)?, ScanPosition::from_bits(*from), &mut names).await;
-            RpcResponse::KeySample { names, next: next.map(ScanPosition::to_bits) }
+            let next = sample_keys(
+                hub,
+                Slot::new(*slot)?,
+                ScanPosition::from_bits(*from),
+                &mut names,
+            )
+            .await;
+            RpcResponse::KeySample {
+                names,
+                next: next.map(ScanPosition::to_bits),
+            }
         }
         _ => return None,
     })
@@ -47,7 +58,10 @@ pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
 
 /// The slots that are compared in samples.
 pub(crate) fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
-    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(hub, *slot) > SMALL_SLOT_KEYS_MAX).collect()
+    slots
+        .iter()
+        .filter(|slot| !slot.is_hash_slot() || cost(hub, *slot) > SMALL_SLOT_KEYS_MAX)
+        .collect()
 }
 
 /// The first slots of `left` that fit into one comparison.
@@ -68,10 +82,13 @@ pub(crate) fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
 fn cost(hub: &Hub, slot: Slot) -> usize {
     let keyspace = &hub.keyspace;
     let number = keyspace.shard_map().slot_in_shard(slot);
-    keyspace.try_lock(keyspace.shard_map().shard_of(slot)).map_or(0, |mut shard| {
-        let db = shard.db(MIGRATION_DB);
-        db.slot_entries(number).max(db.plain_slot_bytes(number) / KEY_BYTES)
-    })
+    keyspace
+        .try_lock(keyspace.shard_map().shard_of(slot))
+        .map_or(0, |mut shard| {
+            let db = shard.db(MIGRATION_DB);
+            db.slot_entries(number)
+                .max(db.plain_slot_bytes(number) / KEY_BYTES)
+        })
 }
 
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
@@ -84,13 +101,18 @@ pub(crate) async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64>
     sums
 }
 
-/// The checksum of each of these keys of a slot. It is meaningless for a key that changes during the call.
+/// The checksum of each of these keys of a slot. It is meaningless for a key that changes during
+/// the call.
 pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) -> Vec<u64> {
     let mut sums = Vec::new();
     for names in names.chunks(KEYS_PER_STEP) {
         let now_ms = hub.clock.wall_ms();
-        let begin =
-            |db: &mut Db| names.iter().map(|name| SlotChecksum::of_key(db, name, seed, now_ms)).collect();
+        let begin = |db: &mut Db| {
+            names
+                .iter()
+                .map(|name| SlotChecksum::of_key(db, name, seed, now_ms))
+                .collect()
+        };
         let checksums: Vec<SlotChecksum> = with_db(hub, slot, begin).await;
         for checksum in checksums {
             sums.push(complete(hub, slot, checksum).await);
@@ -100,7 +122,8 @@ pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) 
     sums
 }
 
-/// Appends the names of the next keys of a slot. Returns the position of the next sample, or `None` at the slot's end.
+/// Appends the names of the next keys of a slot. Returns the position of the next sample, or `None`
+/// at the slot's end.
 pub(crate) async fn sample_keys(
     hub: &Hub,
     slot: Slot,
@@ -108,13 +131,18 @@ pub(crate) async fn sample_keys(
     names: &mut Vec<Vec<u8>>,
 ) -> Option<ScanPosition> {
     let number = hub.keyspace.shard_map().slot_in_shard(slot);
-    with_db(hub, slot, |db| CopyRepair::new(db).sample_keys(number, from, names)).await
+    with_db(hub, slot, |db| {
+        CopyRepair::new(db).sample_keys(number, from, names)
+    })
+    .await
 }
 
 /// Runs `with` under the lock of a slot's shard, once no long command holds it.
 pub(crate) async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) -> R {
     loop {
-        if let Some(mut shard) = hub.keyspace.try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT)
+        if let Some(mut shard) = hub
+            .keyspace
+            .try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT)
         {
             return with(shard.db(MIGRATION_DB));
         }

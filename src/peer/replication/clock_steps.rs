@@ -1,10 +1,13 @@
-//! Steps of the wall clock. Each node removes expired keys by its own clock, so after a step the expirations of its slots
-//! differ from those of their replicas, and so do those of its copies.
+//! Steps of the wall clock. Each node removes expired keys by its own clock, so after a step the
+//! expirations of its slots differ from those of their replicas, and so do those of its copies.
 //!
-//! A step is no failure: the replicas stay in sync, because a copy with shifted TTLs is better than none. The node announces
-//! the step by gossip, and the primaries repair the copies through their logs:
-//! 1. They send each key with a TTL again. The replica converts its times by the present clocks (R10).
-//! 2. They compare the replica's keys, because it still has those that the step has ended at the primary.
+//! A step is no failure: the replicas stay in sync, because a copy with shifted TTLs is better than
+//! none. The node announces the step by gossip, and the primaries repair the copies through their
+//! logs:
+//! 1. They send each key with a TTL again. The replica converts its times by the present clocks
+//!    (R10).
+//! 2. They compare the replica's keys, because it still has those that the step has ended at the
+//!    primary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +26,8 @@ use larder_cluster::slot_set::SlotSet;
 const CHECK_MS: u64 = tick::TICK_MS;
 /// A smaller change against the boot clock is no step. NTP corrects such errors gradually.
 const STEP_MIN_MS: i64 = 500;
-/// Time for which a step is announced. Slots that change their primary in this time are repaired, too.
+/// Time for which a step is announced. Slots that change their primary in this time are repaired,
+/// too.
 const RECENT_MS: u64 = 300_000;
 /// Time between two searches for copies to repair, while a step is recent.
 const REPAIR_PERIOD_MS: u64 = 250;
@@ -41,7 +45,12 @@ pub(crate) fn is_recent(node: &Node, replica: NodeProcess) -> bool {
 /// The numbers of the recent steps of this node and of a replica; 0 for none.
 fn recent_steps(node: &Node, replica: NodeProcess) -> [u64; 2] {
     let view = node.gossip().view().borrow().clone();
-    let step = |id: NodeId| view.peers.get(&id).and_then(|peer| peer.metadata.clock_step).unwrap_or(0);
+    let step = |id: NodeId| {
+        view.peers
+            .get(&id)
+            .and_then(|peer| peer.metadata.clock_step)
+            .unwrap_or(0)
+    };
     [node.id(), replica.id].map(step)
 }
 
@@ -60,9 +69,14 @@ async fn announce_steps(node: &Node) {
             );
             steps += 1;
             recent_until_ms = Some(node.now_ms() + RECENT_MS);
-            node.gossip().update_metadata(|metadata| metadata.clock_step = Some(steps));
-        } else if recent_until_ms.take_if(|until_ms| node.now_ms() >= *until_ms).is_some() {
-            node.gossip().update_metadata(|metadata| metadata.clock_step = Some(0));
+            node.gossip()
+                .update_metadata(|metadata| metadata.clock_step = Some(steps));
+        } else if recent_until_ms
+            .take_if(|until_ms| node.now_ms() >= *until_ms)
+            .is_some()
+        {
+            node.gossip()
+                .update_metadata(|metadata| metadata.clock_step = Some(0));
         }
     }
 }
@@ -72,8 +86,10 @@ async fn repair_copies(node: &Arc<Node>) {
     // For each replica, the steps after which these slots were repaired.
     let mut repaired: BTreeMap<NodeProcess, ([u64; 2], SlotSet)> = BTreeMap::new();
     loop {
-        let has_step =
-            view.wait_for(|view| view.alive().any(|peer| peer.metadata.clock_step > Some(0))).await.is_ok();
+        let has_step = view
+            .wait_for(|view| view.alive().any(|peer| peer.metadata.clock_step > Some(0)))
+            .await
+            .is_ok();
         if !has_step {
             return;
         }
@@ -81,14 +97,22 @@ async fn repair_copies(node: &Arc<Node>) {
         repaired.retain(|replica, (steps, _)| {
             replicas.contains(replica) && *steps == recent_steps(node, *replica)
         });
-        for replica in replicas.into_iter().filter(|replica| is_recent(node, *replica)) {
-            let (_, done) =
-                repaired.entry(replica).or_insert((recent_steps(node, replica), SlotSet::default()));
+        for replica in replicas
+            .into_iter()
+            .filter(|replica| is_recent(node, *replica))
+        {
+            let (_, done) = repaired
+                .entry(replica)
+                .or_insert((recent_steps(node, replica), SlotSet::default()));
             let slots = node.streams().slots(replica);
             let left = slots.without(done);
             let is_needed = !left.is_empty();
             let repair = Repair::new(Arc::clone(node), replica, left).after_clock_step();
-            if is_needed && run_on(node.threads().sending(replica.id), repair).await.is_some() {
+            if is_needed
+                && run_on(node.threads().sending(replica.id), repair)
+                    .await
+                    .is_some()
+            {
                 *done = slots;
             }
         }

@@ -1,10 +1,13 @@
-//! First copy at the primary: sends the keys of some slots to a node, until the stream of changes can take over.
+//! First copy at the primary: sends the keys of some slots to a node, until the stream of changes
+//! can take over.
 //!
-//! The node first lists the keys that it still has in these slots, with digests, and receives only the difference.
-//! Clients go on writing, and their changes follow in rounds. After a small round the log takes over, shard by shard.
-//! The stream holds the changesets behind that point until the node has the copy.
+//! The node first lists the keys that it still has in these slots, with digests, and receives only
+//! the difference. Clients go on writing, and their changes follow in rounds. After a small round
+//! the log takes over, shard by shard. The stream holds the changesets behind that point until the
+//! node has the copy.
 //!
-//! Commands on the slots wait only if clients write faster than the changes can be sent. The copy would never end.
+//! Commands on the slots wait only if clients write faster than the changes can be sent. The copy
+//! would never end.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,7 +44,8 @@ const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
 const JOIN_TIMEOUT_MS: u64 = 1_000;
-/// Changes from which the scan waits until they are sent. The set of dirty keys has room for many more.
+/// Changes from which the scan waits until they are sent. The set of dirty keys has room for many
+/// more.
 const WAITING_CHANGES_MAX: usize = 8_192;
 /// Such changes are sent in portions of this size.
 const CHANGES_PER_PORTION: usize = 2_048;
@@ -62,7 +66,8 @@ const SCRIPT_WAIT_MS: u64 = 20;
 /// Pause while the stream opens or catches up.
 const RETRY_MS: u64 = 1;
 
-/// A first copy in progress. If it is dropped before it has joined the stream, the other node drops its part.
+/// A first copy in progress. If it is dropped before it has joined the stream, the other node drops
+/// its part.
 pub(crate) struct FirstCopy<'a> {
     node: &'a Node,
     to: NodeProcess,
@@ -110,7 +115,11 @@ impl<'a> FirstCopy<'a> {
                 return Err(TransferError::Outdated);
             }
             if node.clock().boot_ns() >= deadline_ns {
-                return Err(if is_open { TransferError::SlotsInUse } else { TransferError::ReplicaBehind });
+                return Err(if is_open {
+                    TransferError::SlotsInUse
+                } else {
+                    TransferError::ReplicaBehind
+                });
             }
             sleep(Duration::from_millis(RETRY_MS)).await;
         };
@@ -130,7 +139,8 @@ impl<'a> FirstCopy<'a> {
             has_joined: false,
             _turn: turn,
         };
-        copy.export.defer_long_strings(node.hub().keyspace.backlog_bytes_max() / DEFERRED_SHARE);
+        copy.export
+            .defer_long_strings(node.hub().keyspace.backlog_bytes_max() / DEFERRED_SHARE);
         copy.prepare().await?;
         Ok(copy)
     }
@@ -140,22 +150,27 @@ impl<'a> FirstCopy<'a> {
     /// # Errors
     /// A message failed, or clients write too fast.
     pub(crate) async fn send(mut self) -> Result<(), TransferError> {
-        // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as their changes are
-        // sent, and only a pause can end it.
-        let Some(round) = self.send_rounds().await? else { return self.join().await };
+        // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as
+        // their changes are sent, and only a pause can end it.
+        let Some(round) = self.send_rounds().await? else {
+            return self.join().await;
+        };
         let longest = Duration::from_millis(LONG_PAUSE_MAX_MS);
         if 2 * round > longest {
-            // The rest would not fit into the longest pause. The log may still keep up, even if the rounds do not
-            // shrink.
+            // The rest would not fit into the longest pause. The log may still keep up, even if the
+            // rounds do not shrink.
             return self.join().await;
         }
         let slots = self.slots.clone();
-        let _pause = Pause::begin(self.node.ownership(), &slots).ok_or(TransferError::SlotsInUse)?;
+        let _pause =
+            Pause::begin(self.node.ownership(), &slots).ok_or(TransferError::SlotsInUse)?;
         let rest = async {
             self.send_rounds().await?;
             self.join().await
         };
-        timeout(longest, rest).await.map_err(|_| TransferError::ChangesTooFast)?
+        timeout(longest, rest)
+            .await
+            .map_err(|_| TransferError::ChangesTooFast)?
     }
 
     async fn prepare(&mut self) -> Result<(), TransferError> {
@@ -164,7 +179,11 @@ impl<'a> FirstCopy<'a> {
         let mut request = RpcRequest::PrepareCopy(CopyRequest {
             copy: self.number,
             slots: self.slots.to_ranges(),
-            bytes: self.slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum(),
+            bytes: self
+                .slots
+                .iter()
+                .map(|slot| keyspace.slot_bytes(slot))
+                .sum(),
             table: self.node.ownership().table().full_version(),
         });
         loop {
@@ -175,7 +194,14 @@ impl<'a> FirstCopy<'a> {
             for keys in keys.chunks(COMPARED_PER_STEP) {
                 let now_ms = self.node.clock().wall_ms();
                 for (name, digest) in keys {
-                    self.export.compare(keyspace, name, *digest, seed, now_ms, &mut self.send_buffer);
+                    self.export.compare(
+                        keyspace,
+                        name,
+                        *digest,
+                        seed,
+                        now_ms,
+                        &mut self.send_buffer,
+                    );
                 }
                 yield_to_others().await;
             }
@@ -183,12 +209,15 @@ impl<'a> FirstCopy<'a> {
                 return Ok(());
             }
             self.send_messages(MESSAGE_BYTES).await?;
-            request = RpcRequest::ListOldKeys { copy: self.number, seed };
+            request = RpcRequest::ListOldKeys {
+                copy: self.number,
+                seed,
+            };
         }
     }
 
-    /// Sends the keys and their changes until little is left and no script runs in the slots. If the rounds stall
-    /// before that, returns the time that the smallest one needs.
+    /// Sends the keys and their changes until little is left and no script runs in the slots. If
+    /// the rounds stall before that, returns the time that the smallest one needs.
     ///
     /// # Errors
     /// A message failed.
@@ -205,8 +234,8 @@ impl<'a> FirstCopy<'a> {
                 stalled += u32::from(round > smallest / 2);
                 smallest = smallest.min(round);
             } else if self.node.ownership().has_running_script(&self.slots) {
-                // The log cannot take over in the middle of a script. No message may be sent during this wait, so no
-                // call would notice a new table.
+                // The log cannot take over in the middle of a script. No message may be sent during
+                // this wait, so no call would notice a new table.
                 self.check_current()?;
                 sleep(Duration::from_millis(SCRIPT_WAIT_MS)).await;
             } else {
@@ -246,15 +275,16 @@ impl<'a> FirstCopy<'a> {
         let until = self.sent_messages.saturating_add(messages);
         while self.export.is_scanning() && self.sent_messages < until {
             wait_for_shards(keyspace, self.shards).await;
-            self.export.scan_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
+            self.export
+                .scan_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
             yield_to_others().await;
             self.send_messages(MESSAGE_BYTES).await?;
         }
         Ok(())
     }
 
-    /// Sends changes that have piled up. Clients go on while their number falls, as it does after a delay or after the
-    /// comparison of many old keys.
+    /// Sends changes that have piled up. Clients go on while their number falls, as it does after a
+    /// delay or after the comparison of many old keys.
     async fn catch_up(&mut self, mut tolerated: usize) -> Result<(), TransferError> {
         let keyspace = &self.node.hub().keyspace;
         loop {
@@ -272,8 +302,8 @@ impl<'a> FirstCopy<'a> {
         }
     }
 
-    /// Sends changes that have piled up in short pauses, because their overflow would start the scan again. The scan
-    /// gets as many messages, so that it ends however fast clients write.
+    /// Sends changes that have piled up in short pauses, because their overflow would start the
+    /// scan again. The scan gets as many messages, so that it ends however fast clients write.
     async fn hold_back_writers(&mut self, changes: usize) -> Result<(), TransferError> {
         let node = self.node;
         let slots = self.slots.clone();
@@ -288,7 +318,9 @@ impl<'a> FirstCopy<'a> {
                 return result;
             }
             drop(pause);
-            if let Ok(result) = timeout(Duration::from_millis(BETWEEN_PAUSES_MS), &mut sending).await {
+            if let Ok(result) =
+                timeout(Duration::from_millis(BETWEEN_PAUSES_MS), &mut sending).await
+            {
                 return result;
             }
         }
@@ -299,9 +331,16 @@ impl<'a> FirstCopy<'a> {
         let keyspace = &self.node.hub().keyspace;
         while left > 0 {
             wait_for_shards(keyspace, self.shards).await;
-            let taken =
-                self.export.dirty_keys_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
-            left = if taken == 0 { 0 } else { left.saturating_sub(taken) };
+            let taken = self.export.dirty_keys_step(
+                keyspace,
+                self.node.clock().wall_ms(),
+                &mut self.send_buffer,
+            );
+            left = if taken == 0 {
+                0
+            } else {
+                left.saturating_sub(taken)
+            };
             yield_to_others().await;
             self.send_messages(MESSAGE_BYTES).await?;
         }
@@ -317,7 +356,11 @@ impl<'a> FirstCopy<'a> {
             }
             let copy = self.number;
             let sequence = self.sent_messages;
-            let request = RpcRequest::CopyRecords { copy, sequence, now_ms: self.node.clock().wall_ms() };
+            let request = RpcRequest::CopyRecords {
+                copy,
+                sequence,
+                now_ms: self.node.clock().wall_ms(),
+            };
             match self.call(&request, &self.buffer).await? {
                 RpcResponse::Done => self.record_sent(),
                 other => return Err(other.into()),
@@ -357,8 +400,10 @@ impl<'a> FirstCopy<'a> {
                 wait_for_shards(&hub.keyspace, ShardSet::of(shard)).await;
                 self.check_current()?;
                 let now_ms = hub.clock.wall_ms();
-                let hand_to_log =
-                    || self.export.hand_to_log(&hub.keyspace, shard, now_ms, &mut self.send_buffer);
+                let hand_to_log = || {
+                    self.export
+                        .hand_to_log(&hub.keyspace, shard, now_ms, &mut self.send_buffer)
+                };
                 if streams.hold(self.to, &slots, shard, hand_to_log) {
                     break;
                 }
@@ -373,16 +418,20 @@ impl<'a> FirstCopy<'a> {
         // The log has all further changes, so clients need not wait for the rest.
         drop(pause);
         self.send_messages(1).await?;
-        // The number is read before the request. If another stream opens in between, the replica may drop the copy, and
-        // `join` must check that.
+        // The number is read before the request. If another stream opens in between, the replica
+        // may drop the copy, and `join` must check that.
         let stream = streams.open_stream(self.to);
-        let request = RpcRequest::CompleteCopy { copy: self.number, messages: self.sent_messages };
+        let request = RpcRequest::CompleteCopy {
+            copy: self.number,
+            messages: self.sent_messages,
+        };
         match self.call(&request, &[]).await? {
             RpcResponse::CopyCompleted { missing } => streams.repair(self.to, &missing),
             other => return Err(other.into()),
         }
         loop {
-            self.has_joined = streams.join(self.to, stream, &self.slots, || self.check_current())?;
+            self.has_joined =
+                streams.join(self.to, stream, &self.slots, || self.check_current())?;
             if self.has_joined {
                 return Ok(());
             }
@@ -390,13 +439,20 @@ impl<'a> FirstCopy<'a> {
         }
     }
 
-    async fn call(&self, request: &RpcRequest, payload: &[u8]) -> Result<RpcResponse, TransferError> {
+    async fn call(
+        &self,
+        request: &RpcRequest,
+        payload: &[u8],
+    ) -> Result<RpcResponse, TransferError> {
         self.check_current()?;
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let mut tables = self.node.ownership().subscribe();
         // A dead node does not respond, and the slots are needed for another copy.
-        let has_left =
-            |table: &Arc<SlotTable>| table.current_member(self.to.id, self.to.incarnation).is_none();
+        let has_left = |table: &Arc<SlotTable>| {
+            table
+                .current_member(self.to.id, self.to.incarnation)
+                .is_none()
+        };
         tokio::select! {
             biased;
             reply = self.node.rpc().call_bulk(self.to.id, request, payload, timeout) => Ok(reply?.response),
@@ -425,6 +481,8 @@ fn is_current(node: &Node, to: NodeProcess, slots: &SlotSet, began: &SlotTable) 
     let table = node.ownership().table();
     // The slots may have left and returned since, with other keys.
     let changed = table.slots_where(|range| range.epoch > began.version);
-    table.current_member(to.id, to.incarnation).is_some_and(Member::accepts_slots)
+    table
+        .current_member(to.id, to.incarnation)
+        .is_some_and(Member::accepts_slots)
         && slots.is_subset(&table.owned_slots(node.id()).without(&changed))
 }

@@ -1,4 +1,5 @@
-//! First copy at the replica: lists the keys that it still has, and applies the records of the primary in order.
+//! First copy at the replica: lists the keys that it still has, and applies the records of the
+//! primary in order.
 
 use std::sync::Arc;
 
@@ -53,9 +54,13 @@ impl IncomingCopy {
     ) -> Result<Self, RequestRefused> {
         let slots = SlotSet::from_ranges(&request.slots);
         let unlisted = ownership.begin_copies(primary, &slots);
-        let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
+        let unlisted = unlisted
+            .ok_or("the other node has another slot table")?
+            .iter()
+            .collect();
         for database in slots.database_part().iter() {
-            // The primary would compare millions of keys while changes pile up, and then send many of them all the same.
+            // The primary would compare millions of keys while changes pile up, and then send many
+            // of them all the same.
             if hub.keyspace.slot_len(database) > UNCHANGED_KEYS_MAX {
                 hub.keyspace.purge_slot(database, 0);
             }
@@ -89,10 +94,18 @@ impl IncomingCopy {
         for step in 1..=LIST_STEPS_MAX {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
-            let Some(&slot) = self.unlisted.last() else { break };
+            let Some(&slot) = self.unlisted.last() else {
+                break;
+            };
             let now_ms = self.hub.clock.wall_ms();
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
-                CopyRepair::new(db).list_outdated_step(number, self.position, seed, now_ms, &mut keys)
+                CopyRepair::new(db).list_outdated_step(
+                    number,
+                    self.position,
+                    seed,
+                    now_ms,
+                    &mut keys,
+                )
             });
             self.position = next.unwrap_or_default();
             if next.is_none() {
@@ -102,27 +115,42 @@ impl IncomingCopy {
                 yield_to_others().await;
             }
         }
-        Ok(RpcResponse::OldKeys { keys, has_more: self.has_old_keys() })
+        Ok(RpcResponse::OldKeys {
+            keys,
+            has_more: self.has_old_keys(),
+        })
     }
 
     /// Applies the next message, which the primary sent at `sent_ms` by its clock.
-    pub async fn apply(&mut self, sequence: u64, sent_ms: u64, records: &[u8]) -> Result<(), RequestRefused> {
+    pub async fn apply(
+        &mut self,
+        sequence: u64,
+        sent_ms: u64,
+        records: &[u8],
+    ) -> Result<(), RequestRefused> {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
-        self.incoming.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
+        self.incoming
+            .set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;
-        self.hub.process.resident.count_incoming(&self.hub.keyspace, records.len());
+        self.hub
+            .process
+            .resident
+            .count_incoming(&self.hub.keyspace, records.len());
         let mut rest = records;
         while !rest.is_empty() {
             wait_for_training(&self.hub.keyspace).await;
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
-            match self.incoming.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
+            match self
+                .incoming
+                .apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms())
+            {
                 Ok(done) => rest = &rest[done.min(rest.len())..],
                 Err(error) => {
-                    // A part of the message may be applied. If memory was the cause, the purge of the keys also frees
-                    // it.
+                    // A part of the message may be applied. If memory was the cause, the purge of
+                    // the keys also frees it.
                     self.ownership.discard_copies(&self.slots);
                     return Err(RequestRefused(error.to_string()));
                 }
@@ -130,15 +158,19 @@ impl IncomingCopy {
             yield_to_others().await;
         }
         wait_for_shards(&self.hub.keyspace, self.shards).await;
-        self.hub.keyspace.record_replicated(self.slots.iter(), self.hub.clock.mono_ms());
+        self.hub
+            .keyspace
+            .record_replicated(self.slots.iter(), self.hub.clock.mono_ms());
         self.messages += 1;
         Ok(())
     }
 
-    /// Ends the copy after this number of messages. Returns the keys that the primary must send again.
+    /// Ends the copy after this number of messages. Returns the keys that the primary must send
+    /// again.
     pub fn complete(mut self, messages: u64) -> Result<Vec<LostKey>, RequestRefused> {
         self.check_current()?;
-        // An old key that was not listed was never compared, and the primary may have deleted it (R14).
+        // An old key that was not listed was never compared, and the primary may have deleted it
+        // (R14).
         if messages != self.messages || self.has_old_keys() {
             return Err("records of the copy are missing".into());
         }
@@ -160,11 +192,14 @@ impl IncomingCopy {
 
     /// Hold the result while keys are changed: the slot table may change within a step, too.
     fn claim(&self) -> Result<Claim, &'static str> {
-        self.ownership.claim(self.primary, &self.slots, |copies| self.is_among(copies)).ok_or(COPY_ENDED)
+        self.ownership
+            .claim(self.primary, &self.slots, |copies| self.is_among(copies))
+            .ok_or(COPY_ENDED)
     }
 
     fn is_among(&self, copies: &CopiesOf) -> bool {
         // A complete copy of these slots is not this one, and its keys must not be changed.
-        self.slots.is_subset(&copies.replica_slots.without(&copies.complete))
+        self.slots
+            .is_subset(&copies.replica_slots.without(&copies.complete))
     }
 }

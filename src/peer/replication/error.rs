@@ -1,4 +1,5 @@
-//! Reasons why a first copy or a hand-over fails. The slots stay as they were, and the step can be repeated.
+//! Reasons why a first copy or a hand-over fails. The slots stay as they were, and the step can be
+//! repeated.
 
 use crate::rpc::client::RpcError;
 use crate::rpc::message::RpcResponse;

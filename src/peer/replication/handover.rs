@@ -1,9 +1,10 @@
-//! Hand-over: makes an in-sync replica the owner of slots. Each migration ends with it, and a node that is about to
-//! stop hands over all slots that have such a replica.
+//! Hand-over: makes an in-sync replica the owner of slots. Each migration ends with it, and a node
+//! that is about to stop hands over all slots that have such a replica.
 //!
-//! Commands on the slots wait until all replicas have the last changes, which takes some milliseconds. All copies are
-//! equal then, so they stay in sync with the new owner (R16). Once the change is proposed, only a decision in the slot
-//! table ends the pause: until then this node cannot know whether it still owns the slots.
+//! Commands on the slots wait until all replicas have the last changes, which takes some
+//! milliseconds. All copies are equal then, so they stay in sync with the new owner (R16). Once the
+//! change is proposed, only a decision in the slot table ends the pause: until then this node
+//! cannot know whether it still owns the slots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,17 +41,28 @@ pub(crate) async fn run(node: Arc<Node>) {
         let table = Arc::clone(&tables.borrow_and_update());
         let delay_ms = node.hub().config.load().cluster_join_delay * 1_000;
         ages.update(&table, delay_ms, node.now_ms());
-        let own = table.current_member(node.id(), node.incarnation()).filter(|_| table.is_placed());
+        let own = table
+            .current_member(node.id(), node.incarnation())
+            .filter(|_| table.is_placed());
         let newcomers = ages.newcomers(&table, delay_ms, node.now_ms());
-        let hand_overs = own.map(|own| rebalance::hand_overs(&table, own, &newcomers)).unwrap_or_default();
+        let hand_overs = own
+            .map(|own| rebalance::hand_overs(&table, own, &newcomers))
+            .unwrap_or_default();
         // A failed attempt is repeated, and newcomers become known, without a new table.
         let is_pending = !hand_overs.is_empty() || !table.migrations().is_empty();
         for (to, slots) in hand_overs {
-            // A slot that is not served, for example during the pause of a copy, cannot be paused and would fail the
-            // attempt for all others.
+            // A slot that is not served, for example during the pause of a copy, cannot be paused
+            // and would fail the attempt for all others.
             let slots = slots.intersection(&node.hub().cluster.router.served());
             if !slots.is_empty() {
-                HandOver { node: &node, table: &table, to, slots }.attempt().await;
+                HandOver {
+                    node: &node,
+                    table: &table,
+                    to,
+                    slots,
+                }
+                .attempt()
+                .await;
             }
         }
         tokio::select! {
@@ -61,8 +73,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Hands the [withheld](crate::slots::ownership::SlotOwnership::withheld) slots to in-sync members. They have had no
-/// write here, so they need no pause.
+/// Hands the [withheld](crate::slots::ownership::SlotOwnership::withheld) slots to in-sync members.
+/// They have had no write here, so they need no pause.
 pub(crate) async fn give_back(node: Arc<Node>) {
     let mut changes = node.ownership().subscribe_to_changes();
     let NodeProcess { id, incarnation } = node.process();
@@ -70,11 +82,15 @@ pub(crate) async fn give_back(node: Arc<Node>) {
         changes.mark_unchanged();
         let withheld = node.ownership().withheld();
         let table = node.ownership().table();
-        // A member that is stopping may take no slot over any more. The slot would return with its absence, and start empty.
+        // A member that is stopping may take no slot over any more. The slot would return with its
+        // absence, and start empty.
         let staying = table.present().filter(|member| !member.is_restarting());
         let holders = staying.filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
         // The next member in a circle: if it lacks the keys, too, each other one gets its turn.
-        let Some(to) = holders.map(|member| member.id).min_by_key(|other| (*other < id, *other)) else {
+        let Some(to) = holders
+            .map(|member| member.id)
+            .min_by_key(|other| (*other < id, *other))
+        else {
             // There is no such slot, or its members are stopping or have stopped.
             if changes.changed().await.is_err() {
                 return;
@@ -82,8 +98,13 @@ pub(crate) async fn give_back(node: Arc<Node>) {
             continue;
         };
         let slots = table.in_sync_slots(to).intersection(&withheld);
-        let change =
-            TableChange::HandOver { id, incarnation, to, slots: slots.to_ranges(), known: table.version };
+        let change = TableChange::HandOver {
+            id,
+            incarnation,
+            to,
+            slots: slots.to_ranges(),
+            known: table.version,
+        };
         if let Ok(version) = node.tables().submit(change).await {
             tracing::warn!(
                 "gave {} back to node {}, because this node had lost its copy before it took over",
@@ -125,9 +146,14 @@ impl HandOver<'_> {
     /// After an error, this node serves the slots that it still owns.
     async fn execute(&self) -> Result<(), TransferError> {
         // The pause is short only if the replicas have almost all changes before it.
-        let caught_up = timeout(Duration::from_millis(CATCH_UP_MAX_MS), self.wait_for_replicas()).await;
+        let caught_up = timeout(
+            Duration::from_millis(CATCH_UP_MAX_MS),
+            self.wait_for_replicas(),
+        )
+        .await;
         caught_up.map_err(|_| TransferError::ReplicaBehind)??;
-        let _pause = Pause::begin(self.node.ownership(), &self.slots).ok_or(TransferError::SlotsInUse)?;
+        let _pause =
+            Pause::begin(self.node.ownership(), &self.slots).ok_or(TransferError::SlotsInUse)?;
         let prepared = timeout(Duration::from_millis(PAUSE_MAX_MS), self.prepare()).await;
         prepared.map_err(|_| TransferError::ReplicaBehind)??;
         self.commit().await
@@ -136,12 +162,19 @@ impl HandOver<'_> {
     /// Waits until all replicas have every change, and the next owner is ready to serve the slots.
     async fn prepare(&self) -> Result<(), TransferError> {
         self.wait_for_replicas().await?;
-        let request =
-            RpcRequest::PrepareHandOver { slots: self.slots.to_ranges(), table: self.table.full_version() };
+        let request = RpcRequest::PrepareHandOver {
+            slots: self.slots.to_ranges(),
+            table: self.table.full_version(),
+        };
         match self
             .node
             .rpc()
-            .call(self.to.id, &request, &[], Duration::from_millis(PAUSE_MAX_MS))
+            .call(
+                self.to.id,
+                &request,
+                &[],
+                Duration::from_millis(PAUSE_MAX_MS),
+            )
             .await?
             .response
         {
@@ -160,8 +193,9 @@ impl HandOver<'_> {
             if !self.slots.is_subset(&streams.slots(self.to)) {
                 return Err(TransferError::CopyLost);
             }
-            // All in-sync members stay in sync with the next owner (R16), so each must have every write. A detached
-            // copy that a write has missed must leave first: the next owner would not know of that write.
+            // All in-sync members stay in sync with the next owner (R16), so each must have every
+            // write. A detached copy that a write has missed must leave first: the next owner would
+            // not know of that write.
             if streams.has_applied(self.to, &positions)
                 && streams.counted_have_applied(&self.slots, &positions)
                 && !self.node.hub().replication.missed().intersects(&self.slots)
@@ -175,7 +209,8 @@ impl HandOver<'_> {
         }
     }
 
-    /// Whether no present member has a detached copy. The next owner would take it as equal to its own keys.
+    /// Whether no present member has a detached copy. The next owner would take it as equal to its
+    /// own keys.
     fn are_present_copies_attached(&self) -> bool {
         let table = self.node.ownership().table();
         table.present().all(|member| {
@@ -188,17 +223,25 @@ impl HandOver<'_> {
     async fn commit(&self) -> Result<(), TransferError> {
         let NodeProcess { id, incarnation } = self.node.process();
         let known = self.table.version;
-        let change =
-            TableChange::HandOver { id, incarnation, to: self.to.id, slots: self.slots.to_ranges(), known };
+        let change = TableChange::HandOver {
+            id,
+            incarnation,
+            to: self.to.id,
+            slots: self.slots.to_ranges(),
+            known,
+        };
         let ownership = self.node.ownership();
         let tables = self.node.tables();
         // Any later decision on a slot voids the proposal for it.
-        let is_open =
-            |table: &SlotTable| self.slots.intersects(&table.slots_where(|range| range.decided_at <= known));
-        // Without this, the loss of the slots would count as a failover, and close the connections with held replies.
+        let is_open = |table: &SlotTable| {
+            self.slots
+                .intersects(&table.slots_where(|range| range.decided_at <= known))
+        };
+        // Without this, the loss of the slots would count as a failover, and close the connections
+        // with held replies.
         ownership.note_replicated(&self.slots);
-        // This loop has no timeout. A proposal without a response may still be accepted, and two nodes would serve the
-        // slots if the pause ended before that is known.
+        // This loop has no timeout. A proposal without a response may still be accepted, and two
+        // nodes would serve the slots if the pause ended before that is known.
         while is_open(&ownership.table()) {
             match tables.submit(change.clone()).await {
                 Ok(version) => tables.wait_for_version(version).await,
@@ -207,7 +250,13 @@ impl HandOver<'_> {
                 Err(SubmitError::NoLeader) => sleep(Duration::from_millis(RETRY_MS)).await,
             }
         }
-        let has_arrived = self.slots.is_subset(&ownership.table().owned_slots(self.to.id));
-        if has_arrived { Ok(()) } else { Err(TransferError::Outdated) }
+        let has_arrived = self
+            .slots
+            .is_subset(&ownership.table().owned_slots(self.to.id));
+        if has_arrived {
+            Ok(())
+        } else {
+            Err(TransferError::Outdated)
+        }
     }
 }

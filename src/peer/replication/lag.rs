@@ -1,4 +1,5 @@
-//! Finds the changesets that a replica must have applied, or else lags so much that SETs of new keys wait for it.
+//! Finds the changesets that a replica must have applied, or else lags so much that SETs of new
+//! keys wait for it.
 //!
 //! Only the clock of the primary matters, so a replica that sends no acknowledgement lags, too.
 
@@ -29,16 +30,23 @@ impl SealHistory {
                 && !changesets().eq(last.changesets.iter().copied())
         };
         if self.0.back().is_none_or(is_outdated) {
-            self.0.push_back(Sample { taken_ns: now_ns, changesets: changesets().collect() });
+            self.0.push_back(Sample {
+                taken_ns: now_ns,
+                changesets: changesets().collect(),
+            });
         }
         while self.0.get(1).is_some_and(|next| next.is_due(now_ns)) {
             self.0.pop_front();
         }
     }
 
-    /// For each shard the last changeset that was sealed `LAG_MAX_MS` ago; empty if there is no such sample.
+    /// For each shard the last changeset that was sealed `LAG_MAX_MS` ago; empty if there is no
+    /// such sample.
     pub(crate) fn due_changesets(&self, now_ns: u64) -> &[u64] {
-        self.0.front().filter(|first| first.is_due(now_ns)).map_or(&[], |first| &first.changesets)
+        self.0
+            .front()
+            .filter(|first| first.is_due(now_ns))
+            .map_or(&[], |first| &first.changesets)
     }
 }
 
@@ -59,7 +67,10 @@ mod tests {
         for changeset in 0..10 * steps {
             let now_ns = changeset * SAMPLE_MS * 1_000_000;
             history.record(&[changeset + 1], now_ns);
-            assert_eq!(history.due_changesets(now_ns), changeset.checked_sub(steps).as_slice());
+            assert_eq!(
+                history.due_changesets(now_ns),
+                changeset.checked_sub(steps).as_slice()
+            );
             assert!(history.0.len() as u64 <= steps + 1);
         }
     }

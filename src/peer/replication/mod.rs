@@ -1,5 +1,6 @@
-//! Replication between nodes: the first copy of a slot, and the changes from its primary to its replicas. A slot
-//! migrates in the same way, also in a cluster without replicas: its target becomes a replica, and takes it over.
+//! Replication between nodes: the first copy of a slot, and the changes from its primary to its
+//! replicas. A slot migrates in the same way, also in a cluster without replicas: its target
+//! becomes a replica, and takes it over.
 //!
 //! Primary:
 //! - `in_sync`: decides which slots to copy to which replicas, and proposes replicas as in sync
@@ -22,8 +23,8 @@
 //! - `changesets`: format of the changes in a message
 //! - `checksum`: checksums of slots and keys, and samples of keys
 //!
-//! `in_sync` and `handover` run on the control thread, and streams are opened there. All work on keys runs on the
-//! replication threads.
+//! `in_sync` and `handover` run on the control thread, and streams are opened there. All work on
+//! keys runs on the replication threads.
 //!
 //! | Step | Primary | Replica |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! Repair of copies after a restart or a step of a clock, when differences are expected.
 //!
-//! The primary compares the copies with its slots, and writes the keys that differ to its log. They reach the replica in
-//! order with the writes of clients, so the replica stays in sync.
+//! The primary compares the copies with its slots, and writes the keys that differ to its log. They
+//! reach the replica in order with the writes of clients, so the replica stays in sync.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,16 @@ use larder_cluster::slot_set::SlotSet;
 use larder_store::index::ScanPosition;
 use larder_store::transfer::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
 
-/// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the backlog.
+/// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the
+/// backlog.
 const REPAIR_BATCH_KEYS: usize = 2_048;
 /// Time between two checks whether the replica has such a batch.
 const APPLIED_CHECK_MS: u64 = 5;
 /// Longest wait of a repair for the replica.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The repair of copies that follow the changes. Its methods return `None` if the replica does not respond in time.
+/// The repair of copies that follow the changes. Its methods return `None` if the replica does not
+/// respond in time.
 pub(crate) struct Repair {
     node: Arc<Node>,
     replica: NodeProcess,
@@ -41,7 +43,13 @@ pub(crate) struct Repair {
 impl Repair {
     /// Prepares the repair of some slots of a replica.
     pub(crate) fn new(node: Arc<Node>, replica: NodeProcess, slots: SlotSet) -> Self {
-        Self { node, replica, slots, cost: 0, unrepaired: SlotSet::default() }
+        Self {
+            node,
+            replica,
+            slots,
+            cost: 0,
+            unrepaired: SlotSet::default(),
+        }
     }
 
     /// Repairs copies in which any key with a TTL may end at any moment.
@@ -50,11 +58,11 @@ impl Repair {
         self.send_differences().await
     }
 
-    /// Repairs copies that were detached. They have every write, but also keys that this node has evicted, and either clock
-    /// may have been set. Returns the slots that may still differ.
+    /// Repairs copies that were detached. They have every write, but also keys that this node has
+    /// evicted, and either clock may have been set. Returns the slots that may still differ.
     pub(crate) async fn after_restart(mut self) -> Option<SlotSet> {
-        // The keys come first, because the record of an expiration needs its key at the replica. Checksums do not cover
-        // the length of a TTL, so all expirations are sent.
+        // The keys come first, because the record of an expiration needs its key at the replica.
+        // Checksums do not cover the length of a TTL, so all expirations are sent.
         self.send_differences().await?;
         self.send_expiring_keys(Resent::Expiration).await?;
         // The copies are equal only when the replica has applied the repairs.
@@ -98,18 +106,29 @@ impl Repair {
         Some(())
     }
 
-    /// The slots whose checksums differ, or would take too long. Writes in progress cause differences, too, which only
-    /// cost a needless comparison.
+    /// The slots whose checksums differ, or would take too long. Writes in progress cause
+    /// differences, too, which only cost a needless comparison.
     async fn differing_slots(&self, slots: &SlotSet) -> Option<Vec<Slot>> {
         let sampled = sampled_slots(self.node.hub(), slots);
         let small = slots.without(&sampled);
         let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let theirs =
-            self.call_for_checksums(&RpcRequest::Checksums { slots: small.to_ranges(), seed }).await?;
+        let theirs = self
+            .call_for_checksums(&RpcRequest::Checksums {
+                slots: small.to_ranges(),
+                seed,
+            })
+            .await?;
         let own = checksums(self.node.hub(), &small, seed).await;
-        let differing =
-            small.iter().zip(own.into_iter().zip(theirs)).filter(|(_, (own, theirs))| own != theirs);
-        Some(differing.map(|(slot, _)| slot).chain(sampled.iter()).collect())
+        let differing = small
+            .iter()
+            .zip(own.into_iter().zip(theirs))
+            .filter(|(_, (own, theirs))| own != theirs);
+        Some(
+            differing
+                .map(|(slot, _)| slot)
+                .chain(sampled.iter())
+                .collect(),
+        )
     }
 
     /// Compares the keys that either node has in a slot, as long as the stream has that slot.
@@ -120,8 +139,15 @@ impl Repair {
             let mut sample = Vec::new();
             // Only the replica can name the keys that this node has evicted.
             if let Some(from) = replica_next {
-                let response = self.call(&RpcRequest::SampleKeys { slot: slot.number(), from }).await?;
-                let RpcResponse::KeySample { names, next } = response else { return None };
+                let response = self
+                    .call(&RpcRequest::SampleKeys {
+                        slot: slot.number(),
+                        from,
+                    })
+                    .await?;
+                let RpcResponse::KeySample { names, next } = response else {
+                    return None;
+                };
                 sample = names;
                 replica_next = next;
             }
@@ -137,7 +163,8 @@ impl Repair {
     }
 
     async fn send_differing_keys(&mut self, slot: Slot, mut names: Vec<Vec<u8>>) -> Option<()> {
-        // A sample has only the start of such a name, so its key can be neither compared nor deleted.
+        // A sample has only the start of such a name, so its key can be neither compared nor
+        // deleted.
         if names.iter().any(|name| name.len() > SAMPLED_NAME_MAX) {
             self.unrepaired.insert(slot);
             names.retain(|name| name.len() <= SAMPLED_NAME_MAX);
@@ -146,12 +173,17 @@ impl Repair {
         names.dedup();
         let hub = Arc::clone(self.node.hub());
         let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let request = RpcRequest::KeyChecksums { slot: slot.number(), names: names.clone(), seed };
+        let request = RpcRequest::KeyChecksums {
+            slot: slot.number(),
+            names: names.clone(),
+            seed,
+        };
         let theirs = self.call_for_checksums(&request).await?;
         let own = key_checksums(&hub, slot, &names, seed).await;
         for (name, (own, theirs)) in names.iter().zip(own.into_iter().zip(theirs)) {
             if own != theirs {
-                // The log gets the present state of the key, so a write since the checksum does no harm.
+                // The log gets the present state of the key, so a write since the checksum does no
+                // harm.
                 self.cost += with_db(&hub, slot, |db| CopyRepair::new(db).log_again(name)).await;
             }
         }
@@ -165,7 +197,8 @@ impl Repair {
     async fn wait_for_replica(&mut self) -> Option<()> {
         self.cost = 0;
         let streams = self.node.streams();
-        let positions = streams.log_positions(&self.slots.intersection(&streams.slots(self.replica)));
+        let positions =
+            streams.log_positions(&self.slots.intersection(&streams.slots(self.replica)));
         self.node.hub().replication.flush_requests().notify_one();
         let waiting = async {
             while !streams.has_applied(self.replica, &positions) {
@@ -176,12 +209,18 @@ impl Repair {
     }
 
     async fn call_for_checksums(&self, request: &RpcRequest) -> Option<Vec<u64>> {
-        let RpcResponse::Checksums(sums) = self.call(request).await? else { return None };
+        let RpcResponse::Checksums(sums) = self.call(request).await? else {
+            return None;
+        };
         Some(sums)
     }
 
     async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
-        let reply = self.node.rpc().call_bulk(self.replica.id, request, &[], REPAIR_TIMEOUT).await;
+        let reply = self
+            .node
+            .rpc()
+            .call_bulk(self.replica.id, request, &[], REPAIR_TIMEOUT)
+            .await;
         reply.ok().map(|reply| reply.response)
     }
 }

@@ -1,9 +1,9 @@
 //! Sender: seals the logs of changed shards, and sends their changesets to each replica.
 //!
-//! One task closes changesets, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
-//! reply waits for them and the last messages are answered.
-//! A replica without credit gets no changesets. They stay in the log, which is bounded. Even SETs of new keys wait for a replica
-//! that lags.
+//! One task closes changesets, and each replica has a task that sends them. Writes are batched for
+//! `GATHER_MS`, or until a reply waits for them and the last messages are answered.
+//! A replica without credit gets no changesets. They stay in the log, which is bounded. Even SETs
+//! of new keys wait for a replica that lags.
 //!
 //! These tasks share one replication thread. While the streams rest, they wait for the next write.
 
@@ -29,8 +29,8 @@ use larder_cluster::id::NodeProcess;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
 
-/// Time for which changes gather in a changeset if no reply waits for them. A longer time spreads the fixed cost of a message
-/// over more writes, but a crash loses more of them.
+/// Time for which changes gather in a changeset if no reply waits for them. A longer time spreads
+/// the fixed cost of a message over more writes, but a crash loses more of them.
 const GATHER_MS: u64 = 3;
 /// The same after a time without changes, while a replica is behind.
 const IDLE_GATHER_MS: u64 = 10;
@@ -64,11 +64,13 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
             changed_ns = hub.clock.mono_ns();
         }
         if unsealed.unfinished.is_empty() {
-            let is_idle = hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
+            let is_idle =
+                hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
             let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
             let flush = async {
                 hub.replication.flush_requests().notified().await;
-                // This is a group commit: the writes that arrive during one round trip share the next message.
+                // This is a group commit: the writes that arrive during one round trip share the
+                // next message.
                 streams.wait_for_responses().await;
             };
             // Either way there may be changes.
@@ -101,10 +103,12 @@ fn seal_batches(keyspace: &Keyspace, shards: ShardSet) {
     }
 }
 
-/// Sends the changes of its slots to a replica, as long as the node has a stream to it. Run it on the control thread,
-/// so that no stream opens between two awaits of the tasks there.
+/// Sends the changes of its slots to a replica, as long as the node has a stream to it. Run it on
+/// the control thread, so that no stream opens between two awaits of the tasks there.
 pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
-    let Some(wake) = node.streams().wake_signal(to) else { return };
+    let Some(wake) = node.streams().wake_signal(to) else {
+        return;
+    };
     while is_current(&node, to, &wake) {
         let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
@@ -126,24 +130,40 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
     }
 }
 
-/// Fetches the responses of a replica while its link to this node is broken. So a node whose port is closed keeps its
-/// replicas, and can hand its slots over. Runs as long as the node.
+/// Fetches the responses of a replica while its link to this node is broken. So a node whose port
+/// is closed keeps its replicas, and can hand its slots over. Runs as long as the node.
 async fn fetch_responses(node: &Node, from: NodeProcess) {
     let mut tables = node.ownership().subscribe();
-    let request = RpcRequest::Changesets { stream: 0, sequence: 0, now_ms: 0, known_missing: 0 };
+    let request = RpcRequest::Changesets {
+        stream: 0,
+        sequence: 0,
+        now_ms: 0,
+        known_missing: 0,
+    };
     let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);
-    while tables.wait_for(|table| table.is_link_broken(from.id, node.id())).await.is_ok() {
+    while tables
+        .wait_for(|table| table.is_link_broken(from.id, node.id()))
+        .await
+        .is_ok()
+    {
         let reply = node.rpc().call(from.id, &request, &[], limit).await;
-        match reply.as_ref().ok().and_then(|reply| message::decode::<RpcRequest>(&reply.payload)) {
+        match reply
+            .as_ref()
+            .ok()
+            .and_then(|reply| message::decode::<RpcRequest>(&reply.payload))
+        {
             Some((response, _)) => node.streams().receive_applied(from, &response),
             None => sleep(Duration::from_millis(RETRY_MS)).await,
         }
     }
 }
 
-/// Whether the stream with this signal exists. A later one to the same process has another signal, and a task of its own.
+/// Whether the stream with this signal exists. A later one to the same process has another signal,
+/// and a task of its own.
 fn is_current(node: &Node, to: NodeProcess, wake: &Arc<Notify>) -> bool {
-    node.streams().wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, wake))
+    node.streams()
+        .wake_signal(to)
+        .is_some_and(|current| Arc::ptr_eq(&current, wake))
 }
 
 /// Sends messages until the stream is closed.
@@ -160,9 +180,13 @@ async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
             }
             buffer = reclaim(message);
         } else if streams.open_stream(to).is_some() {
-            // After the timeout, the next call sends a heartbeat or detects an unresponsive replica. An idle stream
-            // frees its buffer.
-            let wait_ms = if *activity.borrow() { RESPONSE_CHECK_MS } else { KEEPALIVE_MS + TICK_MS };
+            // After the timeout, the next call sends a heartbeat or detects an unresponsive
+            // replica. An idle stream frees its buffer.
+            let wait_ms = if *activity.borrow() {
+                RESPONSE_CHECK_MS
+            } else {
+                KEEPALIVE_MS + TICK_MS
+            };
             if tick::wait_for(wait_ms, wake.notified()).await.is_none() {
                 buffer = Vec::new();
             }
@@ -170,26 +194,44 @@ async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
     }
 }
 
-/// The buffer of a message that was sent, for the next one; empty if it is too large or still in use.
+/// The buffer of a message that was sent, for the next one; empty if it is too large or still in
+/// use.
 fn reclaim(message: Bytes) -> Vec<u8> {
-    let buffer = message.try_into_mut().ok().filter(|buffer| buffer.capacity() <= RETAINED_BYTES_MAX);
+    let buffer = message
+        .try_into_mut()
+        .ok()
+        .filter(|buffer| buffer.capacity() <= RETAINED_BYTES_MAX);
     buffer.map(Vec::from).unwrap_or_default()
 }
 
 /// Opens a stream to a replica. Returns whether it is open.
 async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
-    let Some((number, request)) = node.streams().reopen(to) else { return false };
+    let Some((number, request)) = node.streams().reopen(to) else {
+        return false;
+    };
     let limit = Duration::from_millis(OPEN_TIMEOUT_MS);
-    match node.rpc().call(to.id, &request, &[], limit).await.map(|reply| reply.response) {
+    match node
+        .rpc()
+        .call(to.id, &request, &[], limit)
+        .await
+        .map(|reply| reply.response)
+    {
         Ok(RpcResponse::Refused(reason)) => {
-            tracing::debug!("node {} refuses a stream of changes: {reason}", to.id.short());
+            tracing::debug!(
+                "node {} refuses a stream of changes: {reason}",
+                to.id.short()
+            );
             false
         }
         Ok(response) => node.streams().open(to, number, &response),
         Err(error) => {
             tracing::debug!("cannot open a stream of changes: {error}");
             node.streams().set_reach(to, Reach::Disconnected);
-            if let RpcError::Connection { address, error: LinkError::Unreachable(_), .. } = error
+            if let RpcError::Connection {
+                address,
+                error: LinkError::Unreachable(_),
+                ..
+            } = error
                 && node.rpc().pool().identify(address).await == Occupant::None
             {
                 node.streams().set_reach(to, Reach::Gone);

@@ -1,7 +1,8 @@
-//! Abridged slot tables: without the large settings that the receiver has already, such as function libraries.
+//! Abridged slot tables: without the large settings that the receiver has already, such as function
+//! libraries.
 //!
-//! The receiver takes them from its own table, if that has the same version of them. Otherwise it cannot decode the
-//! payload, and gets the table with its next lease.
+//! The receiver takes them from its own table, if that has the same version of them. Otherwise it
+//! cannot decode the payload, and gets the table with its next lease.
 
 use std::sync::Arc;
 
@@ -13,12 +14,17 @@ const OMITTED_MIN_BYTES: usize = 2 * 1024;
 
 /// Encodes a table for a node that has the version `known`; with `None`, the whole table.
 pub fn encode(table: &SlotTable, known: Option<TableVersion>) -> Vec<u8> {
-    let known_version = known.filter(|known| known.generation == table.generation).map(|known| known.version);
+    let known_version = known
+        .filter(|known| known.generation == table.generation)
+        .map(|known| known.version);
     let mut abridged = table.clone();
     let mut omitted = Vec::new();
     for (kind, settings) in &mut abridged.settings {
         if Some(settings.version) <= known_version && settings.bytes() >= OMITTED_MIN_BYTES {
-            *settings = Arc::new(AgreedSettings { version: settings.version, ..AgreedSettings::default() });
+            *settings = Arc::new(AgreedSettings {
+                version: settings.version,
+                ..AgreedSettings::default()
+            });
             omitted.push(kind.clone());
         }
     }
@@ -34,7 +40,11 @@ pub fn decode(payload: &[u8], own: &SlotTable) -> Option<SlotTable> {
     }
     for kind in omitted {
         let settings = table.settings.get_mut(&kind)?;
-        *settings = Arc::clone(own.settings.get(&kind).filter(|own| own.version == settings.version)?);
+        *settings = Arc::clone(
+            own.settings
+                .get(&kind)
+                .filter(|own| own.version == settings.version)?,
+        );
     }
     table.validate().ok()?;
     Some(table)
@@ -48,11 +58,17 @@ mod tests {
     use larder_cluster::slot_table::settings::SettingChanges;
 
     fn with_library(table: &SlotTable, byte: u8) -> SlotTable {
-        let entries = vec![("library".to_owned(), Some(vec![byte; OMITTED_MIN_BYTES].into()))];
+        let entries = vec![(
+            "library".to_owned(),
+            Some(vec![byte; OMITTED_MIN_BYTES].into()),
+        )];
         let known = table.settings_of("libraries").version;
         let mut table = table.clone();
-        let change =
-            TableChange::SetSettings(SettingChanges { kind: "libraries".to_owned(), entries, known });
+        let change = TableChange::SetSettings(SettingChanges {
+            kind: "libraries".to_owned(),
+            entries,
+            known,
+        });
         table.apply(&change).expect("new settings");
         table
     }
@@ -62,14 +78,19 @@ mod tests {
         let first = with_library(&table_of(2), 1);
         let second = with_library(&first, 2);
         let mut third = second.clone();
-        third.apply(&TableChange::SetReplicas(2)).expect("another number");
+        third
+            .apply(&TableChange::SetReplicas(2))
+            .expect("another number");
         let abridged = encode(&third, Some(second.full_version()));
         assert!(abridged.len() < OMITTED_MIN_BYTES);
         assert_eq!(decode(&abridged, &second).as_ref(), Some(&third));
         assert_eq!(decode(&abridged, &first), None);
         assert_eq!(decode(b"no table", &second), None);
         for known in [None, Some(first.full_version())] {
-            assert_eq!(decode(&encode(&third, known), &SlotTable::default()).as_ref(), Some(&third));
+            assert_eq!(
+                decode(&encode(&third, known), &SlotTable::default()).as_ref(),
+                Some(&third)
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The leader commits the waiting proposals of primaries as one version of the slot table.
 //!
-//! After a crash, each primary makes several such proposals, and each version goes to all members. So the pause between two batches
-//! grows with the size of the cluster. The first batch after a quiet time does not wait.
+//! After a crash, each primary makes several such proposals, and each version goes to all members.
+//! So the pause between two batches grows with the size of the cluster. The first batch after a
+//! quiet time does not wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,14 @@ use larder_base::lock::Mutex;
 use larder_cluster::slot_table::{Batch, ChangeResult, TableChange};
 use larder_raft::{Consensus, ProposeError};
 
-/// After a batch, the leader waits this long times the number of members before it commits another hand-over.
+/// After a batch, the leader waits this long times the number of members before it commits another
+/// hand-over.
 const HAND_OVER_PAUSE_PER_MEMBER: Duration = Duration::from_millis(1);
-/// The removal of a replica waits this much longer than a hand-over, unless it can join the batch of one.
+/// The removal of a replica waits this much longer than a hand-over, unless it can join the batch
+/// of one.
 const REMOVAL_PAUSE_PER_MEMBER: Duration = Duration::from_millis(2);
-/// A replica that joins an in-sync set is the least urgent, and waits this much longer than a removal.
+/// A replica that joins an in-sync set is the least urgent, and waits this much longer than a
+/// removal.
 const JOIN_PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 
 type Outcome = Result<ChangeResult, ProposeError>;
@@ -69,15 +73,23 @@ impl Batches {
             let Waiting { batch, proposers } = std::mem::take(&mut *self.waiting.lock());
             let outcome = consensus.propose(TableChange::Batch(batch)).await;
             // Longer pauses would come close to the time limit of the proposers.
-            let members = consensus.table().borrow().members.len().min(CLUSTER_NODES_SUPPORTED) as u32;
+            let members = consensus
+                .table()
+                .borrow()
+                .members
+                .len()
+                .min(CLUSTER_NODES_SUPPORTED) as u32;
             for proposer in proposers {
                 // It may have given up.
                 let _ = proposer.send(outcome);
             }
             if outcome.is_ok() {
                 sleep(HAND_OVER_PAUSE_PER_MEMBER * members).await;
-                let _ =
-                    timeout(REMOVAL_PAUSE_PER_MEMBER * members, self.wait_for(Batch::has_hand_over)).await;
+                let _ = timeout(
+                    REMOVAL_PAUSE_PER_MEMBER * members,
+                    self.wait_for(Batch::has_hand_over),
+                )
+                .await;
                 let is_awaited = |batch: &Batch| batch.has_hand_over() || batch.has_removal();
                 let _ = timeout(JOIN_PAUSE_PER_MEMBER * members, self.wait_for(is_awaited)).await;
             }

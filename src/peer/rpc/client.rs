@@ -1,7 +1,7 @@
 //! RPC client that addresses nodes by id.
 //!
-//! It keeps the last known address of each node. An outdated address can make a request fail, but never reach
-//! the wrong node, because connections authenticate the node id.
+//! It keeps the last known address of each node. An outdated address can make a request fail, but
+//! never reach the wrong node, because connections authenticate the node id.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -22,7 +22,11 @@ pub enum RpcError {
     #[error("the address of node {} is unknown", .0.short())]
     UnknownAddress(NodeId),
     #[error("node {} at {address}: {error}", .node.short())]
-    Connection { node: NodeId, address: SocketAddr, error: LinkError },
+    Connection {
+        node: NodeId,
+        address: SocketAddr,
+        error: LinkError,
+    },
     #[error("node {} at {address} sent an invalid response", .node.short())]
     InvalidResponse { node: NodeId, address: SocketAddr },
 }
@@ -43,7 +47,10 @@ pub struct RpcReply {
 impl RpcClient {
     /// Creates a client without addresses.
     pub fn new(pool: ConnectionPool) -> Self {
-        Self { pool, addresses: RwLock::default() }
+        Self {
+            pool,
+            addresses: RwLock::default(),
+        }
     }
 
     /// Sets the address of a node. When the address book is full, new nodes are ignored.
@@ -75,7 +82,8 @@ impl RpcClient {
         payload: &[u8],
         timeout: Duration,
     ) -> Result<RpcReply, RpcError> {
-        self.call_with_class(LinkClass::Control, to, request, payload, timeout).await
+        self.call_with_class(LinkClass::Control, to, request, payload, timeout)
+            .await
     }
 
     /// Like [`Self::call`], over the connection for bulk data.
@@ -89,7 +97,8 @@ impl RpcClient {
         payload: &[u8],
         timeout: Duration,
     ) -> Result<RpcReply, RpcError> {
-        self.call_with_class(LinkClass::Bulk, to, request, payload, timeout).await
+        self.call_with_class(LinkClass::Bulk, to, request, payload, timeout)
+            .await
     }
 
     async fn call_with_class(
@@ -102,36 +111,53 @@ impl RpcClient {
     ) -> Result<RpcReply, RpcError> {
         let address = self.address(to).ok_or(RpcError::UnknownAddress(to))?;
         let target = Destination::node(address, to).with_class(class);
-        let body = self.pool.call(target, message::encode(request, payload), timeout).await;
-        let body = body.map_err(|error| RpcError::Connection { node: to, address, error })?;
+        let body = self
+            .pool
+            .call(target, message::encode(request, payload), timeout)
+            .await;
+        let body = body.map_err(|error| RpcError::Connection {
+            node: to,
+            address,
+            error,
+        })?;
         match message::decode::<RpcResponse>(&body) {
-            Some((response, payload)) => Ok(RpcReply { response, payload: payload.to_vec() }),
+            Some((response, payload)) => Ok(RpcReply {
+                response,
+                payload: payload.to_vec(),
+            }),
             None => Err(RpcError::InvalidResponse { node: to, address }),
         }
     }
 
     /// Sends a notification, which may be lost. Returns whether it was queued.
     pub fn notify(&self, to: NodeId, request: &RpcRequest, payload: &[u8]) -> bool {
-        let Some(address) = self.address(to) else { return false };
-        self.pool.notify(Destination::node(address, to), message::encode(request, payload))
+        let Some(address) = self.address(to) else {
+            return false;
+        };
+        self.pool.notify(
+            Destination::node(address, to),
+            message::encode(request, payload),
+        )
     }
 
-    /// Sends published messages: `body` is an encoded [`RpcRequest::Publish`]. Waits until it is written to
-    /// the connection.
+    /// Sends published messages: `body` is an encoded [`RpcRequest::Publish`]. Waits until it is
+    /// written to the connection.
     ///
     /// # Errors
     /// The node has no known address, or the message was not sent.
     pub async fn publish(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
-        self.notify_with_backpressure(LinkClass::Publish, to, body).await
+        self.notify_with_backpressure(LinkClass::Publish, to, body)
+            .await
     }
 
-    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Changesets`]. Waits until it is written to the
-    /// connection.
+    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Changesets`]. Waits until it
+    /// is written to the connection.
     ///
     /// # Errors
     /// The node has no known address, or the message was not sent.
     pub(crate) async fn replicate(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
-        self.notify_with_backpressure(LinkClass::Replication, to, body).await
+        self.notify_with_backpressure(LinkClass::Replication, to, body)
+            .await
     }
 
     async fn notify_with_backpressure(
@@ -143,7 +169,11 @@ impl RpcClient {
         let address = self.address(to).ok_or(RpcError::UnknownAddress(to))?;
         let destination = Destination::node(address, to).with_class(class);
         let sent = self.pool.notify_with_backpressure(destination, body).await;
-        sent.map_err(|error| RpcError::Connection { node: to, address, error })
+        sent.map_err(|error| RpcError::Connection {
+            node: to,
+            address,
+            error,
+        })
     }
 
     /// The connections to other nodes.

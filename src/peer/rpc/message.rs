@@ -1,8 +1,9 @@
-//! Messages between nodes: a header in postcard, and a payload of bytes that are encoded already, such as log
-//! entries, migrated records or a slot table.
+//! Messages between nodes: a header in postcard, and a payload of bytes that are encoded already,
+//! such as log entries, migrated records or a slot table.
 //!
 //! The sender is authenticated but may run another version. An undecodable request gets
-//! [`RpcResponse::Malformed`] and never causes a panic. The transport limits the length of a message.
+//! [`RpcResponse::Malformed`] and never causes a panic. The transport limits the length of a
+//! message.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,7 +33,8 @@ pub struct LeaseRequest {
     pub voters_digest: u32,
 }
 
-/// Order-independent digest of node ids. A collision is harmless: the requester then asks a wrong node first.
+/// Order-independent digest of node ids. A collision is harmless: the requester then asks a wrong
+/// node first.
 pub(crate) fn voters_digest(nodes: &[NodeId]) -> u32 {
     let start = |node: &NodeId| u32::from_le_bytes([node.0[0], node.0[1], node.0[2], node.0[3]]);
     nodes.iter().map(start).fold(0, |all, one| all ^ one)
@@ -43,8 +45,8 @@ pub(crate) fn voters_digest(nodes: &[NodeId]) -> u32 {
 pub struct DemandNotice {
     /// Higher for each later notice of the same process.
     pub number: u64,
-    /// The version at which the receiver joined or returned. An absence voids the notice, because an absent member is not
-    /// told of changes.
+    /// The version at which the receiver joined or returned. An absence voids the notice, because
+    /// an absent member is not told of changes.
     pub receiver_joined_at: u64,
     pub is_wanted: bool,
 }
@@ -79,8 +81,8 @@ pub enum RpcRequest {
     GetStatement,
     /// Request for a newer slot table.
     FetchTable { newer_than: TableVersion },
-    /// A slot table, in the payload. As a notification it was just committed; as a request it comes from a
-    /// new leader.
+    /// A slot table, in the payload. As a notification it was just committed; as a request it comes
+    /// from a new leader.
     TableUpdate,
     /// Published messages of the sender's clients, in the payload.
     Publish {
@@ -94,21 +96,23 @@ pub enum RpcRequest {
     Attach {
         /// Number of the stream; higher for each later one of the same process.
         stream: u64,
-        /// Slots of the stream, as ascending ranges. The replica drops its copies of the sender's other slots.
+        /// Slots of the stream, as ascending ranges. The replica drops its copies of the sender's
+        /// other slots.
         slots: Vec<(u16, u16)>,
-        /// Slots whose copies the replica keeps, also without further changes, as ascending ranges. It may take them
-        /// over with all acknowledged writes until the slot table shows that it is not in sync.
+        /// Slots whose copies the replica keeps, also without further changes, as ascending ranges.
+        /// It may take them over with all acknowledged writes until the slot table shows that it is
+        /// not in sync.
         kept: Vec<(u16, u16)>,
         /// Number of the first copy in progress, which the replica keeps; 0 for none.
         copy: u64,
-        /// Version of the sender's slot table. The replica needs this one or a later one: it may own some of the slots
-        /// by now, with the keys of its copies.
+        /// Version of the sender's slot table. The replica needs this one or a later one: it may
+        /// own some of the slots by now, with the keys of its copies.
         table: TableVersion,
     },
     /// Changes of replicated slots, in the payload: see [`crate::replication::changesets`].
     ///
-    /// As a request it has no changes, and comes from a primary that the replica cannot reach. The payload of the
-    /// response is the next [`Self::Applied`], if there is one soon.
+    /// As a request it has no changes, and comes from a primary that the replica cannot reach. The
+    /// payload of the response is the next [`Self::Applied`], if there is one soon.
     Changesets {
         stream: u64,
         /// Number of the message within the stream, from 0.
@@ -125,7 +129,8 @@ pub enum RpcRequest {
         messages: u64,
         /// Bytes that the primary may send beyond these messages.
         credit: u32,
-        /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary knows them.
+        /// Keys that the replica has lost, and needs as a whole. They are repeated until the
+        /// primary knows them.
         missing: Vec<LostKey>,
         /// Number of the first of these keys within the stream, from 0.
         first_missing: u64,
@@ -141,7 +146,10 @@ pub enum RpcRequest {
     /// Request for the next keys that the replica still has in the slots of a first copy.
     ListOldKeys { copy: u64, seed: u64 },
     /// The sender has paused these slots, and will propose the receiver as their owner.
-    PrepareHandOver { slots: Vec<(u16, u16)>, table: TableVersion },
+    PrepareHandOver {
+        slots: Vec<(u16, u16)>,
+        table: TableVersion,
+    },
     /// Request for the checksums of the replica's copies of these slots.
     Checksums { slots: Vec<(u16, u16)>, seed: u64 },
     /// Records of a first copy, in the payload.
@@ -162,11 +170,17 @@ pub enum RpcRequest {
     RelayProposal(TableChange),
     /// A slot table in the payload, from any member. The response follows its installation.
     ShareTable,
-    /// Request for the names of the next keys in the replica's copy of a slot, from a position of its scan on.
+    /// Request for the names of the next keys in the replica's copy of a slot, from a position of
+    /// its scan on.
     SampleKeys { slot: u16, from: u64 },
     /// Request for the checksums of these keys in the replica's copy of a slot.
-    KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
-    /// Request for the node's [report](larder_hub::overview::report), which is the payload of the response.
+    KeyChecksums {
+        slot: u16,
+        names: Vec<Vec<u8>>,
+        seed: u64,
+    },
+    /// Request for the node's [report](larder_hub::overview::report), which is the payload of the
+    /// response.
     GetReport,
     /// The sender saves or loads a snapshot. This is a notification.
     Progress(SnapshotProgress),
@@ -200,7 +214,8 @@ pub enum RpcResponse {
     LeaseGranted {
         /// Length of the lease, which the slot table has for each member.
         lease_ns: u64,
-        /// The holder needs this slot table or a later one (R3). The payload has it, unless the holder does.
+        /// The holder needs this slot table or a later one (R3). The payload has it, unless the
+        /// holder does.
         table_version: TableVersion,
         /// The current voters, unless the holder knows them.
         voters: Option<Vec<NodeId>>,
@@ -266,7 +281,9 @@ pub fn encode(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
 
 /// Splits a message into header and payload. Returns `None` if it is invalid.
 pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Option<(T, &[u8])> {
-    let (length, rest) = message.strip_prefix(&[MESSAGE_TAG])?.split_first_chunk::<4>()?;
+    let (length, rest) = message
+        .strip_prefix(&[MESSAGE_TAG])?
+        .split_first_chunk::<4>()?;
     let (header, payload) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     Some((postcard::from_bytes(header).ok()?, payload))
 }
@@ -277,13 +294,31 @@ mod tests {
 
     #[test]
     fn messages_survive_a_round_trip() {
-        let message = encode(&RpcRequest::CopyRecords { copy: 7, sequence: 9, now_ms: 5 }, b"tail");
+        let message = encode(
+            &RpcRequest::CopyRecords {
+                copy: 7,
+                sequence: 9,
+                now_ms: 5,
+            },
+            b"tail",
+        );
         assert_eq!(
             decode::<RpcRequest>(&message),
-            Some((RpcRequest::CopyRecords { copy: 7, sequence: 9, now_ms: 5 }, &b"tail"[..]))
+            Some((
+                RpcRequest::CopyRecords {
+                    copy: 7,
+                    sequence: 9,
+                    now_ms: 5
+                },
+                &b"tail"[..]
+            ))
         );
         for length in 0..message.len() - b"tail".len() {
-            assert_eq!(decode::<RpcRequest>(&message[..length]), None, "cut to {length} bytes");
+            assert_eq!(
+                decode::<RpcRequest>(&message[..length]),
+                None,
+                "cut to {length} bytes"
+            );
         }
         assert_eq!(decode::<RpcResponse>(&[255; 40]), None);
     }

@@ -1,7 +1,8 @@
 //! Claims: a replication thread changes copies while the control thread installs slot tables.
 //!
-//! A claim checks the copies once, and then keeps their slots from being served, purged or copied again until it ends. So
-//! its changes take effect as if they were all applied at its begin, and no lock is held in between.
+//! A claim checks the copies once, and then keeps their slots from being served, purged or copied
+//! again until it ends. So its changes take effect as if they were all applied at its begin, and no
+//! lock is held in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use larder_cluster::slot_set::SlotSet;
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK_MS: u64 = 1;
 
-/// The right to change the copies of some slots. When the value is dropped, this node serves those that it has received
-/// in the meantime.
+/// The right to change the copies of some slots. When the value is dropped, this node serves those
+/// that it has received in the meantime.
 pub struct Claim {
     ownership: Arc<SlotOwnership>,
     slots: SlotSet,
@@ -26,14 +27,16 @@ pub struct Claim {
     revision: u64,
 }
 
-/// An atomic batch that is applied in several steps. Clients read no copies of its slots until the value is dropped.
+/// An atomic batch that is applied in several steps. Clients read no copies of its slots until the
+/// value is dropped.
 pub struct BatchInProgress<'a> {
     ownership: &'a SlotOwnership,
     slots: &'a SlotSet,
 }
 
 impl SlotOwnership {
-    /// Claims slots of a primary. `None` if `is_valid` rejects the present copies, or another claim has one of the slots.
+    /// Claims slots of a primary. `None` if `is_valid` rejects the present copies, or another claim
+    /// has one of the slots.
     pub fn claim(
         self: &Arc<Self>,
         primary: NodeId,
@@ -46,10 +49,15 @@ impl SlotOwnership {
             return None;
         }
         state.claimed = state.claimed.union(slots);
-        Some(Claim { ownership: Arc::clone(self), slots: slots.clone(), revision: copies.revision })
+        Some(Claim {
+            ownership: Arc::clone(self),
+            slots: slots.clone(),
+            revision: copies.revision,
+        })
     }
 
-    /// Waits until no slot is claimed. A node that has stopped has no copies, so it grants no further claims.
+    /// Waits until no slot is claimed. A node that has stopped has no copies, so it grants no
+    /// further claims.
     pub(super) async fn wait_for_claims(&self) {
         while !self.state.lock().claimed.is_empty() {
             sleep(Duration::from_millis(STOP_CHECK_MS)).await;
@@ -58,8 +66,9 @@ impl SlotOwnership {
 }
 
 impl Claim {
-    /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its snapshot will have these
-    /// copies as complete ones, so they must never have half of an atomic batch.
+    /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its
+    /// snapshot will have these copies as complete ones, so they must never have half of an atomic
+    /// batch.
     pub fn begin_batch<'a>(&'a self, slots: &'a SlotSet) -> Option<BatchInProgress<'a>> {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
@@ -84,15 +93,23 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
-        invariant::check(self.slots.is_subset(&state.claimed), "a slot has one claim at a time");
+        invariant::check(
+            self.slots.is_subset(&state.claimed),
+            "a slot has one claim at a time",
+        );
         state.claimed = state.claimed.without(&self.slots);
-        // A purge or a take-over can have waited for this claim only if the copies or the table have changed.
+        // A purge or a take-over can have waited for this claim only if the copies or the table
+        // have changed.
         if state.copies.revision == self.revision {
             return;
         }
         ownership.has_dirty_slots.notify_one();
         if self.slots.iter().any(|slot| state.view.is_local(slot)) {
-            ownership.hub.cluster.router.serve(&ownership.acquire(&mut state));
+            ownership
+                .hub
+                .cluster
+                .router
+                .serve(&ownership.acquire(&mut state));
             ownership.publish_copies(&mut state);
             drop(state);
             ownership.hub.cluster.wake_waiting_clients();

@@ -1,12 +1,13 @@
-//! Notices to clients after this node has lost slots: clients that wait for a key, that subscribe to a shard
-//! channel, and that cache keys.
+//! Notices to clients after this node has lost slots: clients that wait for a key, that subscribe
+//! to a shard channel, and that cache keys.
 //!
-//! A blocked command runs again, so its client gets MOVED. For a gateway client, the wait continues on the new
-//! owner. Subscribers get `sunsubscribe`, and clients that cache keys get invalidations.
+//! A blocked command runs again, so its client gets MOVED. For a gateway client, the wait continues
+//! on the new owner. Subscribers get `sunsubscribe`, and clients that cache keys get invalidations.
 //!
-//! There may be tens of thousands of them. So a task notifies them in small batches, after the commands that
-//! waited for the new slot table have continued. The slots may be served here again before all clients are
-//! notified. That is harmless: a client that retries, subscribes or reads again has missed nothing.
+//! There may be tens of thousands of them. So a task notifies them in small batches, after the
+//! commands that waited for the new slot table have continued. The slots may be served here again
+//! before all clients are notified. That is harmless: a client that retries, subscribes or reads
+//! again has missed nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,8 @@ impl SlotLossNotifier {
         self.wake.notify_one();
     }
 
-    /// Makes blocked clients retry: a push just before the pause of these slots may not have reached them.
+    /// Makes blocked clients retry: a push just before the pause of these slots may not have
+    /// reached them.
     pub(crate) fn notify_resumed(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
         pending.resumed = pending.resumed.union(slots);
@@ -79,7 +81,12 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
 }
 
 async fn wake_blocked(hub: &Hub, is_affected: impl Fn(usize, &[u8]) -> bool) {
-    for batch in hub.clients.blocked.waiters_on_keys(is_affected).chunks(CLIENTS_PER_BATCH) {
+    for batch in hub
+        .clients
+        .blocked
+        .waiters_on_keys(is_affected)
+        .chunks(CLIENTS_PER_BATCH)
+    {
         for waiter in batch {
             waiter.request_retry();
         }
@@ -92,7 +99,8 @@ async fn end_subscriptions(hub: &Hub, lost: &SlotSet) {
     let mut notified = 0;
     for (name, clients) in hub.pubsub.shard_channels(|slot| lost.contains(slot)) {
         for batch in clients.chunks(CLIENTS_PER_BATCH) {
-            hub.pubsub.end_shard_subscriptions(&name, batch, &limits, hub.clock.wall_ms());
+            hub.pubsub
+                .end_shard_subscriptions(&name, batch, &limits, hub.clock.wall_ms());
             notified += batch.len();
             if notified >= CLIENTS_PER_BATCH {
                 notified = 0;

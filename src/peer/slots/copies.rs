@@ -1,4 +1,5 @@
-//! State of the copies that this node has of other nodes' slots. [`replica_slots`](super::replica_slots) reports the events to it.
+//! State of the copies that this node has of other nodes' slots.
+//! [`replica_slots`](super::replica_slots) reports the events to it.
 
 use std::fmt::Display;
 
@@ -21,7 +22,10 @@ pub(super) struct Copies {
 /// Logs the transitions that the copies on a node must not make. A test fails on them.
 pub(crate) fn report_forbidden(node: NodeId, transitions: &[ForbiddenTransition<impl Display>]) {
     for ForbiddenTransition { from, to } in transitions {
-        let message = format!("a copy on node {} must not change from {from} to {to}", node.short());
+        let message = format!(
+            "a copy on node {} must not change from {from} to {to}",
+            node.short()
+        );
         tracing::error!("{message}, so it is made anew; please report this");
         debug_assert!(false, "{message}");
     }

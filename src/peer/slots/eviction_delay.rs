@@ -1,11 +1,13 @@
-//! Eviction delay: the time for which a full node refuses new copies, before it evicts its own keys for them.
+//! Eviction delay: the time for which a full node refuses new copies, before it evicts its own keys
+//! for them.
 //!
-//! A missing node may return and take its slots, and then all keys fit again. But the nodes of a cache are usually full,
-//! and slots must not stay without replicas for good. So the delay lasts while the slot table awaits a node. Otherwise it
-//! only gives the nodes the time to drop their surplus copies.
+//! A missing node may return and take its slots, and then all keys fit again. But the nodes of a
+//! cache are usually full, and slots must not stay without replicas for good. So the delay lasts
+//! while the slot table awaits a node. Otherwise it only gives the nodes the time to drop their
+//! surplus copies.
 //!
-//! The delay begins with the first refusal of each shortage. In a rolling restart, the refusals for one node must not
-//! count for the next.
+//! The delay begins with the first refusal of each shortage. In a rolling restart, the refusals for
+//! one node must not count for the next.
 
 use larder_base::budget::COPY_WAIT_MS;
 use larder_cluster::slot_table::SlotTable;
@@ -24,21 +26,29 @@ struct Refusals {
 }
 
 impl EvictionDelay {
-    /// Follows a new slot table. A shortage ends when a node goes or returns, and when no slot lacks a copy.
+    /// Follows a new slot table. A shortage ends when a node goes or returns, and when no slot
+    /// lacks a copy.
     pub(super) fn follow(&mut self, before: &SlotTable, table: &SlotTable) {
         if self.refusals.is_some() && (table.size != before.size || has_all_copies(table)) {
             self.refusals = None;
         }
     }
 
-    /// Records that a copy does not fit. Returns whether the delay is over, unless a node is missing.
+    /// Records that a copy does not fit. Returns whether the delay is over, unless a node is
+    /// missing.
     pub(super) fn record_refusal(&mut self, now_ms: u64) -> bool {
         let first_ms = match self.refusals {
-            // A primary tries other nodes in between. After a longer gap, its copies have found room elsewhere.
-            Some(earlier) if now_ms.saturating_sub(earlier.last_ms) <= 2 * COPY_WAIT_MS => earlier.first_ms,
+            // A primary tries other nodes in between. After a longer gap, its copies have found
+            // room elsewhere.
+            Some(earlier) if now_ms.saturating_sub(earlier.last_ms) <= 2 * COPY_WAIT_MS => {
+                earlier.first_ms
+            }
             _ => now_ms,
         };
-        self.refusals = Some(Refusals { first_ms, last_ms: now_ms });
+        self.refusals = Some(Refusals {
+            first_ms,
+            last_ms: now_ms,
+        });
         now_ms.saturating_sub(first_ms) >= COPY_WAIT_MS
     }
 }

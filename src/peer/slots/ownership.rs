@@ -1,23 +1,27 @@
 //! Slot ownership: holds the current slot table, and serves the slots that it gives to this node.
 //!
-//! A slot is served when the table gives it to this node *and* its keys belong to that ownership. That is the
-//! case in three situations: this node had a complete copy, the slot was empty when it came, or this
-//! node has owned it in the same epoch. All other keys in a slot are stale. They are purged in small steps, and
-//! the slot is not served before that.
+//! A slot is served when the table gives it to this node *and* its keys belong to that ownership.
+//! That is the case in three situations: this node had a complete copy, the slot was empty when it
+//! came, or this node has owned it in the same epoch. All other keys in a slot are stale. They are
+//! purged in small steps, and the slot is not served before that.
 //!
-//! An absent node keeps the slots that wait for it, and lacks only the lease to serve them (R13). The keys of a slot
-//! that it has lost never become its own again: they only shorten the next copy (R14).
+//! An absent node keeps the slots that wait for it, and lacks only the lease to serve them (R13).
+//! The keys of a slot that it has lost never become its own again: they only shorten the next copy
+//! (R14).
 //!
-//! A replica of a slot has a hidden copy, too, which [`replica_slots`](super::replica_slots) keeps. It serves the slot with
-//! these keys if the table says that the new owner continues with them. If it has lost that copy, it *withholds* the
-//! slot and gives it back to an in-sync member, if need be after that one's return. Only a slot without a present or
-//! awaited in-sync member starts empty, which is reported.
+//! A replica of a slot has a hidden copy, too, which [`replica_slots`](super::replica_slots) keeps.
+//! It serves the slot with these keys if the table says that the new owner continues with them. If
+//! it has lost that copy, it *withholds* the slot and gives it back to an in-sync member, if need
+//! be after that one's return. Only a slot without a present or awaited in-sync member starts
+//! empty, which is reported.
 //!
-//! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the slot any
-//! more. [`crate::slots::client_notices`] then notifies clients that block, subscribe or cache there.
+//! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the
+//! slot any more. [`crate::slots::client_notices`] then notifies clients that block, subscribe or
+//! cache there.
 //!
-//! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
-//! Replication threads change the keys of copies without it, under a [claim](super::claim).
+//! One lock guards all changes. It is never held across an await, and is taken before the lock of
+//! any shard. Replication threads change the keys of copies without it, under a
+//! [claim](super::claim).
 
 use std::sync::Arc;
 
@@ -59,8 +63,8 @@ pub struct SlotOwnership {
     pub(super) stopped: watch::Sender<Option<(SavedNode, SlotSet)>>,
 }
 
-/// Conditions of the slots. Each is a set of its own, not a state per slot. A migration pauses, resumes and ends
-/// many slots at once. A lost slot may be dirty here while another node serves it.
+/// Conditions of the slots. Each is a set of its own, not a state per slot. A migration pauses,
+/// resumes and ends many slots at once. A lost slot may be dirty here while another node serves it.
 pub(super) struct OwnershipState {
     pub(super) view: Arc<RoutingView>,
     /// For each slot the epoch of the ownership that its keys belong to; 0 for none.
@@ -74,7 +78,8 @@ pub(super) struct OwnershipState {
     paused: SlotSet,
     /// Paused slots of which all in-sync members have every write.
     replicated: SlotSet,
-    /// Slots that arrived with in-sync replicas. They are served when their changes reach these replicas.
+    /// Slots that arrived with in-sync replicas. They are served when their changes reach these
+    /// replicas.
     pub(super) unlogged: UnloggedSlots,
     /// See [`SlotOwnership::take_unannounced_losses`].
     pub(super) unannounced_losses: SlotSet,
@@ -87,7 +92,9 @@ pub(super) struct OwnershipState {
 
 impl OwnershipState {
     pub(super) fn taken_over(&self) -> SlotSet {
-        all_slots().filter(|slot| self.epochs[usize::from(slot.number())] != 0).collect()
+        all_slots()
+            .filter(|slot| self.epochs[usize::from(slot.number())] != 0)
+            .collect()
     }
 }
 
@@ -100,9 +107,9 @@ pub struct UnloggedSlots {
 }
 
 impl SlotOwnership {
-    /// Creates the state of a node without keys. With a bootstrapped `known_cluster`, tables of other
-    /// clusters are refused: a restarted member must not follow a foreign cluster that answers first. `process`
-    /// is the node's id and incarnation.
+    /// Creates the state of a node without keys. With a bootstrapped `known_cluster`, tables of
+    /// other clusters are refused: a restarted member must not follow a foreign cluster that
+    /// answers first. `process` is the node's id and incarnation.
     pub fn new(hub: Arc<Hub>, process: NodeProcess, known_cluster: ClusterId) -> Self {
         let state = OwnershipState {
             view: Arc::new(RoutingView::new(Arc::default(), process.id)),
@@ -151,8 +158,8 @@ impl SlotOwnership {
         &self.loss_notifier
     }
 
-    /// Installs a slot table if it is later than the current one and of the same cluster. Returns whether it
-    /// was installed. A table of a later generation ends the lease of this node.
+    /// Installs a slot table if it is later than the current one and of the same cluster. Returns
+    /// whether it was installed. A table of a later generation ends the lease of this node.
     ///
     /// Call it on the control thread only. The tasks there rely on one table between two awaits.
     pub fn install(&self, table: Arc<SlotTable>) -> bool {
@@ -160,15 +167,19 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
-        self.hub.settings_installer.install(&self.hub, &state.view.table, &table);
+        self.hub
+            .settings_installer
+            .install(&self.hub, &state.view.table, &table);
         self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
-            // The lease is from a leader before the recovery, and the present one does not know of it.
+            // The lease is from a leader before the recovery, and the present one does not know of
+            // it.
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
-        // The keys of a stopped node stay as they are, because its snapshot is being saved. It only redirects clients.
+        // The keys of a stopped node stay as they are, because its snapshot is being saved. It only
+        // redirects clients.
         if router.is_stopped() {
             router.install_view(Arc::clone(&view));
             state.view = view;
@@ -180,9 +191,11 @@ impl SlotOwnership {
         state.eviction_delay.follow(&earlier, &table);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);
-        // Commands in the lost slots must end before the new view redirects clients to the next owner.
+        // Commands in the lost slots must end before the new view redirects clients to the next
+        // owner.
         self.stop_serving(&lost);
-        // The next owner may lack writes whose replies are still held, so these replies must never be sent.
+        // The next owner may lack writes whose replies are still held, so these replies must never
+        // be sent.
         if !lost.is_subset(&state.replicated) {
             self.hub.replication.record_failover();
         }
@@ -191,21 +204,26 @@ impl SlotOwnership {
             self.hub.keyspace.hide_slot(slot);
         }
         if !lost.is_empty() {
-            // Other nodes will change these keys without this one noticing, so no watch or fill lease may outlast the
-            // loss.
+            // Other nodes will change these keys without this one noticing, so no watch or fill
+            // lease may outlast the loss.
             for slot in lost.iter() {
                 self.hub.keyspace.count_slot_loss(slot);
             }
-            self.hub.keyspace.forget_fill_leases(|slot| lost.contains(slot));
+            self.hub
+                .keyspace
+                .forget_fill_leases(|slot| lost.contains(slot));
         }
         router.set_has_paused_slots(!state.paused.is_empty());
         router.install_view(Arc::clone(&view));
-        self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
+        self.hub
+            .cluster
+            .record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
         for dead in table.deaths_since(&before.table) {
             self.hub.cluster.fences.close(dead, self.process);
         }
-        // The copies are adjusted first, because `acquire` takes each complete one for the keys of its slot.
+        // The copies are adjusted first, because `acquire` takes each complete one for the keys of
+        // its slot.
         self.carry_copies_over(&mut state, &before.table, &lost);
         self.begin_new_databases(&mut state, &before.table);
         router.serve(&self.acquire(&mut state));
@@ -232,8 +250,8 @@ impl SlotOwnership {
         }
         for (slot, epoch) in all_slots().zip(present) {
             let own = &mut state.epochs[usize::from(slot.number())];
-            // With another epoch, a different node may have served the slot in between, and the keys here are stale
-            // (R14).
+            // With another epoch, a different node may have served the slot in between, and the
+            // keys here are stale (R14).
             if *own != 0 && *own != epoch {
                 *own = 0;
                 state.paused.remove(slot);
@@ -246,8 +264,8 @@ impl SlotOwnership {
         lost
     }
 
-    /// Takes over slots whose keys are in place: empty ones, and those of which this node has a complete copy. Returns
-    /// all slots that this node may serve.
+    /// Takes over slots whose keys are in place: empty ones, and those of which this node has a
+    /// complete copy. Returns all slots that this node may serve.
     pub(super) fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
         if self.hub.cluster.router.is_stopped() {
             return SlotSet::default();
@@ -255,22 +273,28 @@ impl SlotOwnership {
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.claimed);
-        // The withheld slots are determined again below. Those that have another owner now were given back.
+        // The withheld slots are determined again below. Those that have another owner now were
+        // given back.
         let given_back =
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
         self.apply(state, &given_back, LocalEvent::GiveBack);
-        let given_back = state.copies.states.slots(|copy| copy == LocalCopy::GivenBack);
+        let given_back = state
+            .copies
+            .states
+            .slots(|copy| copy == LocalCopy::GivenBack);
         let complete = state.copies.states.slots(LocalCopy::is_complete);
         let mut arrived = Vec::new();
-        // A table that lists an earlier process of this node gives it nothing to serve, unless it has that one's snapshot.
+        // A table that lists an earlier process of this node gives it nothing to serve, unless it
+        // has that one's snapshot.
         let has_keys = view.table.lists(self.process) || state.predecessor.is_some();
         let may_serve = |member: &Member| member.is_present() || member.is_awaited();
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
                     let lacks_copy = has_keys && range.continues != 0 && !complete.contains(slot);
-                    // Served empty, the slot would make its replicas drop the last keys (R18). But if it was given back
-                    // and has come here again, no in-sync member had the keys, and it would circle for ever.
+                    // Served empty, the slot would make its replicas drop the last keys (R18). But
+                    // if it was given back and has come here again, no in-sync member had the keys,
+                    // and it would circle for ever.
                     if lacks_copy
                         && view.table.in_sync_members(range).any(may_serve)
                         && !given_back.contains(slot)
@@ -278,8 +302,8 @@ impl SlotOwnership {
                         state.withheld.insert(slot);
                         continue;
                     }
-                    // Stale keys must be purged first, and a claim may be in the middle of an atomic batch. The end of either
-                    // calls this function again.
+                    // Stale keys must be purged first, and a claim may be in the middle of an
+                    // atomic batch. The end of either calls this function again.
                     if busy.contains(slot) {
                         continue;
                     }
@@ -289,7 +313,11 @@ impl SlotOwnership {
                 }
             }
         }
-        self.apply(state, &arrived.iter().map(|(slot, _)| *slot).collect(), LocalEvent::TakeOver);
+        self.apply(
+            state,
+            &arrived.iter().map(|(slot, _)| *slot).collect(),
+            LocalEvent::TakeOver,
+        );
         for (slot, range) in arrived {
             // A forbidden transition has the keys purged first.
             if !state.dirty.contains(slot) {
@@ -302,8 +330,9 @@ impl SlotOwnership {
 
     fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange, has_copy: bool) {
         state.epochs[usize::from(slot.number())] = range.epoch;
-        // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before the log has begun.
-        // The replicas would keep such a key, and a later DEL would find nothing to log.
+        // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before
+        // the log has begun. The replicas would keep such a key, and a later DEL would find nothing
+        // to log.
         if has_copy && range.in_sync == NO_REPLICAS {
             self.hub.keyspace.show_slot(slot);
         }
@@ -319,19 +348,23 @@ impl SlotOwnership {
         }
     }
 
-    /// The slots that this node has begun to serve empty since the last call, although the table says that they keep
-    /// their keys.
+    /// The slots that this node has begun to serve empty since the last call, although the table
+    /// says that they keep their keys.
     pub fn take_unannounced_losses(&self) -> SlotSet {
         let mut state = self.state.lock();
         // A table that lists an earlier process of this node gives it nothing to serve.
-        match state.view.table.current_member(self.process.id, self.process.incarnation) {
+        match state
+            .view
+            .table
+            .current_member(self.process.id, self.process.incarnation)
+        {
             Some(_) => std::mem::take(&mut state.unannounced_losses),
             None => SlotSet::default(),
         }
     }
 
-    /// The slots that this node owns without the keys that the table expects here, while an in-sync member has them.
-    /// They are not served.
+    /// The slots that this node owns without the keys that the table expects here, while an in-sync
+    /// member has them. They are not served.
     pub fn withheld(&self) -> SlotSet {
         self.state.lock().withheld.clone()
     }
@@ -346,7 +379,8 @@ impl SlotOwnership {
         self.state.lock().unlogged.clone()
     }
 
-    /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
+    /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these
+    /// replicas.
     pub fn serve_logged(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
         invariant::check(
@@ -373,8 +407,12 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
-        let dirty: Vec<Slot> =
-            state.dirty.without(&state.claimed).iter().take(DIRTY_SLOTS_PER_STEP).collect();
+        let dirty: Vec<Slot> = state
+            .dirty
+            .without(&state.claimed)
+            .iter()
+            .take(DIRTY_SLOTS_PER_STEP)
+            .collect();
         let mut has_own = false;
         for slot in dirty {
             let was_empty = self.hub.keyspace.purge_slot(slot, 0);
@@ -384,7 +422,8 @@ impl SlotOwnership {
             state.dirty.remove(slot);
             self.hub.keyspace.show_slot(slot);
             has_own |= state.view.is_local(slot);
-            // Empty slots are cheap, but a step removes the keys of only one slot, because it holds the lock.
+            // Empty slots are cheap, but a step removes the keys of only one slot, because it holds
+            // the lock.
             if !was_empty {
                 break;
             }
@@ -400,8 +439,8 @@ impl SlotOwnership {
         has_more
     }
 
-    /// Pauses slots: after the call no command runs in them, and none starts. Returns false if one of them is
-    /// not served here.
+    /// Pauses slots: after the call no command runs in them, and none starts. Returns false if one
+    /// of them is not served here.
     pub fn pause(&self, slots: &SlotSet) -> bool {
         let mut state = self.state.lock();
         if !slots.is_subset(&self.hub.cluster.router.served()) {
@@ -415,7 +454,8 @@ impl SlotOwnership {
         true
     }
 
-    /// Records that all in-sync members have every write of paused slots, so that none is lost with the slots.
+    /// Records that all in-sync members have every write of paused slots, so that none is lost with
+    /// the slots.
     pub fn note_replicated(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
         state.replicated = state.replicated.union(slots);
@@ -426,7 +466,10 @@ impl SlotOwnership {
         let mut state = self.state.lock();
         state.paused = state.paused.without(slots);
         state.replicated = state.replicated.without(slots);
-        self.hub.cluster.router.set_has_paused_slots(!state.paused.is_empty());
+        self.hub
+            .cluster
+            .router
+            .set_has_paused_slots(!state.paused.is_empty());
         self.hub.cluster.router.serve(&self.acquire(&mut state));
         self.hub.cluster.wake_waiting_clients();
         // Another thread may pause the slots again as soon as the lock is free.
@@ -437,12 +480,14 @@ impl SlotOwnership {
 
     fn suspend_eviction(&self, slots: &SlotSet, is_paused: bool) {
         for slot in slots.iter() {
-            self.hub.keyspace.with_slot(slot, |db, number| SlotRole::new(db, number).set_paused(is_paused));
+            self.hub.keyspace.with_slot(slot, |db, number| {
+                SlotRole::new(db, number).set_paused(is_paused)
+            });
         }
     }
 
-    /// Withdraws slots, and waits until no command runs in them. A command checks its slot under the lock of
-    /// its shard, so the next holder of the lock is outside.
+    /// Withdraws slots, and waits until no command runs in them. A command checks its slot under
+    /// the lock of its shard, so the next holder of the lock is outside.
     pub(super) fn stop_serving(&self, slots: &SlotSet) {
         if slots.is_empty() {
             return;
@@ -456,10 +501,14 @@ impl SlotOwnership {
     }
 }
 
-/// Whether `table` may replace `current`: it is later, and of the same cluster. The first table must be of
-/// the known cluster, if there is one.
+/// Whether `table` may replace `current`: it is later, and of the same cluster. The first table
+/// must be of the known cluster, if there is one.
 fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId) -> bool {
-    let own = if current.cluster.is_bootstrapped() { current.cluster } else { known_cluster };
+    let own = if current.cluster.is_bootstrapped() {
+        current.cluster
+    } else {
+        known_cluster
+    };
     table.cluster.is_bootstrapped()
         && (!own.is_bootstrapped() || own == table.cluster)
         && table.full_version() > current.full_version()
@@ -478,7 +527,11 @@ mod tests {
     fn table(cluster: u128, version: u64) -> SlotTable {
         let mut table = SlotTable::default();
         table
-            .apply(&TableChange::Bootstrap { cluster: ClusterId(cluster), members: Vec::new(), replicas: 0 })
+            .apply(&TableChange::Bootstrap {
+                cluster: ClusterId(cluster),
+                members: Vec::new(),
+                replicas: 0,
+            })
             .expect("the first change");
         table.version = version;
         table
@@ -486,7 +539,8 @@ mod tests {
 
     #[test]
     fn only_a_later_table_of_the_same_cluster_is_installed() {
-        let replaces = |new: &SlotTable, old: &SlotTable| is_successor(new, old, ClusterId::default());
+        let replaces =
+            |new: &SlotTable, old: &SlotTable| is_successor(new, old, ClusterId::default());
         let none = SlotTable::default();
         assert!(!replaces(&none, &none), "no cluster");
         assert!(replaces(&table(1, 5), &none));
@@ -498,7 +552,10 @@ mod tests {
     #[test]
     fn the_first_table_is_of_the_known_cluster() {
         let none = SlotTable::default();
-        assert!(!is_successor(&table(2, 9), &none, ClusterId(1)), "another cluster");
+        assert!(
+            !is_successor(&table(2, 9), &none, ClusterId(1)),
+            "another cluster"
+        );
         assert!(is_successor(&table(1, 5), &none, ClusterId(1)));
     }
 }

@@ -12,14 +12,23 @@ pub struct Pause<'a> {
 }
 
 impl<'a> Pause<'a> {
-    /// Pauses slots. `None` if this node does not serve all of them, or if a long script runs in their shards.
+    /// Pauses slots. `None` if this node does not serve all of them, or if a long script runs in
+    /// their shards.
     pub fn begin(ownership: &'a SlotOwnership, slots: &'a SlotSet) -> Option<Self> {
         if ownership.has_running_script(slots) || !ownership.pause(slots) {
             return None;
         }
-        let pause = Self { ownership, slots, began_ns: ownership.hub.clock.mono_ns() };
+        let pause = Self {
+            ownership,
+            slots,
+            began_ns: ownership.hub.clock.mono_ns(),
+        };
         // A script may have begun before the slots were withdrawn.
-        if ownership.has_running_script(slots) { None } else { Some(pause) }
+        if ownership.has_running_script(slots) {
+            None
+        } else {
+            Some(pause)
+        }
     }
 }
 
@@ -29,7 +38,11 @@ impl Drop for Pause<'_> {
         let pause_ns = hub.clock.mono_ns().saturating_sub(self.began_ns);
         hub.cluster.record_pause(pause_ns);
         self.ownership.resume(self.slots);
-        tracing::debug!("paused {} slots for {} us", self.slots.len(), pause_ns / 1_000);
+        tracing::debug!(
+            "paused {} slots for {} us",
+            self.slots.len(),
+            pause_ns / 1_000
+        );
     }
 }
 
@@ -37,6 +50,8 @@ impl SlotOwnership {
     /// Whether a script runs in a shard of these slots without holding its lock.
     pub(crate) fn has_running_script(&self, slots: &SlotSet) -> bool {
         let keyspace = &self.hub.keyspace;
-        keyspace.reserved_shards().intersects(keyspace.shard_map().shards_of(slots.iter()))
+        keyspace
+            .reserved_shards()
+            .intersects(keyspace.shard_map().shards_of(slots.iter()))
     }
 }

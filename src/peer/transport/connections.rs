@@ -1,7 +1,7 @@
 //! Registry of established connections, with peer, age and unsent bytes, for `CLUSTER LINKS`.
 //!
-//! A connection is registered from its handshake until its task ends. Unsent bytes cost a few relaxed stores
-//! for each message and never a wait. The limits of the pool bound the registry:
+//! A connection is registered from its handshake until its task ends. Unsent bytes cost a few
+//! relaxed stores for each message and never a wait. The limits of the pool bound the registry:
 //! [`PEER_OUTBOUND_MAX`](larder_base::limits::PEER_OUTBOUND_MAX) and
 //! [`PEER_INBOUND_MAX`](larder_base::limits::PEER_INBOUND_MAX).
 
@@ -37,7 +37,10 @@ impl SendBacklog {
     /// Counts a message as queued until the returned guard is dropped.
     pub(crate) fn queue(self: &Arc<Self>, bytes: usize) -> QueuedBytes {
         self.queued.fetch_add(bytes as u64, Ordering::Relaxed);
-        QueuedBytes { backlog: Arc::clone(self), bytes: bytes as u64 }
+        QueuedBytes {
+            backlog: Arc::clone(self),
+            bytes: bytes as u64,
+        }
     }
 }
 
@@ -76,15 +79,18 @@ pub(crate) struct PeerConnection {
     pub since_ms: u64,
     /// Unsent bytes, without those in the queue of an outbound connection.
     pub backlog: Arc<SendBacklog>,
-    /// Free part of an outbound connection's queue of [`PEER_QUEUE_BYTES`]; `None` for an inbound connection.
+    /// Free part of an outbound connection's queue of [`PEER_QUEUE_BYTES`]; `None` for an inbound
+    /// connection.
     pub byte_budget: Option<Arc<Semaphore>>,
 }
 
 impl PeerConnection {
     fn state(&self) -> PeerConnectionState {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let used =
-            self.byte_budget.as_ref().map_or(0, |budget| PEER_QUEUE_BYTES - budget.available_permits());
+        let used = self
+            .byte_budget
+            .as_ref()
+            .map_or(0, |budget| PEER_QUEUE_BYTES - budget.available_permits());
         let queued = of(&self.backlog.queued) + used as u64;
         let encrypted = of(&self.backlog.encrypted);
         PeerConnectionState {
@@ -112,12 +118,20 @@ impl ConnectionRegistry {
         let serial = connections.0;
         connections.0 += 1;
         connections.1.insert(serial, connection);
-        PeerConnectionGuard { registry: Arc::clone(self), serial }
+        PeerConnectionGuard {
+            registry: Arc::clone(self),
+            serial,
+        }
     }
 
     /// States of all connections, the oldest first.
     pub(crate) fn states(&self) -> Vec<PeerConnectionState> {
-        self.connections.lock().1.values().map(PeerConnection::state).collect()
+        self.connections
+            .lock()
+            .1
+            .values()
+            .map(PeerConnection::state)
+            .collect()
     }
 }
 

@@ -1,12 +1,14 @@
-//! Wire format between nodes: the greeting before encryption, and the messages after it. Pure: no sockets.
+//! Wire format between nodes: the greeting before encryption, and the messages after it. Pure: no
+//! sockets.
 //!
-//! A message has a header of [`HEADER_BYTES`] (kind, id, length) and a body. It is split into fragments of at
-//! most [`FRAGMENT_MAX_BYTES`], and each fragment is encrypted as one Noise message. The first fragment
-//! starts with the header. Fragments of two messages never mix. So a reader holds at most one incomplete
-//! message, of the length that its link class allows, and it allocates memory only for bytes that have
-//! arrived.
+//! A message has a header of [`HEADER_BYTES`] (kind, id, length) and a body. It is split into
+//! fragments of at most [`FRAGMENT_MAX_BYTES`], and each fragment is encrypted as one Noise
+//! message. The first fragment starts with the header. Fragments of two messages never mix. So a
+//! reader holds at most one incomplete message, of the length that its link class allows, and it
+//! allocates memory only for bytes that have arrived.
 //!
-//! The first message of each side is its [`PeerHello`]. A node sends it again when its identity changes.
+//! The first message of each side is its [`PeerHello`]. A node sends it again when its identity
+//! changes.
 
 use std::net::SocketAddr;
 
@@ -21,7 +23,8 @@ use larder_base::limits::{
 };
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 
-/// Version of the greeting and the handshake. All later messages have [format levels](larder_base::format).
+/// Version of the greeting and the handshake. All later messages have
+/// [format levels](larder_base::format).
 const HANDSHAKE_VERSION: u16 = 8;
 /// Length of the greeting before encryption.
 pub const GREETING_BYTES: usize = 16;
@@ -35,8 +38,8 @@ const MAGIC: &[u8; 6] = b"larder";
 const _: () = assert!(HEADER_BYTES + PEER_HELLO_MAX_BYTES <= FRAGMENT_MAX_BYTES);
 const _: () = assert!(PEER_PUBLISH_MAX_BYTES <= u32::MAX as usize);
 
-/// Purpose of a connection. Each class has its own connections, so that bulk data never delays control
-/// messages.
+/// Purpose of a connection. Each class has its own connections, so that bulk data never delays
+/// control messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LinkClass {
     /// Gossip, Raft and leases: small and urgent.
@@ -47,12 +50,19 @@ pub enum LinkClass {
     Publish,
     /// Changes for replicas, for which replies to clients may wait.
     Replication,
-    /// Requests that a gateway forwards. After the hellos, such a link leaves the pool and has no messages.
+    /// Requests that a gateway forwards. After the hellos, such a link leaves the pool and has no
+    /// messages.
     Gateway,
 }
 
 impl LinkClass {
-    pub const ALL: [Self; 5] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication, Self::Gateway];
+    pub const ALL: [Self; 5] = [
+        Self::Control,
+        Self::Bulk,
+        Self::Publish,
+        Self::Replication,
+        Self::Gateway,
+    ];
 
     /// Whether the connections run on the replication threads.
     pub(crate) fn carries_client_data(self) -> bool {
@@ -71,8 +81,8 @@ impl LinkClass {
     }
 }
 
-/// The port of [`PeerHello::dialed_addr`] if the initiator only wants the responder's hello. Such a connection replaces no
-/// other one.
+/// The port of [`PeerHello::dialed_addr`] if the initiator only wants the responder's hello. Such a
+/// connection replaces no other one.
 pub(crate) const IDENTIFY_PORT: u16 = 0;
 
 /// Identity of a node, sent after the Noise handshake.
@@ -95,14 +105,18 @@ pub struct PeerHello {
 impl PeerHello {
     /// The process at the other end.
     pub fn process(&self) -> NodeProcess {
-        NodeProcess { id: self.node_id, incarnation: self.incarnation }
+        NodeProcess {
+            id: self.node_id,
+            incarnation: self.incarnation,
+        }
     }
 }
 
 impl PeerHello {
     /// Encodes the hello as a message body.
     pub fn encode(&self) -> Vec<u8> {
-        // Encoding simple fields into memory cannot fail. An empty body would be rejected as malformed.
+        // Encoding simple fields into memory cannot fail. An empty body would be rejected as
+        // malformed.
         postcard::to_allocvec(self).unwrap_or_default()
     }
 
@@ -111,17 +125,21 @@ impl PeerHello {
         if body.len() > PEER_HELLO_MAX_BYTES {
             return Err(PeerError::Oversized);
         }
-        let (hello, _) = postcard::take_from_bytes::<Self>(body).map_err(|_| PeerError::Malformed)?;
+        let (hello, _) =
+            postcard::take_from_bytes::<Self>(body).map_err(|_| PeerError::Malformed)?;
         Ok(hello)
     }
 }
 
-/// Builds the greeting: the protocol's name, the version of the handshake and a short hash of the cluster name.
+/// Builds the greeting: the protocol's name, the version of the handshake and a short hash of the
+/// cluster name.
 ///
-/// With it a peer can tell a wrong name from a wrong secret. It is sent unencrypted, and the handshake
-/// authenticates it.
+/// With it a peer can tell a wrong name from a wrong secret. It is sent unencrypted, and the
+/// handshake authenticates it.
 pub fn greeting(cluster_name: &str) -> [u8; GREETING_BYTES] {
-    let hash = Blake2s256::new_with_prefix(b"larder cluster-name\0").chain_update(cluster_name).finalize();
+    let hash = Blake2s256::new_with_prefix(b"larder cluster-name\0")
+        .chain_update(cluster_name)
+        .finalize();
     let mut greeting = [0; GREETING_BYTES];
     greeting[..6].copy_from_slice(MAGIC);
     greeting[6..8].copy_from_slice(&HANDSHAKE_VERSION.to_be_bytes());
@@ -130,7 +148,10 @@ pub fn greeting(cluster_name: &str) -> [u8; GREETING_BYTES] {
 }
 
 /// Compares the greeting of a peer with this node's own.
-pub fn check_greeting(theirs: &[u8; GREETING_BYTES], ours: &[u8; GREETING_BYTES]) -> Result<(), PeerError> {
+pub fn check_greeting(
+    theirs: &[u8; GREETING_BYTES],
+    ours: &[u8; GREETING_BYTES],
+) -> Result<(), PeerError> {
     if theirs[..6] != ours[..6] {
         Err(PeerError::UnknownProtocol)
     } else if theirs[6..8] != ours[6..8] {
@@ -191,7 +212,8 @@ pub struct WireMessage {
     pub body: Vec<u8>,
 }
 
-/// Splits a message into fragments. Only the first has a header; header and body part are encrypted together.
+/// Splits a message into fragments. Only the first has a header; header and body part are encrypted
+/// together.
 pub fn fragments(
     kind: MessageKind,
     id: u32,
@@ -202,7 +224,9 @@ pub fn fragments(
     header[1..5].copy_from_slice(&id.to_be_bytes());
     header[5..].copy_from_slice(&(body.len() as u32).to_be_bytes());
     let (first, rest) = body.split_at(body.len().min(FRAGMENT_MAX_BYTES - HEADER_BYTES));
-    let rest = rest.chunks(FRAGMENT_MAX_BYTES).map(|fragment| (None, fragment));
+    let rest = rest
+        .chunks(FRAGMENT_MAX_BYTES)
+        .map(|fragment| (None, fragment));
     std::iter::once((Some(header), first)).chain(rest)
 }
 
@@ -216,7 +240,10 @@ pub struct Reassembler {
 impl Reassembler {
     /// Creates a reassembler for a connection of `class`.
     pub fn new(class: LinkClass) -> Self {
-        Self { class, unfinished: None }
+        Self {
+            class,
+            unfinished: None,
+        }
     }
 
     /// Whether a message has started and is incomplete.
@@ -258,7 +285,14 @@ impl Reassembler {
         if length > kind.body_max_bytes(self.class) {
             return Err(PeerError::Oversized);
         }
-        Ok((WireMessage { kind, id: u32::from_be_bytes(id), body: start.to_vec() }, length))
+        Ok((
+            WireMessage {
+                kind,
+                id: u32::from_be_bytes(id),
+                body: start.to_vec(),
+            },
+            length,
+        ))
     }
 }
 

@@ -1,10 +1,12 @@
-//! The gateway's links: opens them, and makes the cipher with which a worker continues after the handshake.
+//! The gateway's links: opens them, and makes the cipher with which a worker continues after the
+//! handshake.
 //!
 //! A link carries a stream of bytes in Noise frames, without message headers.
 //!
-//! Other connections end when the secret changes. A link must not, because the results of its pending writes would be
-//! unknown. So a node that gets a new secret sends a proof that it knows it: an empty frame, and then a frame with a
-//! MAC of the handshake. A link ends when neither its own key nor that of the last proof is accepted any more.
+//! Other connections end when the secret changes. A link must not, because the results of its
+//! pending writes would be unknown. So a node that gets a new secret sends a proof that it knows
+//! it: an empty frame, and then a frame with a MAC of the handshake. A link ends when neither its
+//! own key nor that of the last proof is accepted any more.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -21,7 +23,9 @@ use tokio::time::timeout;
 
 use super::frame::{FRAGMENT_MAX_BYTES, LinkClass};
 use super::net::{BoxFuture, into_transport};
-use super::noise::{ClusterSecret, DisconnectReason, FrameCipher, Handshake, NoiseSession, SharedKey};
+use super::noise::{
+    ClusterSecret, DisconnectReason, FrameCipher, Handshake, NoiseSession, SharedKey,
+};
 use super::outbound;
 use super::peer_error::PeerError;
 use super::shared::PoolState;
@@ -29,10 +33,15 @@ use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE_MS};
 use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
-/// Opens the links that the workers ask for, at most [`GATEWAY_DIALS_MAX`] to each address at a time.
+/// Opens the links that the workers ask for, at most [`GATEWAY_DIALS_MAX`] to each address at a
+/// time.
 pub(crate) async fn dial_links(inner: Arc<PoolState>, mut requests: mpsc::Receiver<DialRequest>) {
     let mut turns_by_address: HashMap<SocketAddr, Weak<Semaphore>> = HashMap::new();
-    while let Some(DialRequest { address, mut result }) = requests.recv().await {
+    while let Some(DialRequest {
+        address,
+        mut result,
+    }) = requests.recv().await
+    {
         turns_by_address.retain(|_, turns| turns.strong_count() > 0);
         let known = turns_by_address.get(&address).and_then(Weak::upgrade);
         let turns = known.unwrap_or_else(|| Arc::new(Semaphore::new(GATEWAY_DIALS_MAX)));
@@ -76,7 +85,12 @@ pub(super) fn into_link(
     session: NoiseSession,
     node: NodeProcess,
 ) -> Result<Link, DisconnectReason> {
-    let NoiseSession { stream, sending, receiving, handshake } = session;
+    let NoiseSession {
+        stream,
+        sending,
+        receiving,
+        handshake,
+    } = session;
     let mut secrets = inner.secret.subscribe();
     // The other node may have chosen a key that is not this node's own one.
     secrets.mark_changed();
@@ -89,7 +103,11 @@ pub(super) fn into_link(
         expects_proof: false,
         next_change: next_change(secrets),
     };
-    Ok(Link { socket: into_transport(stream)?, cipher: Box::new(cipher), node })
+    Ok(Link {
+        socket: into_transport(stream)?,
+        cipher: Box::new(cipher),
+        node,
+    })
 }
 
 /// Completes when the secrets change; with `None` when the node has ended.
@@ -115,23 +133,36 @@ struct GatewayCipher {
 impl GatewayCipher {
     /// The content of a proof. It names its sender, so that the other node cannot send it back.
     fn statement(&self, is_initiator: bool) -> Vec<u8> {
-        [b"larder link proof\0".as_slice(), &[u8::from(is_initiator)], &self.handshake.hash].concat()
+        [
+            b"larder link proof\0".as_slice(),
+            &[u8::from(is_initiator)],
+            &self.handshake.hash,
+        ]
+        .concat()
     }
 
     fn apply(&mut self, secrets: &ClusterSecret, output: &mut Vec<u8>) -> io::Result<()> {
         let mac_key = |key: &SharedKey| hmac::Key::new(hmac::HMAC_SHA256, key);
         let theirs = self.statement(!self.handshake.is_initiator);
         let is_proved = |key: &SharedKey| {
-            *key == self.handshake.key || hmac::verify(&mac_key(key), &theirs, &self.their_proof).is_ok()
+            *key == self.handshake.key
+                || hmac::verify(&mac_key(key), &theirs, &self.their_proof).is_ok()
         };
         if !secrets.accepted().iter().any(is_proved) {
-            return Err(io::Error::other(DisconnectReason::SecretChanged.to_string()));
+            return Err(io::Error::other(
+                DisconnectReason::SecretChanged.to_string(),
+            ));
         }
         if !secrets.sends(&self.proved_key) {
             self.proved_key = secrets.own();
-            let proof = hmac::sign(&mac_key(&self.proved_key), &self.statement(self.handshake.is_initiator));
+            let proof = hmac::sign(
+                &mac_key(&self.proved_key),
+                &self.statement(self.handshake.is_initiator),
+            );
             self.sending.encrypt(&[], output).map_err(io_error)?;
-            self.sending.encrypt(proof.as_ref(), output).map_err(io_error)?;
+            self.sending
+                .encrypt(proof.as_ref(), output)
+                .map_err(io_error)?;
         }
         Ok(())
     }
@@ -142,7 +173,9 @@ impl LinkCipher for GatewayCipher {
         let length = plaintext.len().min(FRAGMENT_MAX_BYTES);
         // An empty frame would announce a proof.
         if length > 0 {
-            self.sending.encrypt(&plaintext[..length], output).map_err(io_error)?;
+            self.sending
+                .encrypt(&plaintext[..length], output)
+                .map_err(io_error)?;
         }
         Ok(length)
     }
@@ -151,7 +184,10 @@ impl LinkCipher for GatewayCipher {
         let mut used = 0;
         loop {
             let start = plaintext.len();
-            let Some(length) = self.receiving.decrypt(&input[used..], plaintext, start).map_err(io_error)?
+            let Some(length) = self
+                .receiving
+                .decrypt(&input[used..], plaintext, start)
+                .map_err(io_error)?
             else {
                 return Ok(used);
             };

@@ -1,10 +1,11 @@
 //! Inbound connections from other nodes: accept, authenticate, and serve requests.
 //!
-//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`], until
-//! the peer has proved that it knows the secret and has sent its hello. A newer one may displace it. After that its requests run
-//! concurrently as tasks. Requests beyond [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of
-//! the same peer replaces the old one. A connection that carries keys continues on a replication thread, and the link
-//! of a gateway goes to the server.
+//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`],
+//! until the peer has proved that it knows the secret and has sent its hello. A newer one may
+//! displace it. After that its requests run concurrently as tasks. Requests beyond
+//! [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of the same peer replaces the
+//! old one. A connection that carries keys continues on a replication thread, and the link of a
+//! gateway goes to the server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,8 +29,9 @@ use crate::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, 
 use crate::transport::threads::run_on;
 use larder_base::clock::Clock;
 use larder_base::limits::{
-    PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS, PEER_INBOUND_MAX,
-    PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER_MS, PEER_QUEUE_MAX,
+    PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS,
+    PEER_INBOUND_MAX, PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER_MS,
+    PEER_QUEUE_MAX,
 };
 use larder_hub::cluster::links::Link;
 use larder_hub::security::admission::{Admission, Displaced};
@@ -75,8 +77,10 @@ async fn handle_connection(
 ) {
     let mut closed = inner.closed.subscribe();
     let serving = async {
-        let greeting =
-            timeout(Duration::from_millis(PEER_HANDSHAKE_MS), accept_handshake(&inner, &*handler, stream));
+        let greeting = timeout(
+            Duration::from_millis(PEER_HANDSHAKE_MS),
+            accept_handshake(&inner, &*handler, stream),
+        );
         let session = tokio::select! {
             biased;
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
@@ -100,8 +104,15 @@ async fn handle_connection(
         }
         let thread = inner.threads.receiving(session.peer.node_id).clone();
         let moved = async move {
-            let (sender, receiver) = noise::move_to_this_thread((session.sender, session.receiver))?;
-            InboundConnection { sender, receiver, ..session }.run_while_allowed(&inner, handler).await
+            let (sender, receiver) =
+                noise::move_to_this_thread((session.sender, session.receiver))?;
+            InboundConnection {
+                sender,
+                receiver,
+                ..session
+            }
+            .run_while_allowed(&inner, handler)
+            .await
         };
         run_on(&thread, moved).await
     };
@@ -141,22 +152,39 @@ async fn accept_handshake(
         return Err(PeerError::Malformed.into());
     }
     let peer = PeerHello::decode(&message.body)?;
-    // A gateway sends no request before the hello, so it knows that none was executed if the link ends here.
+    // A gateway sends no request before the hello, so it knows that none was executed if the link
+    // ends here.
     let link_place = match peer.class {
-        LinkClass::Gateway => Some(handler.reserve_link(&peer).ok_or(DisconnectReason::NotServing)?),
+        LinkClass::Gateway => Some(
+            handler
+                .reserve_link(&peer)
+                .ok_or(DisconnectReason::NotServing)?,
+        ),
         _ => None,
     };
     let mut identity = inner.identity.clone();
     let own = identity.borrow_and_update().clone();
     // Rejected peers get the hello, too, so that they can report the reason.
-    sender.send(MessageKind::Hello, 0, &own.hello(peer.class, own.peer_addr).encode()).await?;
+    sender
+        .send(
+            MessageKind::Hello,
+            0,
+            &own.hello(peer.class, own.peer_addr).encode(),
+        )
+        .await?;
     sender.flush().await?;
     own.check_peer(&peer)?;
     receiver.set_class(peer.class);
     let traffic = inner.traffic(peer.class);
     sender.set_traffic(traffic.clone());
     receiver.set_traffic(traffic.clone());
-    Ok(InboundConnection { peer, identity, sender, receiver, link_place })
+    Ok(InboundConnection {
+        peer,
+        identity,
+        sender,
+        receiver,
+        link_place,
+    })
 }
 
 /// A reply in the send queue.
@@ -190,7 +218,12 @@ impl InboundConnection {
         inner: &Arc<PoolState>,
         handler: Arc<dyn RequestHandler>,
     ) -> Result<Infallible, DisconnectReason> {
-        let key = (self.peer.node_id, self.peer.incarnation, self.peer.class, self.peer.dialed_addr);
+        let key = (
+            self.peer.node_id,
+            self.peer.incarnation,
+            self.peer.class,
+            self.peer.dialed_addr,
+        );
         let entry = Registration::new(inner, key)?;
         let has_received = self.receiver.has_received();
         let (replies, queue) = mpsc::channel(PEER_QUEUE_MAX);
@@ -286,17 +319,32 @@ impl InboundReader<'_> {
             }
             let _queued = backlog.queue(body.len());
             // After the end of the connection no peer waits for the reply.
-            let _ =
-                replies.send(QueuedReply { kind, id, body, _serving_permit: Some(permit), _queued }).await;
+            let _ = replies
+                .send(QueuedReply {
+                    kind,
+                    id,
+                    body,
+                    _serving_permit: Some(permit),
+                    _queued,
+                })
+                .await;
         });
         Ok(())
     }
 
     /// Waits for space in the queue: a peer that does not read its replies is not read from.
     async fn reply(&self, kind: MessageKind, id: u32) -> Result<(), DisconnectReason> {
-        let reply =
-            QueuedReply { kind, id, body: Vec::new(), _serving_permit: None, _queued: self.backlog.queue(0) };
-        self.replies.send(reply).await.map_err(|_| DisconnectReason::Closed)
+        let reply = QueuedReply {
+            kind,
+            id,
+            body: Vec::new(),
+            _serving_permit: None,
+            _queued: self.backlog.queue(0),
+        };
+        self.replies
+            .send(reply)
+            .await
+            .map_err(|_| DisconnectReason::Closed)
     }
 
     fn update_identity(&mut self, body: &[u8]) -> Result<(), PeerError> {
@@ -346,7 +394,11 @@ async fn close_when_idle(clock: &Clock, has_received: &AtomicBool) -> Disconnect
     let mut idle_ms = 0;
     while idle_ms < PEER_INBOUND_IDLE_MS {
         let passed_ms = next_tick(clock, PEER_PROBE_AFTER_MS).await;
-        idle_ms = if has_received.swap(false, Ordering::Relaxed) { 0 } else { idle_ms + passed_ms };
+        idle_ms = if has_received.swap(false, Ordering::Relaxed) {
+            0
+        } else {
+            idle_ms + passed_ms
+        };
     }
     PeerError::Unresponsive.into()
 }
@@ -362,14 +414,23 @@ impl Registration {
     /// Registers `key`, and ends the connection that has the entry now.
     fn new(inner: &Arc<PoolState>, key: InboundKey) -> Result<Self, PeerError> {
         let mut accepted = inner.accepted.lock();
-        if accepted.connections.len() >= PEER_INBOUND_MAX && !accepted.connections.contains_key(&key) {
+        if accepted.connections.len() >= PEER_INBOUND_MAX
+            && !accepted.connections.contains_key(&key)
+        {
             return Err(PeerError::TooManyConnections);
         }
         let serial = accepted.next_serial;
         accepted.next_serial += 1;
         let (ending, replaced) = oneshot::channel();
         accepted.connections.insert(key, (serial, ending));
-        Ok(Self { replaced, _guard: RegistrationGuard { inner: inner.clone(), key, serial } })
+        Ok(Self {
+            replaced,
+            _guard: RegistrationGuard {
+                inner: inner.clone(),
+                key,
+                serial,
+            },
+        })
     }
 }
 
@@ -382,7 +443,11 @@ struct RegistrationGuard {
 impl Drop for RegistrationGuard {
     fn drop(&mut self) {
         let mut accepted = self.inner.accepted.lock();
-        if accepted.connections.get(&self.key).is_some_and(|(serial, _)| *serial == self.serial) {
+        if accepted
+            .connections
+            .get(&self.key)
+            .is_some_and(|(serial, _)| *serial == self.serial)
+        {
             accepted.connections.remove(&self.key);
         }
     }

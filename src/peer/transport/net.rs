@@ -1,7 +1,7 @@
 //! TCP between nodes behind a trait, so that tests can simulate the network.
 //!
-//! Only this file of the crate may use `tokio::net`. A connection is a raw byte stream; `noise` and `frame`
-//! authenticate the peer.
+//! Only this file of the crate may use `tokio::net`. A connection is a raw byte stream; `noise` and
+//! `frame` authenticate the peer.
 
 use std::any::Any;
 use std::future::Future;
@@ -14,7 +14,9 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS};
+use larder_base::limits::{
+    PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS,
+};
 use larder_base::os::{OS, OperatingSystem};
 pub use larder_net::transport::ByteStream;
 use larder_net::transport::Transport;
@@ -33,12 +35,15 @@ pub(crate) fn into_transport(stream: Box<dyn ByteStream>) -> io::Result<Transpor
     stream.into_std().map(Transport::Detached)
 }
 
-/// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks have no reactor.
+/// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks
+/// have no reactor.
 pub(crate) fn move_to_this_thread(stream: Box<dyn ByteStream>) -> io::Result<Box<dyn ByteStream>> {
     if !(&*stream as &dyn Any).is::<TcpStream>() {
         return Ok(stream);
     }
-    Ok(Box::new(TcpStream::from_std(downcast(stream)?.into_std()?)?))
+    Ok(Box::new(TcpStream::from_std(
+        downcast(stream)?.into_std()?,
+    )?))
 }
 
 fn downcast(stream: Box<dyn Any>) -> io::Result<Box<TcpStream>> {
@@ -73,8 +78,13 @@ pub struct TcpNet;
 impl Net for TcpNet {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
-            let connecting = timeout(Duration::from_millis(PEER_CONNECT_MS), TcpStream::connect(to));
-            let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+            let connecting = timeout(
+                Duration::from_millis(PEER_CONNECT_MS),
+                TcpStream::connect(to),
+            );
+            let stream = connecting
+                .await
+                .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
             configure_socket(&stream)?;
             Ok(Box::new(stream) as Box<dyn ByteStream>)
         })
@@ -82,20 +92,29 @@ impl Net for TcpNet {
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerListener>>> {
         Box::pin(async move {
-            let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+            let socket = if at.is_ipv4() {
+                TcpSocket::new_v4()?
+            } else {
+                TcpSocket::new_v6()?
+            };
             socket.set_reuseaddr(true)?;
             if at.is_ipv6() {
                 // A listener on `::` must not take the port from one on `0.0.0.0`.
                 SockRef::from(&socket).set_only_v6(true)?;
             }
             socket.bind(at)?;
-            Ok(Box::new(TcpPeerListener { socket: socket.listen(PEER_BACKLOG)? }) as Box<dyn PeerListener>)
+            Ok(Box::new(TcpPeerListener {
+                socket: socket.listen(PEER_BACKLOG)?,
+            }) as Box<dyn PeerListener>)
         })
     }
 
     fn local_ip_for(&self, to: SocketAddr) -> Option<IpAddr> {
-        let any: IpAddr =
-            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any: IpAddr = if to.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         let socket = UdpSocket::bind((any, 0)).ok()?;
         socket.connect(to).ok()?;
         Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
@@ -123,8 +142,8 @@ impl PeerListener for TcpPeerListener {
 /// Sends small messages at once, and detects dead peers: unacknowledged data times out after
 /// [`PEER_PROBE_TIMEOUT_MS`], and keepalive covers idle connections.
 ///
-/// Retransmissions keep an even pace. With a fifth of all packets lost, growing pauses let leases expire
-/// before the third attempt.
+/// Retransmissions keep an even pace. With a fifth of all packets lost, growing pauses let leases
+/// expire before the third attempt.
 fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;

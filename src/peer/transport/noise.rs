@@ -1,13 +1,16 @@
-//! Authentication and encryption between nodes: Noise `NNpsk0` over X25519, AES-256-GCM and BLAKE2s,
-//! with `snow` and `ring`. Each replicated write is encrypted, and ChaCha20-Poly1305 would add a fifth to its CPU time.
+//! Authentication and encryption between nodes: Noise `NNpsk0` over X25519, AES-256-GCM and
+//! BLAKE2s, with `snow` and `ring`. Each replicated write is encrypted, and ChaCha20-Poly1305 would
+//! add a fifth to its CPU time.
 //!
-//! A process that knows the cluster's secret and name is a node; nodes have no keys of their own. Each
-//! connection has ephemeral keys, so a later leak of the secret does not expose recorded traffic. Both sides
-//! count the frames, and each frame is encrypted under its number. A frame that was modified, replayed, left
-//! out or taken from another connection fails to decrypt and ends the connection.
+//! A process that knows the cluster's secret and name is a node; nodes have no keys of their own.
+//! Each connection has ephemeral keys, so a later leak of the secret does not expose recorded
+//! traffic. Both sides count the frames, and each frame is encrypted under its number. A frame that
+//! was modified, replayed, left out or taken from another connection fails to decrypt and ends the
+//! connection.
 //!
-//! Before the handshake completes, a peer costs [`OPENING_BYTES`] of memory and a timer. An attacker who records a
-//! handshake can test guesses offline. [`stretch`] makes each guess expensive, but the secret should still be random.
+//! Before the handshake completes, a peer costs [`OPENING_BYTES`] of memory and a timer. An
+//! attacker who records a handshake can test guesses offline. [`stretch`] makes each guess
+//! expensive, but the secret should still be random.
 
 use std::fmt;
 use std::io;
@@ -87,8 +90,8 @@ impl fmt::Display for DisconnectReason {
 /// The key with which a connection was authenticated.
 pub type SharedKey = [u8; 32];
 
-/// Keys that the nodes of a cluster share, derived from `cluster-secret` and `cluster-name`. The type has no
-/// text form, so that it cannot reach a log.
+/// Keys that the nodes of a cluster share, derived from `cluster-secret` and `cluster-name`. The
+/// type has no text form, so that it cannot reach a log.
 #[derive(Clone)]
 pub struct ClusterSecret {
     /// The first one is sent. The others are only accepted.
@@ -106,7 +109,8 @@ pub struct Secrets<'a> {
 }
 
 impl ClusterSecret {
-    /// Derives the keys of the cluster `cluster_name` from its secret and, during a change, a second one.
+    /// Derives the keys of the cluster `cluster_name` from its secret and, during a change, a
+    /// second one.
     pub fn new(secrets: Secrets<'_>, cluster_name: &str) -> Self {
         let psk = |secret: &[u8]| {
             let name = Blake2s256::new_with_prefix(b"larder cluster-secret\0")
@@ -115,7 +119,11 @@ impl ClusterSecret {
             name.chain_update(secret).finalize().into()
         };
         Self {
-            psks: [secrets.own].into_iter().chain(secrets.accepted).map(psk).collect(),
+            psks: [secrets.own]
+                .into_iter()
+                .chain(secrets.accepted)
+                .map(psk)
+                .collect(),
             greeting: greeting(cluster_name),
         }
     }
@@ -140,14 +148,24 @@ impl ClusterSecret {
         self.psks.contains(key)
     }
 
-    fn handshake(&self, psk: &SharedKey, is_initiator: bool) -> Result<HandshakeState, snow::Error> {
-        let builder = Builder::new(PATTERN.parse()?).psk(0, psk)?.prologue(&self.greeting)?;
-        if is_initiator { builder.build_initiator() } else { builder.build_responder() }
+    fn handshake(
+        &self,
+        psk: &SharedKey,
+        is_initiator: bool,
+    ) -> Result<HandshakeState, snow::Error> {
+        let builder = Builder::new(PATTERN.parse()?)
+            .psk(0, psk)?
+            .prologue(&self.greeting)?;
+        if is_initiator {
+            builder.build_initiator()
+        } else {
+            builder.build_responder()
+        }
     }
 }
 
-/// Derives a key from an operator's secret with PBKDF2, which takes 0.1 to 0.6 s. As in WPA2, 64 hexadecimal digits
-/// are a key already, so a node with such a secret starts without this delay.
+/// Derives a key from an operator's secret with PBKDF2, which takes 0.1 to 0.6 s. As in WPA2, 64
+/// hexadecimal digits are a key already, so a node with such a secret starts without this delay.
 pub fn stretch(secret: &str, cluster_name: &str) -> Vec<u8> {
     /// OWASP's recommendation for HMAC-SHA-256.
     const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
@@ -156,7 +174,13 @@ pub fn stretch(secret: &str, cluster_name: &str) -> Vec<u8> {
     }
     let mut key = vec![0; 32];
     let salt = format!("larder cluster-secret {cluster_name}");
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt.as_bytes(), secret.as_bytes(), &mut key);
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        ITERATIONS,
+        salt.as_bytes(),
+        secret.as_bytes(),
+        &mut key,
+    );
     key
 }
 
@@ -180,8 +204,10 @@ impl Traffic {
 }
 
 /// The two directions of an encrypted connection.
-pub type Halves =
-    (EncryptedSender<WriteHalf<Box<dyn ByteStream>>>, EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>);
+pub type Halves = (
+    EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
+    EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+);
 
 /// Performs the handshake on a connection that this node opened.
 pub async fn initiate(
@@ -190,23 +216,32 @@ pub async fn initiate(
     class: LinkClass,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
-    let mut noise = secret.handshake(&secret.psks[0], true).map_err(|_| PeerError::Malformed)?;
+    let mut noise = secret
+        .handshake(&secret.psks[0], true)
+        .map_err(|_| PeerError::Malformed)?;
     let mut opening = [0; OPENING_BYTES];
     opening[..GREETING_BYTES].copy_from_slice(&secret.greeting);
-    noise.write_message(&[], &mut opening[GREETING_BYTES..]).map_err(|_| PeerError::Malformed)?;
+    noise
+        .write_message(&[], &mut opening[GREETING_BYTES..])
+        .map_err(|_| PeerError::Malformed)?;
     stream.write_all(&opening).await?;
 
     let theirs = read_greeting(&mut stream).await?;
     check_greeting(&theirs, &secret.greeting)?;
     let mut answer = [0; HANDSHAKE_BYTES];
-    // A peer that sends the same greeting and then closes has rejected the handshake: the secrets differ.
-    read_exact(&mut stream, &mut answer).await.map_err(|end| match end {
-        DisconnectReason::PeerError(PeerError::Truncated) => {
-            DisconnectReason::PeerError(PeerError::WrongSecret)
-        }
-        other => other,
-    })?;
-    noise.read_message(&answer, &mut []).map_err(|_| PeerError::WrongSecret)?;
+    // A peer that sends the same greeting and then closes has rejected the handshake: the secrets
+    // differ.
+    read_exact(&mut stream, &mut answer)
+        .await
+        .map_err(|end| match end {
+            DisconnectReason::PeerError(PeerError::Truncated) => {
+                DisconnectReason::PeerError(PeerError::WrongSecret)
+            }
+            other => other,
+        })?;
+    noise
+        .read_message(&answer, &mut [])
+        .map_err(|_| PeerError::WrongSecret)?;
     into_halves(stream, noise, secret.psks[0], class, traffic)
 }
 
@@ -226,17 +261,28 @@ pub async fn respond(
     // Rejected peers get the greeting, too, so that they can report the reason.
     stream.write_all(&secret.greeting).await?;
     checked?;
-    let mut attempts = secret.psks.iter().filter_map(|psk| Some((secret.handshake(psk, false).ok()?, *psk)));
-    let accepted = attempts
-        .find_map(|(mut noise, key)| noise.read_message(&request, &mut []).is_ok().then_some((noise, key)));
+    let mut attempts = secret
+        .psks
+        .iter()
+        .filter_map(|psk| Some((secret.handshake(psk, false).ok()?, *psk)));
+    let accepted = attempts.find_map(|(mut noise, key)| {
+        noise
+            .read_message(&request, &mut [])
+            .is_ok()
+            .then_some((noise, key))
+    });
     let (mut noise, key) = accepted.ok_or(PeerError::WrongSecret)?;
     let mut answer = [0; HANDSHAKE_BYTES];
-    noise.write_message(&[], &mut answer).map_err(|_| PeerError::Malformed)?;
+    noise
+        .write_message(&[], &mut answer)
+        .map_err(|_| PeerError::Malformed)?;
     stream.write_all(&answer).await?;
     into_halves(stream, noise, key, LinkClass::Control, traffic)
 }
 
-async fn read_greeting(stream: &mut Box<dyn ByteStream>) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
+async fn read_greeting(
+    stream: &mut Box<dyn ByteStream>,
+) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
     let mut greeting = [0; GREETING_BYTES];
     // Port scans and health checks connect without sending anything. That is not an error.
     let count = stream.read(&mut greeting).await?;
@@ -247,11 +293,17 @@ async fn read_greeting(stream: &mut Box<dyn ByteStream>) -> Result<[u8; GREETING
     Ok(greeting)
 }
 
-/// Reads the whole buffer. An early end means that the connection broke, or that the peer rejected this node.
-async fn read_exact(stream: &mut Box<dyn ByteStream>, into: &mut [u8]) -> Result<(), DisconnectReason> {
+/// Reads the whole buffer. An early end means that the connection broke, or that the peer rejected
+/// this node.
+async fn read_exact(
+    stream: &mut Box<dyn ByteStream>,
+    into: &mut [u8],
+) -> Result<(), DisconnectReason> {
     match stream.read_exact(into).await {
         Ok(_) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(PeerError::Truncated.into()),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(PeerError::Truncated.into())
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -264,8 +316,16 @@ fn into_halves(
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
     let hash = noise.get_handshake_hash().to_vec();
-    let handshake = Handshake { key, hash, is_initiator: noise.is_initiator() };
-    let noise = Arc::new(noise.into_stateless_transport_mode().map_err(|_| PeerError::Malformed)?);
+    let handshake = Handshake {
+        key,
+        hash,
+        is_initiator: noise.is_initiator(),
+    };
+    let noise = Arc::new(
+        noise
+            .into_stateless_transport_mode()
+            .map_err(|_| PeerError::Malformed)?,
+    );
     let (read, write) = tokio::io::split(stream);
     let sender = EncryptedSender {
         write,
@@ -288,8 +348,13 @@ fn into_halves(
 /// Makes the current thread wait for the socket of a connection that another one has accepted.
 pub(super) fn move_to_this_thread(halves: Halves) -> io::Result<Halves> {
     let (sender, receiver) = halves;
-    let (read, write) = tokio::io::split(net::move_to_this_thread(receiver.read.unsplit(sender.write))?);
-    Ok((EncryptedSender { write, ..sender }, EncryptedReceiver { read, ..receiver }))
+    let (read, write) = tokio::io::split(net::move_to_this_thread(
+        receiver.read.unsplit(sender.write),
+    )?);
+    Ok((
+        EncryptedSender { write, ..sender },
+        EncryptedReceiver { read, ..receiver },
+    ))
 }
 
 /// Sending direction of an encrypted connection.
@@ -299,7 +364,8 @@ pub struct EncryptedSender<W> {
     traffic: Arc<Traffic>,
     backlog: Arc<SendBacklog>,
     class: LinkClass,
-    /// Changes for a replica arrive every few milliseconds, and new buffers would cause page faults each time.
+    /// Changes for a replica arrive every few milliseconds, and new buffers would cause page faults
+    /// each time.
     keeps_buffers: bool,
     handshake: Handshake,
 }
@@ -322,7 +388,8 @@ pub(super) struct NoiseSession {
 }
 
 impl EncryptedSender<WriteHalf<Box<dyn ByteStream>>> {
-    /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than was received.
+    /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than
+    /// was received.
     pub(super) fn into_session(
         self,
         receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
@@ -340,10 +407,16 @@ impl EncryptedSender<WriteHalf<Box<dyn ByteStream>>> {
 }
 
 impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
-    /// Encrypts a message, and writes whenever [`PEER_WRITE_BYTES`] are buffered. A future that is dropped
-    /// half-way makes the connection unusable.
-    pub async fn send(&mut self, kind: MessageKind, id: u32, body: &[u8]) -> Result<(), DisconnectReason> {
-        self.keeps_buffers = self.class == LinkClass::Replication && body.len() > KEEPALIVE_BYTES_MAX;
+    /// Encrypts a message, and writes whenever [`PEER_WRITE_BYTES`] are buffered. A future that is
+    /// dropped half-way makes the connection unusable.
+    pub async fn send(
+        &mut self,
+        kind: MessageKind,
+        id: u32,
+        body: &[u8],
+    ) -> Result<(), DisconnectReason> {
+        self.keeps_buffers =
+            self.class == LinkClass::Replication && body.len() > KEEPALIVE_BYTES_MAX;
         for (header, part) in fragments(kind, id, body) {
             self.encryptor.encrypt(header, part)?;
             if part.len() >= LONG_FRAGMENT_BYTES {
@@ -368,8 +441,13 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 
     fn note_backlog(&self) {
-        let Encryptor { plaintext, encrypted: sealed, .. } = &self.encryptor;
-        self.backlog.set_encrypted(sealed.len(), sealed.capacity() + plaintext.capacity());
+        let Encryptor {
+            plaintext,
+            encrypted: sealed,
+            ..
+        } = &self.encryptor;
+        self.backlog
+            .set_encrypted(sealed.len(), sealed.capacity() + plaintext.capacity());
     }
 
     /// Counts bytes sent from now on in `traffic`.
@@ -387,7 +465,9 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
         self.note_backlog();
         self.write.write_all(&self.encryptor.encrypted).await?;
         self.write.flush().await?;
-        self.traffic.sent.fetch_add(self.encryptor.encrypted.len() as u64, Ordering::Relaxed);
+        self.traffic
+            .sent
+            .fetch_add(self.encryptor.encrypted.len() as u64, Ordering::Relaxed);
         self.encryptor.encrypted.clear();
         if !self.keeps_buffers {
             self.encryptor.shrink();
@@ -404,8 +484,13 @@ pub(super) struct FrameCipher {
 }
 
 impl FrameCipher {
-    /// Appends a frame with at most [`FRAGMENT_MAX_BYTES`](super::frame::FRAGMENT_MAX_BYTES) to `output`.
-    pub(crate) fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
+    /// Appends a frame with at most [`FRAGMENT_MAX_BYTES`](super::frame::FRAGMENT_MAX_BYTES) to
+    /// `output`.
+    pub(crate) fn encrypt(
+        &mut self,
+        plaintext: &[u8],
+        output: &mut Vec<u8>,
+    ) -> Result<(), PeerError> {
         let length = plaintext.len() + TAG_BYTES;
         let at = output.len() + LENGTH_BYTES;
         output.extend_from_slice(&(length as u16).to_be_bytes());
@@ -417,23 +502,29 @@ impl FrameCipher {
         Ok(())
     }
 
-    /// Replaces `plaintext` from `at` on with the content of the first frame of `input`. Returns the length of that frame;
-    /// `None` if it is incomplete.
+    /// Replaces `plaintext` from `at` on with the content of the first frame of `input`. Returns
+    /// the length of that frame; `None` if it is incomplete.
     pub(crate) fn decrypt(
         &mut self,
         input: &[u8],
         plaintext: &mut Vec<u8>,
         at: usize,
     ) -> Result<Option<usize>, PeerError> {
-        let Some((length, rest)) = input.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+        let Some((length, rest)) = input.split_first_chunk::<LENGTH_BYTES>() else {
+            return Ok(None);
+        };
         let length = usize::from(u16::from_be_bytes(*length));
         if length < TAG_BYTES {
             return Err(PeerError::Malformed);
         }
-        let Some(frame) = rest.get(..length) else { return Ok(None) };
+        let Some(frame) = rest.get(..length) else {
+            return Ok(None);
+        };
         // With room for the tag, the frame is decrypted in place.
         plaintext.resize(at + length, 0);
-        self.noise.read_message(self.nonce, frame, &mut plaintext[at..]).map_err(|_| PeerError::Tampered)?;
+        self.noise
+            .read_message(self.nonce, frame, &mut plaintext[at..])
+            .map_err(|_| PeerError::Tampered)?;
         plaintext.truncate(at + length - TAG_BYTES);
         self.nonce += 1;
         Ok(Some(LENGTH_BYTES + length))
@@ -448,7 +539,11 @@ struct Encryptor {
 
 impl Encryptor {
     fn new(noise: Arc<StatelessTransportState>) -> Self {
-        Self { cipher: FrameCipher { noise, nonce: 0 }, plaintext: Vec::new(), encrypted: Vec::new() }
+        Self {
+            cipher: FrameCipher { noise, nonce: 0 },
+            plaintext: Vec::new(),
+            encrypted: Vec::new(),
+        }
     }
 
     /// Frees the memory that a long message needed.
@@ -460,7 +555,11 @@ impl Encryptor {
     }
 
     /// Encrypts one frame and appends it to the buffer.
-    fn encrypt(&mut self, header: Option<[u8; HEADER_BYTES]>, part: &[u8]) -> Result<(), PeerError> {
+    fn encrypt(
+        &mut self,
+        header: Option<[u8; HEADER_BYTES]>,
+        part: &[u8],
+    ) -> Result<(), PeerError> {
         let plaintext = match header {
             Some(header) => {
                 self.plaintext.clear();
@@ -492,10 +591,17 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
             self.decryptor.reserve();
             let count = self.read.read_buf(&mut self.decryptor.input).await?;
             if count == 0 {
-                let is_amid = self.decryptor.reassembler.is_incomplete() || !self.decryptor.input.is_empty();
-                return Err(if is_amid { PeerError::Truncated.into() } else { DisconnectReason::Closed });
+                let is_amid =
+                    self.decryptor.reassembler.is_incomplete() || !self.decryptor.input.is_empty();
+                return Err(if is_amid {
+                    PeerError::Truncated.into()
+                } else {
+                    DisconnectReason::Closed
+                });
             }
-            self.traffic.received.fetch_add(count as u64, Ordering::Relaxed);
+            self.traffic
+                .received
+                .fetch_add(count as u64, Ordering::Relaxed);
             self.has_received.store(true, Ordering::Relaxed);
         }
     }
@@ -552,7 +658,11 @@ impl Decryptor {
     /// Reserves memory for the next read: little, unless a message is incomplete.
     fn reserve(&mut self) {
         let is_amid = self.reassembler.is_incomplete() || !self.input.is_empty();
-        self.input.reserve(if is_amid { PEER_LONG_READ_BYTES } else { PEER_READ_BYTES });
+        self.input.reserve(if is_amid {
+            PEER_LONG_READ_BYTES
+        } else {
+            PEER_READ_BYTES
+        });
     }
 
     /// Frees the memory that a long message needed, once the input is empty.

@@ -1,7 +1,8 @@
-//! Outbound connection to a peer: connect on demand, send, match replies, reconnect, and close when idle.
+//! Outbound connection to a peer: connect on demand, send, match replies, reconnect, and close when
+//! idle.
 //!
-//! While a peer is unreachable, queued and new messages fail at once until the next attempt. The backoff
-//! grows from 50 ms to 1 s. It ends early when the peer itself connects to this node.
+//! While a peer is unreachable, queued and new messages fail at once until the next attempt. The
+//! backoff grows from 50 ms to 1 s. It ends early when the peer itself connects to this node.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -32,12 +33,14 @@ use larder_base::limits::{
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 
-/// Time between two checks of a connection for changes, which has no requests, unless a ping is unanswered.
+/// Time between two checks of a connection for changes, which has no requests, unless a ping is
+/// unanswered.
 const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
-/// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node that restarts at a new
-/// address waits this long if its old machine is gone.
+/// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node
+/// that restarts at a new address waits this long if its old machine is gone.
 const IDENTIFY_CONNECT_MS: u64 = 250;
-/// Time in which the process then answers. A connection that waits for the result must not seem to be dead.
+/// Time in which the process then answers. A connection that waits for the result must not seem to
+/// be dead.
 const IDENTIFY_HANDSHAKE_MS: u64 = PEER_PROBE_TIMEOUT_MS - 2 * IDENTIFY_CONNECT_MS;
 
 type OutboundKey = (SocketAddr, LinkClass);
@@ -78,14 +81,20 @@ async fn connect_while_needed(
         let (to, class) = key;
         let connecting = dial(inner, to, class);
         let connected = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), connecting);
-        let end = match connected.await.unwrap_or(Err(PeerError::HandshakeTimeout.into())) {
+        let end = match connected
+            .await
+            .unwrap_or(Err(PeerError::HandshakeTimeout.into()))
+        {
             Ok(connection) => {
                 let peer = connection.peer.node_id;
                 debug!(to = %key.0, class = ?key.1, peer = %peer.short(), "connected");
                 let registration = inner.connections.register(connection.describe(budget));
                 let (end, has_lasted) = connection.exchange(first, queue).await;
                 drop(registration);
-                if !matches!(end, DisconnectReason::Idle | DisconnectReason::SecretChanged) {
+                if !matches!(
+                    end,
+                    DisconnectReason::Idle | DisconnectReason::SecretChanged
+                ) {
                     // Nobody may be listening.
                     let _ = inner.disconnects.send(peer);
                 }
@@ -101,7 +110,10 @@ async fn connect_while_needed(
         };
         if let DisconnectReason::PeerError(error) = end {
             inner.peer_errors.record(error, key.0);
-        } else if matches!(end, DisconnectReason::Idle | DisconnectReason::SecretChanged) {
+        } else if matches!(
+            end,
+            DisconnectReason::Idle | DisconnectReason::SecretChanged
+        ) {
             continue;
         }
         debug!(to = %key.0, class = ?key.1, "connection ended: {end}");
@@ -111,7 +123,11 @@ async fn connect_while_needed(
 }
 
 /// Removes an idle connection from the pool, unless a message has arrived.
-fn remove_if_idle(inner: &PoolState, key: OutboundKey, queue: &mut mpsc::Receiver<QueuedMessage>) -> bool {
+fn remove_if_idle(
+    inner: &PoolState,
+    key: OutboundKey,
+    queue: &mut mpsc::Receiver<QueuedMessage>,
+) -> bool {
     let mut outgoing = inner.outgoing.lock();
     if !queue.is_empty() {
         return false;
@@ -161,24 +177,38 @@ pub(crate) async fn dial(
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
-    // The caller may drop this future after a timeout, so the attempt counts as failed until it has succeeded.
+    // The caller may drop this future after a timeout, so the attempt counts as failed until it has
+    // succeeded.
     inner.failed_addresses.lock().insert(to);
     greet(inner, inner.net.connect(to).await?, to, class).await
 }
 
 /// Finds out which process listens at an address, over a connection that ends after the hellos.
 pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
-    let stream = match timeout(Duration::from_millis(IDENTIFY_CONNECT_MS), inner.net.connect(to)).await {
+    let stream = match timeout(
+        Duration::from_millis(IDENTIFY_CONNECT_MS),
+        inner.net.connect(to),
+    )
+    .await
+    {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,
         _ => return Occupant::Unknown,
     };
-    let greeting = greet(inner, stream, SocketAddr::new(to.ip(), IDENTIFY_PORT), LinkClass::Control);
+    let greeting = greet(
+        inner,
+        stream,
+        SocketAddr::new(to.ip(), IDENTIFY_PORT),
+        LinkClass::Control,
+    );
     match timeout(Duration::from_millis(IDENTIFY_HANDSHAKE_MS), greeting).await {
         Ok(Ok(connection)) => Occupant::Process(connection.peer.process()),
         Ok(Err(DisconnectReason::PeerError(PeerError::SelfConnection))) => {
             let own = inner.identity.borrow();
-            Occupant::Process(NodeProcess { id: own.node_id, incarnation: own.incarnation })
+            Occupant::Process(NodeProcess {
+                id: own.node_id,
+                incarnation: own.incarnation,
+            })
         }
         Ok(Err(DisconnectReason::PeerError(
             PeerError::UnknownProtocol
@@ -211,7 +241,15 @@ async fn greet(
     }
     let peer = PeerHello::decode(&message.body)?;
     identity.borrow().check_peer(&peer)?;
-    Ok(OutboundConnection { inner, peer, class, to, identity, sender, receiver })
+    Ok(OutboundConnection {
+        inner,
+        peer,
+        class,
+        to,
+        identity,
+        sender,
+        receiver,
+    })
 }
 
 /// State that both directions of a connection share.
@@ -226,7 +264,8 @@ struct Shared {
 }
 
 impl OutboundConnection<'_> {
-    /// Describes the connection for `CLUSTER LINKS`. `room` is the free part of its queue, in bytes.
+    /// Describes the connection for `CLUSTER LINKS`. `room` is the free part of its queue, in
+    /// bytes.
     fn describe(&self, budget: &Arc<Semaphore>) -> PeerConnection {
         PeerConnection {
             node: self.peer.node_id,
@@ -237,8 +276,8 @@ impl OutboundConnection<'_> {
         }
     }
 
-    /// Sends `first` and all queued messages until the connection ends. Pending requests then fail. Returns
-    /// the reason, and whether the connection lasted for at least one tick.
+    /// Sends `first` and all queued messages until the connection ends. Pending requests then fail.
+    /// Returns the reason, and whether the connection lasted for at least one tick.
     async fn exchange(
         self,
         first: QueuedMessage,
@@ -316,13 +355,19 @@ impl OutboundWriter<'_> {
     /// Encrypts and sends a message, unless it is for another node or its sender no longer waits.
     async fn send(&mut self, message: QueuedMessage) -> Result<(), DisconnectReason> {
         if message.node.is_some_and(|node| node != self.peer_id) {
-            // The peer may have vanished, and another node may have its address. A ping detects that, and the
-            // next connection reaches the new node. Without pending requests nothing else would cause a ping.
+            // The peer may have vanished, and another node may have its address. A ping detects
+            // that, and the next connection reaches the new node. Without pending requests nothing
+            // else would cause a ping.
             self.shared.has_wrong_peer.store(true, Ordering::Relaxed);
             message.fail(LinkError::WrongNode(self.peer_id));
             return Ok(());
         }
-        let QueuedMessage { kind, body, mut reply, .. } = message;
+        let QueuedMessage {
+            kind,
+            body,
+            mut reply,
+            ..
+        } = message;
         let mut id = 0;
         if kind == MessageKind::Call {
             let Some(sender) = reply.take().filter(|sender| !sender.is_closed()) else {
@@ -342,8 +387,8 @@ impl OutboundWriter<'_> {
         Ok(())
     }
 
-    /// Stores the sender of a request, and returns the request's id. Fails the request if too many are
-    /// pending.
+    /// Stores the sender of a request, and returns the request's id. Fails the request if too many
+    /// are pending.
     fn register_reply(&mut self, sender: ReplySender) -> Option<u32> {
         let mut pending = self.shared.pending.lock();
         if pending.len() >= PEER_CALLS_MAX {
@@ -393,11 +438,12 @@ async fn receive(
     }
 }
 
-/// Pings the peer when needed. Ends the connection if the peer does not respond or the connection is idle.
+/// Pings the peer when needed. Ends the connection if the peer does not respond or the connection
+/// is idle.
 ///
-/// A ping is needed while a reply is pending, and after a message for another node was refused. Connections
-/// that carry only notifications, such as gossip, are pinged every [`PEER_PROBE_AFTER_MS`]. Pings at every
-/// tick would cost each of thirty nodes 4 KB/s.
+/// A ping is needed while a reply is pending, and after a message for another node was refused.
+/// Connections that carry only notifications, such as gossip, are pinged every
+/// [`PEER_PROBE_AFTER_MS`]. Pings at every tick would cost each of thirty nodes 4 KB/s.
 async fn monitor_liveness(
     shared: &Shared,
     class: LinkClass,
@@ -405,7 +451,11 @@ async fn monitor_liveness(
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
-    let period_ms = if class == LinkClass::Replication { SLOW_TICK_MS } else { PEER_TICK_MS };
+    let period_ms = if class == LinkClass::Replication {
+        SLOW_TICK_MS
+    } else {
+        PEER_TICK_MS
+    };
     let mut silent_ms = 0;
     let mut quiet_ms = 0;
     let mut idle_ms = 0;
@@ -419,7 +469,11 @@ async fn monitor_liveness(
         };
         let is_used = shared.is_used.swap(false, Ordering::Relaxed) || is_waiting;
         let is_doubted = shared.has_wrong_peer.swap(false, Ordering::Relaxed);
-        idle_ms = if is_used || is_doubted { 0 } else { idle_ms + passed_ms };
+        idle_ms = if is_used || is_doubted {
+            0
+        } else {
+            idle_ms + passed_ms
+        };
         quiet_ms += passed_ms;
         let is_probe_due = quiet_ms + period_ms > PEER_PROBE_AFTER_MS + PEER_TICK_MS;
         if has_received.swap(false, Ordering::Relaxed) {
@@ -437,7 +491,15 @@ async fn monitor_liveness(
         if idle_ms >= PEER_IDLE_MS {
             return DisconnectReason::Idle;
         }
-        passed_ms = next_tick(clock, if silent_ms > 0 { PEER_TICK_MS } else { period_ms }).await;
+        passed_ms = next_tick(
+            clock,
+            if silent_ms > 0 {
+                PEER_TICK_MS
+            } else {
+                period_ms
+            },
+        )
+        .await;
     }
 }
 
@@ -451,7 +513,8 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::{
-        Clock, LinkClass, PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared, monitor_liveness,
+        Clock, LinkClass, PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared,
+        monitor_liveness,
     };
     use larder_base::lock::Mutex;
 
@@ -498,13 +561,24 @@ mod tests {
         };
         const { assert!(PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS < WATCHED_MS) };
         for class in [LinkClass::Control, LinkClass::Replication] {
-            let seldom = pings(&shared, class, true).await.expect("the pings are answered");
-            assert!((1..=WATCHED_MS / PEER_PROBE_AFTER_MS).contains(&seldom), "{seldom}");
-            assert_eq!(pings(&shared, class, false).await, None, "it ends without a response");
+            let seldom = pings(&shared, class, true)
+                .await
+                .expect("the pings are answered");
+            assert!(
+                (1..=WATCHED_MS / PEER_PROBE_AFTER_MS).contains(&seldom),
+                "{seldom}"
+            );
+            assert_eq!(
+                pings(&shared, class, false).await,
+                None,
+                "it ends without a response"
+            );
         }
         let (reply, _replied) = oneshot::channel();
         shared.pending.lock().insert(1, reply);
-        let often = pings(&shared, LinkClass::Bulk, true).await.expect("the pings are answered");
+        let often = pings(&shared, LinkClass::Bulk, true)
+            .await
+            .expect("the pings are answered");
         assert!(often >= WATCHED_MS / PEER_TICK_MS / 3, "{often}");
     }
 }

@@ -1,4 +1,5 @@
-//! Reasons to reject a peer's connection or message, with a counter each and at most one log line a minute.
+//! Reasons to reject a peer's connection or message, with a counter each and at most one log line a
+//! minute.
 //!
 //! A log line has the address of the peer and the reason, but no data that the peer sent.
 
@@ -194,10 +195,14 @@ struct PeerErrorCounter {
 impl PeerErrorCounters {
     /// Creates counters at zero.
     pub fn new(clock: Clock) -> Self {
-        Self { clock, counters: std::array::from_fn(|_| PeerErrorCounter::default()) }
+        Self {
+            clock,
+            counters: std::array::from_fn(|_| PeerErrorCounter::default()),
+        }
     }
 
-    /// Counts an error of `peer`, and logs it unless the reason was logged within [`PEER_LOG_PERIOD_MS`].
+    /// Counts an error of `peer`, and logs it unless the reason was logged within
+    /// [`PEER_LOG_PERIOD_MS`].
     pub fn record(&self, error: PeerError, peer: SocketAddr) {
         let counter = &self.counters[error as usize];
         let count = counter.count.fetch_add(1, Ordering::Relaxed) + 1;
@@ -219,7 +224,9 @@ impl PeerErrorCounters {
     pub(crate) fn misconfigured(&self) -> Option<PeerError> {
         let now_ms = self.clock.mono_ns() / 1_000_000;
         let is_recent = |error: &PeerError| {
-            let seen_ms = self.counters[*error as usize].seen_ms.load(Ordering::Relaxed);
+            let seen_ms = self.counters[*error as usize]
+                .seen_ms
+                .load(Ordering::Relaxed);
             self.get(*error) > 0 && now_ms.saturating_sub(seen_ms) < PEER_FAULT_RECENT_MS
         };
         [

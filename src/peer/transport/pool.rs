@@ -1,20 +1,21 @@
 //! Connection pool to other nodes: requests with replies, and notifications without.
 //!
-//! There is one connection for each address and class. It is opened on first use, reopened when something is
-//! to be sent after it broke, and closed when idle. Requests share it, and replies are matched by id. A
-//! request fails at once when its connection breaks, or when the peer was unreachable and the backoff has not
-//! passed. No message is sent twice. After a loss or a timeout it is unknown whether the peer served the
-//! request.
+//! There is one connection for each address and class. It is opened on first use, reopened when
+//! something is to be sent after it broke, and closed when idle. Requests share it, and replies are
+//! matched by id. A request fails at once when its connection breaks, or when the peer was
+//! unreachable and the backoff has not passed. No message is sent twice. After a loss or a timeout
+//! it is unknown whether the peer served the request.
 //!
-//! Everything is bounded: connections, queued messages and bytes, and requests in flight in both directions.
-//! When a queue is full, [`ConnectionPool::call`] waits within its timeout,
-//! [`ConnectionPool::notify_with_backpressure`] waits until the message is sent or the connection is lost,
-//! and [`ConnectionPool::notify`] drops the message.
+//! Everything is bounded: connections, queued messages and bytes, and requests in flight in both
+//! directions. When a queue is full, [`ConnectionPool::call`] waits within its timeout,
+//! [`ConnectionPool::notify_with_backpressure`] waits until the message is sent or the connection
+//! is lost, and [`ConnectionPool::notify`] drops the message.
 //!
-//! Connections that [carry keys or published messages](LinkClass::carries_client_data) run on the replication threads,
-//! and all others on the control thread.
+//! Connections that [carry keys or published messages](LinkClass::carries_client_data) run on the
+//! replication threads, and all others on the control thread.
 //!
-//! An address does not identify a node. With [`Destination::node`] only the intended node gets the message.
+//! An address does not identify a node. With [`Destination::node`] only the intended node gets the
+//! message.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -50,7 +51,11 @@ pub struct Destination {
 impl Destination {
     /// Sends to `node` only, and fails if another node uses the address.
     pub fn node(addr: SocketAddr, node: NodeId) -> Self {
-        Self { addr, node: Some(node), class: LinkClass::Control }
+        Self {
+            addr,
+            node: Some(node),
+            class: LinkClass::Control,
+        }
     }
 
     /// Selects another link class.
@@ -62,19 +67,24 @@ impl Destination {
 /// Any node at the address, over a control connection.
 impl From<SocketAddr> for Destination {
     fn from(addr: SocketAddr) -> Self {
-        Self { addr, node: None, class: LinkClass::Control }
+        Self {
+            addr,
+            node: None,
+            class: LinkClass::Control,
+        }
     }
 }
 
-/// Handle to the connections of a node; clones share them. It needs a tokio runtime with time enabled.
+/// Handle to the connections of a node; clones share them. It needs a tokio runtime with time
+/// enabled.
 #[derive(Clone)]
 pub struct ConnectionPool {
     inner: Arc<PoolState>,
 }
 
 impl ConnectionPool {
-    /// Creates a pool without connections. The cluster name in `identity` and the secrets authenticate
-    /// peers.
+    /// Creates a pool without connections. The cluster name in `identity` and the secrets
+    /// authenticate peers.
     pub fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
@@ -82,7 +92,9 @@ impl ConnectionPool {
         clock: Clock,
         threads: NodeThreads,
     ) -> Self {
-        Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock, threads)) }
+        Self {
+            inner: Arc::new(PoolState::new(net, identity, secrets, clock, threads)),
+        }
     }
 
     /// The threads of the node.
@@ -90,7 +102,8 @@ impl ConnectionPool {
         &self.inner.threads
     }
 
-    /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own ones again.
+    /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own
+    /// ones again.
     pub fn set_secrets(&self, secrets: Secrets<'_>) {
         let secret = ClusterSecret::new(secrets, &self.inner.identity.borrow().cluster_name);
         self.inner.secret.send_replace(secret);
@@ -108,11 +121,13 @@ impl ConnectionPool {
             return Err(LinkError::TooLong);
         }
         let calling = self.send(to, MessageKind::Call, body.into());
-        tokio::time::timeout(timeout, calling).await.unwrap_or(Err(LinkError::Timeout))
+        tokio::time::timeout(timeout, calling)
+            .await
+            .unwrap_or(Err(LinkError::Timeout))
     }
 
-    /// Sends a message without a reply, and waits until it is written or known to be lost. A written message
-    /// can still be lost if the connection breaks.
+    /// Sends a message without a reply, and waits until it is written or known to be lost. A
+    /// written message can still be lost if the connection breaks.
     ///
     /// # Errors
     /// The message was not sent.
@@ -125,14 +140,30 @@ impl ConnectionPool {
         if body.len() > to.class.body_max_bytes() {
             return Err(LinkError::TooLong);
         }
-        self.send(to, MessageKind::Notification, body).await.map(drop)
+        self.send(to, MessageKind::Notification, body)
+            .await
+            .map(drop)
     }
 
-    async fn send(&self, to: Destination, kind: MessageKind, body: Bytes) -> Result<Vec<u8>, LinkError> {
+    async fn send(
+        &self,
+        to: Destination,
+        kind: MessageKind,
+        body: Bytes,
+    ) -> Result<Vec<u8>, LinkError> {
         let (queue, budget) = self.queue_to(to)?;
-        let permit = budget.acquire_many_owned(cost(&body)).await.map_err(|_| LinkError::Closed)?;
+        let permit = budget
+            .acquire_many_owned(cost(&body))
+            .await
+            .map_err(|_| LinkError::Closed)?;
         let (reply, replied) = oneshot::channel();
-        let message = QueuedMessage { kind, node: to.node, body, reply: Some(reply), _permit: permit };
+        let message = QueuedMessage {
+            kind,
+            node: to.node,
+            body,
+            reply: Some(reply),
+            _permit: permit,
+        };
         if let Err(unsent) = queue.send(message).await {
             // The task has just ended because it was idle. The next one sends the message.
             let (queue, _) = self.queue_to(to)?;
@@ -141,8 +172,8 @@ impl ConnectionPool {
         replied.await.unwrap_or(Err(LinkError::Lost))
     }
 
-    /// Sends a message without a reply. Drops it when the queue is full or the peer is unreachable. Returns
-    /// whether the message was queued.
+    /// Sends a message without a reply. Drops it when the queue is full or the peer is unreachable.
+    /// Returns whether the message was queued.
     pub fn notify(&self, to: impl Into<Destination>, body: Vec<u8>) -> bool {
         let to = to.into();
         if body.len() > to.class.body_max_bytes() {
@@ -169,27 +200,35 @@ impl ConnectionPool {
         outbound::identify(&self.inner, address).await
     }
 
-    /// Waits until a connection to this node breaks. It also returns if more connections break than it can follow.
+    /// Waits until a connection to this node breaks. It also returns if more connections break than
+    /// it can follow.
     pub(crate) async fn wait_for_disconnect(&self, node: NodeId) {
         let mut disconnects = self.inner.disconnects.subscribe();
         while disconnects.recv().await.is_ok_and(|peer| peer != node) {}
     }
 
-    /// Returns the addresses at which a connection attempt has failed since the last call, and no later one has succeeded.
+    /// Returns the addresses at which a connection attempt has failed since the last call, and no
+    /// later one has succeeded.
     pub(crate) fn take_failed_addresses(&self) -> HashSet<SocketAddr> {
         std::mem::take(&mut *self.inner.failed_addresses.lock())
     }
 
-    /// Whether a node with the cluster's secret accepts a new connection at this address. The probe ends before the
-    /// hello, which would replace an established connection.
+    /// Whether a node with the cluster's secret accepts a new connection at this address. The probe
+    /// ends before the hello, which would replace an established connection.
     pub async fn probe(&self, address: SocketAddr) -> bool {
         let probing = async {
-            let Ok(stream) = self.inner.net.connect(address).await else { return false };
+            let Ok(stream) = self.inner.net.connect(address).await else {
+                return false;
+            };
             let secret = self.inner.secret.borrow().clone();
             let traffic = self.inner.traffic(LinkClass::Control);
-            noise::initiate(stream, &secret, LinkClass::Control, traffic).await.is_ok()
+            noise::initiate(stream, &secret, LinkClass::Control, traffic)
+                .await
+                .is_ok()
         };
-        tokio::time::timeout(Duration::from_millis(PEER_HANDSHAKE_MS), probing).await.unwrap_or(false)
+        tokio::time::timeout(Duration::from_millis(PEER_HANDSHAKE_MS), probing)
+            .await
+            .unwrap_or(false)
     }
 
     /// Serves the connections of `listener` until [`ConnectionPool::close`].
@@ -233,14 +272,21 @@ impl ConnectionPool {
         self.inner.connections.states()
     }
 
-    /// Returns the queue of a connection and its byte budget. Starts the connection if there is none.
-    fn queue_to(&self, to: Destination) -> Result<(mpsc::Sender<QueuedMessage>, Arc<Semaphore>), LinkError> {
+    /// Returns the queue of a connection and its byte budget. Starts the connection if there is
+    /// none.
+    fn queue_to(
+        &self,
+        to: Destination,
+    ) -> Result<(mpsc::Sender<QueuedMessage>, Arc<Semaphore>), LinkError> {
         if *self.inner.closed.borrow() {
             return Err(LinkError::Closed);
         }
         let key = (to.addr, to.class);
         let mut outgoing = self.inner.outgoing.lock();
-        if let Some(outbound) = outgoing.get(&key).filter(|outbound| !outbound.queue.is_closed()) {
+        if let Some(outbound) = outgoing
+            .get(&key)
+            .filter(|outbound| !outbound.queue.is_closed())
+        {
             return Ok((outbound.queue.clone(), outbound.byte_budget.clone()));
         }
         if outgoing.len() >= PEER_OUTBOUND_MAX {
@@ -249,15 +295,24 @@ impl ConnectionPool {
         let (queue, messages) = mpsc::channel(PEER_QUEUE_MAX);
         let budget = Arc::new(Semaphore::new(PEER_QUEUE_BYTES));
         let retry = Arc::new(Notify::new());
-        let outbound =
-            OutboundQueue { queue: queue.clone(), byte_budget: budget.clone(), retry: retry.clone() };
+        let outbound = OutboundQueue {
+            queue: queue.clone(),
+            byte_budget: budget.clone(),
+            retry: retry.clone(),
+        };
         outgoing.insert(key, outbound);
         drop(outgoing);
         let thread = match to.node {
             Some(node) if to.class.carries_client_data() => self.threads().sending(node),
             _ => self.threads().control(),
         };
-        thread.spawn(outbound::run(self.inner.clone(), key, messages, budget.clone(), retry));
+        thread.spawn(outbound::run(
+            self.inner.clone(),
+            key,
+            messages,
+            budget.clone(),
+            retry,
+        ));
         Ok((queue, budget))
     }
 }

@@ -24,8 +24,8 @@ use larder_base::lock::Mutex;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_hub::cluster::links::Link;
 
-/// Identity that this node presents to its peers. They get a new hello when it changes; name, id and
-/// incarnation never do.
+/// Identity that this node presents to its peers. They get a new hello when it changes; name, id
+/// and incarnation never do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster_name: String,
@@ -34,7 +34,8 @@ pub struct Identity {
     /// Not bootstrapped while the node belongs to no cluster.
     pub cluster: ClusterId,
     pub peer_addr: SocketAddr,
-    /// The format levels at which this node can talk: those that it reads, from the level of its cluster on.
+    /// The format levels at which this node can talk: those that it reads, from the level of its
+    /// cluster on.
     pub levels: FormatLevels,
 }
 
@@ -55,7 +56,8 @@ impl Identity {
 
     /// Checks whether a connection to or from this peer is allowed.
     pub(crate) fn check_peer(&self, theirs: &PeerHello) -> Result<(), PeerError> {
-        let is_own_process = theirs.node_id == self.node_id && theirs.incarnation == self.incarnation;
+        let is_own_process =
+            theirs.node_id == self.node_id && theirs.incarnation == self.incarnation;
         if theirs.cluster_name != self.cluster_name {
             Err(PeerError::WrongClusterName)
         } else if is_own_process && theirs.class != LinkClass::Gateway {
@@ -113,10 +115,11 @@ pub enum LinkError {
     Closed,
 }
 
-/// Serves the messages of other nodes. All methods run on the connection's own task and must not block.
+/// Serves the messages of other nodes. All methods run on the connection's own task and must not
+/// block.
 pub trait RequestHandler: Send + Sync + 'static {
-    /// Handles a request. The future runs as a separate task on the connection's thread, to its end even if the connection
-    /// breaks.
+    /// Handles a request. The future runs as a separate task on the connection's thread, to its end
+    /// even if the connection breaks.
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 
     /// Handles a message without a reply. Messages of one connection arrive in order.
@@ -145,7 +148,8 @@ pub(crate) struct PoolState {
     replication: Arc<Traffic>,
     pub outgoing: Mutex<HashMap<(SocketAddr, LinkClass), OutboundQueue>>,
     pub accepted: Mutex<AcceptedConnections>,
-    /// Addresses whose last connection attempt has failed or is pending. The node takes them periodically.
+    /// Addresses whose last connection attempt has failed or is pending. The node takes them
+    /// periodically.
     pub failed_addresses: Mutex<HashSet<SocketAddr>>,
     /// The peers whose connections break, as they do at once when a process is killed.
     pub disconnects: broadcast::Sender<NodeId>,
@@ -155,8 +159,8 @@ pub(crate) struct PoolState {
     pub threads: NodeThreads,
 }
 
-/// Waits for about one period, and returns the time in ms. The wait ends at the last tick before a multiple of the period,
-/// so a thread wakes once for the checks of all its connections.
+/// Waits for about one period, and returns the time in ms. The wait ends at the last tick before a
+/// multiple of the period, so a thread wakes once for the checks of all its connections.
 pub(crate) async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
     let now_ms = clock.mono_ns() / 1_000_000;
     let wait = tick::time_within_ms((now_ms + period_ms / 2).next_multiple_of(period_ms) - now_ms);
@@ -208,11 +212,16 @@ impl PoolState {
         is_allowed: impl Fn(&ClusterSecret) -> bool,
     ) -> DisconnectReason {
         // The sender lives as long as this state.
-        let _ = self.secret.subscribe().wait_for(|secret| !is_allowed(secret)).await;
+        let _ = self
+            .secret
+            .subscribe()
+            .wait_for(|secret| !is_allowed(secret))
+            .await;
         DisconnectReason::SecretChanged
     }
 
-    /// Counters of the bytes on connections of `class`. The handshakes of gateways count as control traffic.
+    /// Counters of the bytes on connections of `class`. The handshakes of gateways count as control
+    /// traffic.
     pub(crate) fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
         match class {
             LinkClass::Control | LinkClass::Gateway => &self.control,

@@ -1,4 +1,5 @@
-//! The threads of a node: one for control, and some for the keys, changes and published messages that travel between nodes.
+//! The threads of a node: one for control, and some for the keys, changes and published messages
+//! that travel between nodes.
 
 use std::future::{Future, pending};
 use std::panic::resume_unwind;
@@ -18,13 +19,17 @@ pub struct NodeThreads {
 }
 
 impl NodeThreads {
-    /// The current runtime is that of the control thread. It does all work if there is no replication thread.
+    /// The current runtime is that of the control thread. It does all work if there is no
+    /// replication thread.
     pub fn new(mut replication: Vec<Handle>) -> Self {
         let control = Handle::current();
         if replication.is_empty() {
             replication.push(control.clone());
         }
-        Self { control, replication: replication.into() }
+        Self {
+            control,
+            replication: replication.into(),
+        }
     }
 
     /// The thread of Raft, gossip and leases. No other one installs slot tables.
@@ -47,7 +52,8 @@ impl NodeThreads {
         self.replication(0)
     }
 
-    /// The replication thread that receives from a node. Ids are random, so the nodes spread over the threads.
+    /// The replication thread that receives from a node. Ids are random, so the nodes spread over
+    /// the threads.
     pub(crate) fn receiving(&self, from: NodeId) -> &Handle {
         self.replication(usize::from(from.0[0]))
     }
@@ -58,7 +64,8 @@ impl NodeThreads {
     }
 }
 
-/// Runs `work` on a thread, and waits for its result. The work is cancelled if the caller stops waiting.
+/// Runs `work` on a thread, and waits for its result. The work is cancelled if the caller stops
+/// waiting.
 pub(crate) async fn run_on<R: Send + 'static>(
     thread: &Handle,
     work: impl Future<Output = R> + Send + 'static,

@@ -1,11 +1,12 @@
-//! Sends a snapshot to a client that has sent SYNC or PSYNC, and then the changes if the client is a replica.
+//! Sends a snapshot to a client that has sent SYNC or PSYNC, and then the changes if the client is
+//! a replica.
 //!
-//! A change travels as RESTORE or DEL with the key's current state. So the replica converges within milliseconds, but
-//! does not see transactions as a whole. The connection closes if changes cannot be sent this way, as after FLUSHALL.
-//! Redis then asks for a new snapshot.
+//! A change travels as RESTORE or DEL with the key's current state. So the replica converges within
+//! milliseconds, but does not see transactions as a whole. The connection closes if changes cannot
+//! be sent this way, as after FLUSHALL. Redis then asks for a new snapshot.
 //!
-//! A replica skips a RESTORE that it cannot read, and stays connected. So it gets only values of its snapshot's RDB
-//! version: by loading the snapshot, it has proved that it reads them.
+//! A replica skips a RESTORE that it cannot read, and stays connected. So it gets only values of
+//! its snapshot's RDB version: by loading the snapshot, it has proved that it reads them.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -37,7 +38,8 @@ const KEEPALIVE_MS: u64 = 1_000;
 const POLL: Duration = Duration::from_millis(1);
 /// Pause if no key has changed.
 const IDLE_POLL: Duration = Duration::from_millis(5);
-/// A step that takes longer, for a large value, is followed by a pause of [`PAUSE_PER_LONG_STEP`] times its length.
+/// A step that takes longer, for a large value, is followed by a pause of [`PAUSE_PER_LONG_STEP`]
+/// times its length.
 const LONG_STEP_NS: u64 = 2_000_000;
 const PAUSE_PER_LONG_STEP: u64 = 9;
 /// Bound for the names of changed keys if `client-output-buffer-limit` has none for replicas.
@@ -51,11 +53,21 @@ struct Link<'a> {
     is_stopping: &'a AtomicBool,
 }
 
-/// Serves a receiver until it has its snapshot, or as a replica until its connection or the server ends.
+/// Serves a receiver until it has its snapshot, or as a replica until its connection or the server
+/// ends.
 pub(crate) fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping: &AtomicBool) {
     let peer = &receiver.client.peer;
-    tracing::info!("sending a snapshot to {peer}, for {}", receiver.version.readers());
-    if let Err(error) = (Link { hub, receiver, is_stopping }).run() {
+    tracing::info!(
+        "sending a snapshot to {peer}, for {}",
+        receiver.version.readers()
+    );
+    if let Err(error) = (Link {
+        hub,
+        receiver,
+        is_stopping,
+    })
+    .run()
+    {
         tracing::info!("replication to {peer} has ended: {error}");
         receiver.client.kill();
     }
@@ -66,7 +78,9 @@ pub(crate) fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping:
             status.unloaded_ms = hub.clock.wall_ms();
         }
     }
-    status.receivers.retain(|other| other.client.id != receiver.client.id);
+    status
+        .receivers
+        .retain(|other| other.client.id != receiver.client.id);
 }
 
 impl Link<'_> {
@@ -76,23 +90,37 @@ impl Link<'_> {
         }
         let config = self.hub.config.load();
         let router = &self.hub.cluster.router;
-        let max_bytes = Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|bytes| *bytes > 0);
+        let max_bytes =
+            Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|bytes| *bytes > 0);
         let max_bytes = max_bytes.unwrap_or(CHANGED_MAX_BYTES) as usize;
         let changed = ChangedKeys::begin(&self.hub.keyspace, config.databases as usize, max_bytes);
         let slots = router.served();
         let functions = self.hub.scripting.functions.version();
         self.send_snapshot(&slots)?;
-        // Redis finds the end mark only at the end of a read, so no change may follow before it has loaded.
+        // Redis finds the end mark only at the end of a read, so no change may follow before it has
+        // loaded.
         self.wait_until(|| self.receiver.is_online.load(Ordering::Acquire), u64::MAX)?;
         let commands = Reply::new(Proto::Resp2);
         let request = AckRequest::default();
-        ChangeStream { link: self, changed, slots, functions, commands, db: None, alive_ms: 0, request }.run()
+        ChangeStream {
+            link: self,
+            changed,
+            slots,
+            functions,
+            commands,
+            db: None,
+            alive_ms: 0,
+            request,
+        }
+        .run()
     }
 
     /// Fails before the end mark unless the snapshot has the `needed` slots.
     fn send_snapshot(mut self, needed: &SlotSet) -> io::Result<()> {
         let mut rng = Rng::from_entropy();
-        let mark: String = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
+        let mark: String = (0..5)
+            .map(|_| format!("{:08x}", rng.next_u64() as u32))
+            .collect();
         let has_begun = Cell::new(false);
         let alive_ms = Cell::new(self.hub.clock.wall_ms());
         // Until this snapshot has its turn, Redis expects a line feed now and then.
@@ -105,12 +133,27 @@ impl Link<'_> {
             }
             link.check()
         };
-        let sink = Prefixed { prefix: Some(format!("$EOF:{mark}\r\n")), link: self, has_begun: &has_begun };
-        let options = SaveOptions { pace: SavePace::Background, node: None, progress: &progress };
-        let saved = write_snapshot(self.hub, sink, Recipient::Other(self.receiver.version), options)?;
+        let sink = Prefixed {
+            prefix: Some(format!("$EOF:{mark}\r\n")),
+            link: self,
+            has_begun: &has_begun,
+        };
+        let options = SaveOptions {
+            pace: SavePace::Background,
+            node: None,
+            progress: &progress,
+        };
+        let saved = write_snapshot(
+            self.hub,
+            sink,
+            Recipient::Other(self.receiver.version),
+            options,
+        )?;
         // A slot is left out while the node has no lease, too.
         if !needed.is_subset(&saved.slots) {
-            return Err(io::Error::other("this node has not served all its slots during the snapshot"));
+            return Err(io::Error::other(
+                "this node has not served all its slots during the snapshot",
+            ));
         }
         self.write_all(mark.as_bytes())
     }
@@ -142,8 +185,15 @@ impl Write for Link<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let client = &self.receiver.client;
         let frame = &bytes[..bytes.len().min(UNSENT_MAX_BYTES)];
-        self.wait_until(|| client.unsent_bytes() <= UNSENT_MAX_BYTES as u64, TIMEOUT_MS)?;
-        client.push(Bytes::copy_from_slice(frame), OutputBufferLimit::default(), self.hub.clock.wall_ms());
+        self.wait_until(
+            || client.unsent_bytes() <= UNSENT_MAX_BYTES as u64,
+            TIMEOUT_MS,
+        )?;
+        client.push(
+            Bytes::copy_from_slice(frame),
+            OutputBufferLimit::default(),
+            self.hub.clock.wall_ms(),
+        );
         self.check().map(|()| frame.len())
     }
 
@@ -190,16 +240,25 @@ impl ChangeStream<'_> {
             if hub.cluster.router.served() != self.slots {
                 return Err(io::Error::other("the slots of this node have changed"));
             }
-            if std::mem::replace(&mut self.functions, hub.scripting.functions.version()) != self.functions {
+            if std::mem::replace(&mut self.functions, hub.scripting.functions.version())
+                != self.functions
+            {
                 let libraries = hub.scripting.functions.current();
-                let payload = function_dump::write(libraries.iter().map(|library| &*library.source));
-                push_command(&mut self.commands, &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
+                let payload =
+                    function_dump::write(libraries.iter().map(|library| &*library.source));
+                push_command(
+                    &mut self.commands,
+                    &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"],
+                );
             }
             // A subscriber may read the keys that were written before its message.
             self.commands.raw(&messages.commands);
             if messages.dropped > 0 {
                 let peer = &self.link.receiver.client.peer;
-                tracing::warn!("the replica {peer} lags, and misses {} published messages", messages.dropped);
+                tracing::warn!(
+                    "the replica {peer} lags, and misses {} published messages",
+                    messages.dropped
+                );
             }
             self.send_commands()?;
             self.confirm_tickets(ticket)?;
@@ -213,14 +272,17 @@ impl ChangeStream<'_> {
     fn send_keys(&mut self, shard: usize) -> io::Result<usize> {
         let hub = self.link.hub;
         let lost = |_: ChangesLost| {
-            io::Error::other("a database was flushed, or the changed keys exceed client-output-buffer-limit")
+            io::Error::other(
+                "a database was flushed, or the changed keys exceed client-output-buffer-limit",
+            )
         };
         let mut changes = self.changed.take(shard).map_err(lost)?;
         let mut count = 0;
         while !changes.is_empty() {
             let began_ns = hub.clock.mono_ns();
-            let keys =
-                changes.read(self.link.receiver.version.dialect(), hub.clock.wall_ms()).map_err(lost)?;
+            let keys = changes
+                .read(self.link.receiver.version.dialect(), hub.clock.wall_ms())
+                .map_err(lost)?;
             let took_ns = hub.clock.mono_ns() - began_ns;
             let is_reserved = keys.is_empty();
             count += keys.len();
@@ -261,12 +323,20 @@ impl ChangeStream<'_> {
         let expires_at_ms = key.expires_at_ms.unwrap_or(0).to_string();
         push_command(
             commands,
-            &[b"RESTORE", &key.name, expires_at_ms.as_bytes(), &key.value, b"REPLACE", b"ABSTTL"],
+            &[
+                b"RESTORE",
+                &key.name,
+                expires_at_ms.as_bytes(),
+                &key.value,
+                b"REPLACE",
+                b"ABSTTL",
+            ],
         );
         Ok(())
     }
 
-    /// Confirms the last request if it is answered, and then makes the next. All writes of `ticket` must have been sent.
+    /// Confirms the last request if it is answered, and then makes the next. All writes of `ticket`
+    /// must have been sent.
     fn confirm_tickets(&mut self, ticket: u64) -> io::Result<()> {
         let Link { hub, receiver, .. } = self.link;
         if receiver.acked_offset.load(Ordering::Relaxed) < self.request.offset {
@@ -276,7 +346,10 @@ impl ChangeStream<'_> {
         if ticket == self.request.ticket {
             return Ok(());
         }
-        self.request = AckRequest { ticket, offset: receiver.sent_offset.load(Ordering::Relaxed) };
+        self.request = AckRequest {
+            ticket,
+            offset: receiver.sent_offset.load(Ordering::Relaxed),
+        };
         push_command(&mut self.commands, &[b"REPLCONF", b"GETACK", b"*"]);
         self.send_commands()
     }
@@ -291,7 +364,10 @@ impl ChangeStream<'_> {
         }
         let mut bytes = Vec::new();
         self.commands.take_into(&mut bytes);
-        self.link.receiver.sent_offset.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.link
+            .receiver
+            .sent_offset
+            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.link.write_all(&bytes)
     }
 }

@@ -1,15 +1,17 @@
 //! Reply writer of a connection, for RESP2 and RESP3.
 //!
-//! Small replies are copied into one reusable buffer, without an allocation in the steady state. Values of at
-//! least [`SHARED_REPLY_MIN`](limits::SHARED_REPLY_MIN) bytes are shared instead of copied. Pending output is read
-//! as slices for a vectored write, and removed by [`Reply::advance`].
+//! Small replies are copied into one reusable buffer, without an allocation in the steady state.
+//! Values of at least [`SHARED_REPLY_MIN`](limits::SHARED_REPLY_MIN) bytes are shared instead of
+//! copied. Pending output is read as slices for a vectored write, and removed by
+//! [`Reply::advance`].
 //!
-//! The writer does not count elements: after `array(3)`, the caller must write three replies. The server compares
-//! [`Reply::pending_bytes`] with the output-buffer limits, and [`Reply::set_limit`] bounds a single reply. It never writes blob errors
-//! (`!`), because clients fail on them.
+//! The writer does not count elements: after `array(3)`, the caller must write three replies. The
+//! server compares [`Reply::pending_bytes`] with the output-buffer limits, and [`Reply::set_limit`]
+//! bounds a single reply. It never writes blob errors (`!`), because clients fail on them.
 //!
-//! The writer remembers its errors until the connection [takes](Reply::take_errors) them for the statistics. So an error
-//! must be written by [`Reply::error`], [`Reply::error_line`] or [`Reply::relay`], and never by [`Reply::raw`].
+//! The writer remembers its errors until the connection [takes](Reply::take_errors) them for the
+//! statistics. So an error must be written by [`Reply::error`], [`Reply::error_line`] or
+//! [`Reply::relay`], and never by [`Reply::raw`].
 
 use crate::error::Error;
 use crate::output::{Output, OutputMark};
@@ -22,7 +24,8 @@ use std::io::IoSlice;
 
 /// Longest header: a type byte, 20 digits, CR LF.
 const HEADER_MAX: usize = 23;
-/// Longest value for [`Reply::short_bulk`]: its length has two digits, and two moves of 32 bytes copy it.
+/// Longest value for [`Reply::short_bulk`]: its length has two digits, and two moves of 32 bytes
+/// copy it.
 const SHORT_MAX: usize = 64;
 
 /// The protocol version chosen by HELLO.
@@ -43,7 +46,10 @@ pub struct Reply {
 impl Reply {
     /// Creates an empty output without allocating.
     pub fn new(proto: Proto) -> Self {
-        Self { proto, ..Self::default() }
+        Self {
+            proto,
+            ..Self::default()
+        }
     }
 
     /// The protocol version for the next reply.
@@ -64,7 +70,8 @@ impl Reply {
         self.out.limit_bytes = bytes;
     }
 
-    /// Sets a lower limit for [reads](Self::set_is_read), which the connection can repeat with more memory; 0 if it cannot.
+    /// Sets a lower limit for [reads](Self::set_is_read), which the connection can repeat with more
+    /// memory; 0 if it cannot.
     #[inline]
     pub fn set_read_limit(&mut self, bytes: usize) {
         self.out.read_limit_bytes = bytes;
@@ -87,7 +94,8 @@ impl Reply {
         Some(self.out.limit_bytes).filter(|bytes| *bytes != 0)
     }
 
-    /// Whether output is missing because of the limit. The caller must then [discard](Self::discard) the rest.
+    /// Whether output is missing because of the limit. The caller must then
+    /// [discard](Self::discard) the rest.
     #[inline]
     pub fn is_truncated(&self) -> bool {
         self.out.is_truncated
@@ -96,7 +104,8 @@ impl Reply {
     /// Whether the output is truncated, or longer than the limit together with its shared values.
     #[inline]
     pub fn exceeds_limit(&self) -> bool {
-        self.is_truncated() || self.out.limit_bytes != 0 && self.pending_bytes() > self.out.limit_bytes
+        self.is_truncated()
+            || self.out.limit_bytes != 0 && self.pending_bytes() > self.out.limit_bytes
     }
 
     /// Removes the output since `mark` if it exceeds the limit. The output is truncated then.
@@ -108,8 +117,8 @@ impl Reply {
         }
     }
 
-    /// Removes the output since `mark` if it is truncated, and returns whether it was. The output before `mark` must be
-    /// complete.
+    /// Removes the output since `mark` if it is truncated, and returns whether it was. The output
+    /// before `mark` must be complete.
     #[inline]
     pub fn undo_truncation(&mut self, mark: OutputMark) -> bool {
         let was_truncated = self.is_truncated();
@@ -119,7 +128,8 @@ impl Reply {
         was_truncated
     }
 
-    /// Removes the output since `mark`, and its truncation. Returns about the memory that all of it would take.
+    /// Removes the output since `mark`, and its truncation. Returns about the memory that all of it
+    /// would take.
     #[cold]
     pub fn take_back(&mut self, mark: OutputMark) -> usize {
         let bytes = self.memory_bytes() + std::mem::take(&mut self.out.omitted_bytes);
@@ -204,7 +214,8 @@ impl Reply {
         }
     }
 
-    /// Inside a handler, the compiler would take these three copies for rare, and make a call for each.
+    /// Inside a handler, the compiler would take these three copies for rare, and make a call for
+    /// each.
     #[inline(never)]
     fn long_bulk(&mut self, bytes: &[u8]) {
         if !self.out.make_room(HEADER_MAX + bytes.len() + 2) {
@@ -236,7 +247,8 @@ impl Reply {
         buffer.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string of `length` bytes, which `append` adds to the buffer. If that returns false, the reply is null instead.
+    /// A bulk string of `length` bytes, which `append` adds to the buffer. If that returns false,
+    /// the reply is null instead.
     #[inline]
     pub fn bulk_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>) -> bool) {
         if !self.out.make_room(HEADER_MAX + length + 2) {
@@ -269,7 +281,8 @@ impl Reply {
         self.bulk_by(bytes, Output::append_shared);
     }
 
-    /// As [`Self::bulk_shared`], for a whole value of the store. It does not count as [memory](Self::memory_bytes) of the reply.
+    /// As [`Self::bulk_shared`], for a whole value of the store. It does not count as
+    /// [memory](Self::memory_bytes) of the reply.
     pub fn bulk_stored(&mut self, bytes: Bytes) {
         self.bulk_by(bytes, Output::append_stored);
     }
@@ -296,13 +309,21 @@ impl Reply {
     /// A missing value: `$-1`, or `_` in RESP3.
     #[inline]
     pub fn null(&mut self) {
-        let text: &[u8] = if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" };
+        let text: &[u8] = if self.is_resp3() {
+            b"_\r\n"
+        } else {
+            b"$-1\r\n"
+        };
         self.out.extend(text);
     }
 
     /// A missing array: `*-1`, or `_` in RESP3.
     pub fn null_array(&mut self) {
-        let text: &[u8] = if self.is_resp3() { b"_\r\n" } else { b"*-1\r\n" };
+        let text: &[u8] = if self.is_resp3() {
+            b"_\r\n"
+        } else {
+            b"*-1\r\n"
+        };
         self.out.extend(text);
     }
 
@@ -368,8 +389,8 @@ impl Reply {
         self.out.extend(b"\r\n");
     }
 
-    /// Whether so many further bytes fit the [limit](Self::set_limit). If not, the output counts as truncated, and the
-    /// caller leaves them out.
+    /// Whether so many further bytes fit the [limit](Self::set_limit). If not, the output counts as
+    /// truncated, and the caller leaves them out.
     pub fn make_room(&mut self, bytes: usize) -> bool {
         self.out.make_room(bytes)
     }
@@ -388,7 +409,11 @@ impl Reply {
         }
         let mut has_errors = false;
         find_errors(&encoded, |_| has_errors = true);
-        if has_errors { self.relay(&encoded) } else { self.out.append_shared(encoded.into()) }
+        if has_errors {
+            self.relay(&encoded)
+        } else {
+            self.out.append_shared(encoded.into())
+        }
     }
 
     /// See [`Output::has_errors`].
@@ -407,7 +432,8 @@ impl Reply {
         self.out.extend(encoded);
     }
 
-    /// Appends encoded replies, such as a message for many subscribers. Shares the bytes if there are many.
+    /// Appends encoded replies, such as a message for many subscribers. Shares the bytes if there
+    /// are many.
     pub fn raw_shared(&mut self, encoded: Bytes) {
         if encoded.len() < limits::SHARED_REPLY_MIN {
             self.raw(&encoded);
@@ -465,7 +491,10 @@ impl Reply {
     /// # Panics
     /// If [`Reply::advance`] has passed `mark`.
     pub fn split_off(&mut self, mark: OutputMark) -> Self {
-        Self { proto: self.proto, out: self.out.split_off(mark) }
+        Self {
+            proto: self.proto,
+            out: self.out.split_off(mark),
+        }
     }
 
     /// See [`Output::append`].
@@ -564,7 +593,11 @@ impl Reply {
     }
 
     fn map_header(&self, pairs: usize) -> Header {
-        if self.is_resp3() { Header::new(b'%', pairs as i64) } else { Header::new(b'*', pairs as i64 * 2) }
+        if self.is_resp3() {
+            Header::new(b'%', pairs as i64)
+        } else {
+            Header::new(b'*', pairs as i64 * 2)
+        }
     }
 }
 
@@ -573,13 +606,18 @@ static THREE_DIGITS: [[u8; 3]; 900] = {
     let mut digits = [[0; 3]; 900];
     let mut at = 0;
     while at < digits.len() {
-        digits[at] = [b'1' + (at / 100) as u8, b'0' + (at / 10 % 10) as u8, b'0' + (at % 10) as u8];
+        digits[at] = [
+            b'1' + (at / 100) as u8,
+            b'0' + (at / 10 % 10) as u8,
+            b'0' + (at % 10) as u8,
+        ];
         at += 1;
     }
     digits
 };
 
-/// Appends at most [`SHORT_MAX`] bytes with two moves of fixed length. The second move overlaps the first one.
+/// Appends at most [`SHORT_MAX`] bytes with two moves of fixed length. The second move overlaps the
+/// first one.
 #[inline]
 fn extend_short(buffer: &mut Vec<u8>, bytes: &[u8]) {
     let end = buffer.len() + bytes.len();
@@ -587,7 +625,8 @@ fn extend_short(buffer: &mut Vec<u8>, bytes: &[u8]) {
         buffer.extend_from_slice(first);
         buffer.truncate(end - 32);
         buffer.extend_from_slice(last);
-    } else if let (Some(first), Some(last)) = (bytes.first_chunk::<16>(), bytes.last_chunk::<16>()) {
+    } else if let (Some(first), Some(last)) = (bytes.first_chunk::<16>(), bytes.last_chunk::<16>())
+    {
         buffer.extend_from_slice(first);
         buffer.truncate(end - 16);
         buffer.extend_from_slice(last);
@@ -619,7 +658,10 @@ impl Header {
         bytes[1..end].copy_from_slice(digits);
         bytes[end] = b'\r';
         bytes[end + 1] = b'\n';
-        Self { bytes, len: end + 2 }
+        Self {
+            bytes,
+            len: end + 2,
+        }
     }
 
     #[inline]

@@ -34,11 +34,16 @@ fn scalars() {
     same(|reply| reply.integer(999), r":999\r\n");
     same(|reply| reply.integer(1000), r":1000\r\n");
     same(|reply| reply.integer(-1), r":-1\r\n");
-    same(|reply| reply.integer(i64::MIN), r":-9223372036854775808\r\n");
+    same(
+        |reply| reply.integer(i64::MIN),
+        r":-9223372036854775808\r\n",
+    );
     same(|reply| reply.bulk(b"a\0b"), r"$3\r\na\x00b\r\n");
     same(|reply| reply.bulk(b""), r"$0\r\n\r\n");
     for length in 0..=SHORT_MAX + 1 {
-        let text: String = (0..length).map(|at| char::from(b'a' + at as u8 % 26)).collect();
+        let text: String = (0..length)
+            .map(|at| char::from(b'a' + at as u8 % 26))
+            .collect();
         check(
             |reply| {
                 reply.bulk(text.as_bytes());
@@ -49,16 +54,33 @@ fn scalars() {
         );
     }
     same(|reply| reply.bulk_integer(-120), r"$4\r\n-120\r\n");
-    same(|reply| reply.bulk_display(format_args!("{}-{}", 1, 2)), r"$3\r\n1-2\r\n");
-    same(|reply| reply.error(&Error::Syntax), r"-ERR syntax error\r\n");
-    same(|reply| reply.error(&Error::Custom("ERR a\r\nb".into())), r"-ERR a  b\r\n");
+    same(
+        |reply| reply.bulk_display(format_args!("{}-{}", 1, 2)),
+        r"$3\r\n1-2\r\n",
+    );
+    same(
+        |reply| reply.error(&Error::Syntax),
+        r"-ERR syntax error\r\n",
+    );
+    same(
+        |reply| reply.error(&Error::Custom("ERR a\r\nb".into())),
+        r"-ERR a  b\r\n",
+    );
     check(Reply::null, r"$-1\r\n", r"_\r\n");
     check(Reply::null_array, r"*-1\r\n", r"_\r\n");
     check(|reply| reply.boolean(true), r":1\r\n", r"#t\r\n");
     check(|reply| reply.boolean(false), r":0\r\n", r"#f\r\n");
     check(|reply| reply.double(1.5), r"$3\r\n1.5\r\n", r",1.5\r\n");
-    check(|reply| reply.double(f64::INFINITY), r"$3\r\ninf\r\n", r",inf\r\n");
-    check(|reply| reply.verbatim("txt", b"hi"), r"$2\r\nhi\r\n", r"=6\r\ntxt:hi\r\n");
+    check(
+        |reply| reply.double(f64::INFINITY),
+        r"$3\r\ninf\r\n",
+        r",inf\r\n",
+    );
+    check(
+        |reply| reply.verbatim("txt", b"hi"),
+        r"$2\r\nhi\r\n",
+        r"=6\r\ntxt:hi\r\n",
+    );
 }
 
 #[test]
@@ -82,7 +104,11 @@ fn deferred_aggregates_nest() {
         reply.close_set(empty, 0);
         reply.close_array(outer, 3);
     };
-    check(write, r"*3\r\n:1\r\n*2\r\n:2\r\n:3\r\n*0\r\n", r"*3\r\n:1\r\n%1\r\n:2\r\n:3\r\n~0\r\n");
+    check(
+        write,
+        r"*3\r\n:1\r\n*2\r\n:2\r\n:3\r\n*0\r\n",
+        r"*3\r\n:1\r\n%1\r\n:2\r\n:3\r\n~0\r\n",
+    );
 }
 
 #[test]

@@ -10,8 +10,9 @@ use crate::host_bridge::{HostBridge, HostRequest};
 const NO_ARGUMENT: &str = "Please specify at least one argument for this redis lib call";
 const BAD_ARGUMENT: &str = "Lua redis lib command arguments must be strings or integers";
 
-/// Makes the arguments of a function from [`create_for_command`](crate::callback::create_for_command) the
-/// [request](HostBridge::request) of the bridge.
+/// Makes the arguments of a function from
+/// [`create_for_command`](crate::callback::create_for_command) the [request](HostBridge::request)
+/// of the bridge.
 ///
 /// # Errors
 /// There is no argument, one is neither a string nor a number, or they do not fit beside the heap.
@@ -33,7 +34,12 @@ pub(crate) fn stage(lua: &Lua, bridge: &HostBridge, values: &MultiValue) -> Resu
     Ok(())
 }
 
-fn push(lua: &Lua, bridge: &HostBridge, request: &mut HostRequest, value: &Value) -> Result<(), Error> {
+fn push(
+    lua: &Lua,
+    bridge: &HostBridge,
+    request: &mut HostRequest,
+    value: &Value,
+) -> Result<(), Error> {
     match value {
         Value::String(text) => {
             let text = text.as_bytes();

@@ -1,7 +1,7 @@
 //! Writes a script's return value as a reply.
 //!
-//! The writer keeps open tables on a stack of its own. A table that contains itself therefore ends in an
-//! error reply inside the reply, at a depth of some thousands as in Redis.
+//! The writer keeps open tables on a stack of its own. A table that contains itself therefore ends
+//! in an error reply inside the reply, at a depth of some thousands as in Redis.
 
 use mlua::{BorrowedBytes, Function, Table, Value};
 
@@ -10,19 +10,19 @@ use larder_base::clock::thread_cpu_ns;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 
-/// Deepest nesting: an array counts 1, a map or set [`PAIRS_DEPTH`], as on Redis's Lua stack. Lower than the
-/// number of references to Lua values that mlua can hold.
+/// Deepest nesting: an array counts 1, a map or set [`PAIRS_DEPTH`], as on Redis's Lua stack. Lower
+/// than the number of references to Lua values that mlua can hold.
 const DEPTH_MAX: usize = 7_000;
 /// Levels that a map or set counts.
 const PAIRS_DEPTH: usize = 3;
 
-/// Longest reply. A table that occurs many times is written as often, so the reply can be far larger than the
-/// heap.
+/// Longest reply. A table that occurs many times is written as often, so the reply can be far
+/// larger than the heap.
 const REPLY_MAX_BYTES: usize = 512 << 20;
 /// Most tables in one reply.
 const TABLES_MAX: usize = 4 << 20;
-/// Most CPU time for one reply, which SCRIPT KILL cannot end. A table that was large and is empty now takes
-/// milliseconds each time that it occurs.
+/// Most CPU time for one reply, which SCRIPT KILL cannot end. A table that was large and is empty
+/// now takes milliseconds each time that it occurs.
 const WRITE_MAX_NS: u64 = 3_000_000_000;
 /// Values between two readings of the CPU time.
 const VALUES_PER_CHECK: usize = 256;
@@ -44,9 +44,15 @@ enum WalkKind {
     Row(usize),
 }
 
-/// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's function. Returns
-/// whether the reply as a whole is an error.
-pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function, pass_on: PassOn<'_>) -> bool {
+/// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's
+/// function. Returns whether the reply as a whole is an error.
+pub fn write(
+    reply: &mut Reply,
+    value: Value,
+    proto: Proto,
+    flatten: &Function,
+    pass_on: PassOn<'_>,
+) -> bool {
     let was_complete = !reply.is_truncated();
     let mut writer = LuaReplyWriter {
         start: reply.mark(),
@@ -91,8 +97,13 @@ impl LuaReplyWriter<'_> {
         loop {
             if let Some(value) = next.take() {
                 self.tables += usize::from(value.is_table());
-                let is_large = !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
-                if is_large || self.reply.is_truncated() || self.tables > TABLES_MAX || self.is_late() {
+                let is_large =
+                    !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
+                if is_large
+                    || self.reply.is_truncated()
+                    || self.tables > TABLES_MAX
+                    || self.is_late()
+                {
                     return self.replace_with_error(b"ERR the script's reply is too large");
                 }
                 if depth >= DEPTH_MAX {
@@ -187,7 +198,11 @@ impl LuaReplyWriter<'_> {
                 return None;
             }
         }
-        Some(TableWalk { kind: WalkKind::Array(self.reply.deferred_array()), table, written: 0 })
+        Some(TableWalk {
+            kind: WalkKind::Array(self.reply.deferred_array()),
+            table,
+            written: 0,
+        })
     }
 
     /// Starts writing a map or set.
@@ -201,7 +216,11 @@ impl LuaReplyWriter<'_> {
         } else {
             self.reply.set(len)
         }
-        Some(TableWalk { kind: WalkKind::Row(len), table: row, written: 0 })
+        Some(TableWalk {
+            kind: WalkKind::Row(len),
+            table: row,
+            written: 0,
+        })
     }
 
     fn error(&mut self, line: &[u8]) {
@@ -219,7 +238,10 @@ impl TableWalk {
     }
 
     fn next(&mut self) -> Option<Value> {
-        let value = self.table.raw_get::<Value>((self.written + 1) as f64).unwrap_or(Value::Nil);
+        let value = self
+            .table
+            .raw_get::<Value>((self.written + 1) as f64)
+            .unwrap_or(Value::Nil);
         let is_over = match self.kind {
             WalkKind::Array(_) => value.is_nil(),
             WalkKind::Row(len) => self.written >= len,
@@ -264,7 +286,15 @@ fn put_line(reply: &mut Reply, kind: u8, text: &[u8]) {
 }
 
 fn on_one_line(text: &[u8]) -> Vec<u8> {
-    text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }).collect()
+    text.iter()
+        .map(|&byte| {
+            if matches!(byte, b'\r' | b'\n') {
+                b' '
+            } else {
+                byte
+            }
+        })
+        .collect()
 }
 
 fn put_verbatim(reply: &mut Reply, format: &[u8], text: &[u8]) {

@@ -1,13 +1,13 @@
-//! Doubles as text, for commands and as C's `printf("%.<digits>g")` writes them, and as integers, as C converts
-//! them.
+//! Doubles as text, for commands and as C's `printf("%.<digits>g")` writes them, and as integers,
+//! as C converts them.
 
 use larder_base::num::DoubleText;
 
 /// Significant digits that identify every double.
 const DIGITS_MAX: usize = 17;
 
-/// Appends `value` as Redis 7.4 passes a number from a script to a command. Integers up to 2^62 have no
-/// exponent. Others have the fewest digits that identify them.
+/// Appends `value` as Redis 7.4 passes a number from a script to a command. Integers up to 2^62
+/// have no exponent. Others have the fewest digits that identify them.
 pub(crate) fn format_argument(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() && value.is_sign_negative() {
         out.push(b'-');
@@ -20,7 +20,11 @@ pub(crate) fn format_argument(value: f64, out: &mut Vec<u8>) {
 pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
     let digits = digits.clamp(1, DIGITS_MAX);
     if value.is_nan() {
-        out.extend_from_slice(if value.is_sign_negative() { b"-nan" } else { b"nan" });
+        out.extend_from_slice(if value.is_sign_negative() {
+            b"-nan"
+        } else {
+            b"nan"
+        });
         return;
     }
     if value.is_infinite() {
@@ -28,7 +32,8 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
         return;
     }
     // Most numbers are integers that fit, and need no rounding.
-    if value == value.trunc() && value.abs() < INTEGERS_BELOW[digits.min(INTEGERS_BELOW.len() - 1)] {
+    if value == value.trunc() && value.abs() < INTEGERS_BELOW[digits.min(INTEGERS_BELOW.len() - 1)]
+    {
         if value == 0.0 && value.is_sign_negative() {
             out.extend_from_slice(b"-0");
             return;
@@ -46,7 +51,11 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
     };
     let significant: String = mantissa.chars().filter(|one| *one != '.').collect();
     let significant = significant.trim_end_matches('0');
-    let significant = if significant.is_empty() { "0" } else { significant };
+    let significant = if significant.is_empty() {
+        "0"
+    } else {
+        significant
+    };
     out.extend_from_slice(sign.as_bytes());
     if exponent < -4 || exponent >= digits as i32 {
         push_scientific(significant, exponent, out);
@@ -56,8 +65,9 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
 }
 
 /// Integers below `INTEGERS_BELOW[n]` have at most `n` digits.
-const INTEGERS_BELOW: [f64; 16] =
-    [0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+const INTEGERS_BELOW: [f64; 16] = [
+    0.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15,
+];
 
 fn push_scientific(digits: &str, exponent: i32, out: &mut Vec<u8>) {
     let (first, rest) = digits.split_at(1);
@@ -73,7 +83,10 @@ fn push_scientific(digits: &str, exponent: i32, out: &mut Vec<u8>) {
 fn push_fixed(digits: &str, exponent: i32, out: &mut Vec<u8>) {
     if exponent < 0 {
         out.extend_from_slice(b"0.");
-        out.extend(std::iter::repeat_n(b'0', exponent.unsigned_abs() as usize - 1));
+        out.extend(std::iter::repeat_n(
+            b'0',
+            exponent.unsigned_abs() as usize - 1,
+        ));
         out.extend_from_slice(digits.as_bytes());
         return;
     }
@@ -161,7 +174,11 @@ mod tests {
         for (value, digits, text) in cases {
             let mut out = Vec::new();
             format_g(value, digits, &mut out);
-            assert_eq!(String::from_utf8_lossy(&out), text, "{value:?} with {digits}");
+            assert_eq!(
+                String::from_utf8_lossy(&out),
+                text,
+                "{value:?} with {digits}"
+            );
         }
     }
 }

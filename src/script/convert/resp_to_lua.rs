@@ -1,7 +1,7 @@
 //! Converts encoded replies of commands to Lua values.
 //!
-//! The bytes come from this server's reply writer. Malformed bytes become nil and never cause a panic. Depth
-//! is bounded.
+//! The bytes come from this server's reply writer. Malformed bytes become nil and never cause a
+//! panic. Depth is bounded.
 
 use mlua::{Error, Lua, LuaString, Table, Value};
 
@@ -31,7 +31,10 @@ impl CommonStrings {
     /// # Errors
     /// Out of memory.
     pub(crate) fn new(lua: &Lua) -> Result<Self, Error> {
-        Ok(Self { ok: lua.create_string("ok")?, ok_status: lua.create_string("OK")? })
+        Ok(Self {
+            ok: lua.create_string("ok")?,
+            ok_status: lua.create_string("OK")?,
+        })
     }
 }
 
@@ -39,8 +42,17 @@ impl CommonStrings {
 ///
 /// # Errors
 /// Out of memory.
-pub(crate) fn read_reply(lua: &Lua, bytes: &[u8], common: &CommonStrings) -> Result<LuaReply, Error> {
-    let mut reader = ReplyReader { lua, bytes, at: 0, common };
+pub(crate) fn read_reply(
+    lua: &Lua,
+    bytes: &[u8],
+    common: &CommonStrings,
+) -> Result<LuaReply, Error> {
+    let mut reader = ReplyReader {
+        lua,
+        bytes,
+        at: 0,
+        common,
+    };
     if bytes.first() == Some(&b'-') {
         reader.at = 1;
         return Ok(LuaReply::Error(reader.line().to_vec()));
@@ -60,7 +72,10 @@ impl<'a> ReplyReader<'a> {
     fn line(&mut self) -> &'a [u8] {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
         // Most lines have a few digits, for which a call of `memchr` costs more than it saves.
-        let len = rest.iter().position(|&byte| byte == b'\r').unwrap_or(rest.len());
+        let len = rest
+            .iter()
+            .position(|&byte| byte == b'\r')
+            .unwrap_or(rest.len());
         self.at += len + 2;
         &rest[..len]
     }
@@ -88,7 +103,9 @@ impl<'a> ReplyReader<'a> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Error> {
-        let Some(kind) = self.bytes.get(self.at) else { return Ok(Value::Nil) };
+        let Some(kind) = self.bytes.get(self.at) else {
+            return Ok(Value::Nil);
+        };
         self.at += 1;
         if depth > DEPTH_MAX {
             self.at = self.bytes.len();
@@ -147,15 +164,22 @@ impl<'a> ReplyReader<'a> {
         let line = self.line();
         let common = self.common;
         let table = match line {
-            b"OK" => self.lua.create_table_from([(&common.ok, &common.ok_status)]),
-            _ => self.lua.create_table_from([(&common.ok, self.lua.create_string(line)?)]),
+            b"OK" => self
+                .lua
+                .create_table_from([(&common.ok, &common.ok_status)]),
+            _ => self
+                .lua
+                .create_table_from([(&common.ok, self.lua.create_string(line)?)]),
         };
         table.map(Value::Table)
     }
 
     fn array(&mut self, len: usize, depth: usize) -> Result<Value, Error> {
-        // An element takes at least 3 bytes, so malformed lengths reserve no more than the reply could hold.
-        let table = self.lua.create_table_with_capacity(len.min(self.bytes.len() / 3), 0)?;
+        // An element takes at least 3 bytes, so malformed lengths reserve no more than the reply
+        // could hold.
+        let table = self
+            .lua
+            .create_table_with_capacity(len.min(self.bytes.len() / 3), 0)?;
         for index in 1..=len {
             if self.at >= self.bytes.len() {
                 break;
@@ -175,7 +199,11 @@ impl<'a> ReplyReader<'a> {
                 break;
             }
             let key = self.value(depth + 1)?;
-            let value = if is_map { self.value(depth + 1)? } else { Value::Boolean(true) };
+            let value = if is_map {
+                self.value(depth + 1)?
+            } else {
+                Value::Boolean(true)
+            };
             put(&table, key, value)?;
         }
         self.wrapped(if is_map { "map" } else { "set" }, Value::Table(table))

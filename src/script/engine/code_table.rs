@@ -7,8 +7,9 @@ use crate::engine::CompiledCode;
 /// Functions that Rust code refers to. The first ones that an application uses get a place each.
 const REFERRED_MAX: usize = 8;
 
-/// Compiled code in a Lua table. Rust code can refer to some 8,000 Lua values at a time, and the arguments of a
-/// call need these references. Only the functions that ran last have one, which saves them the look-up.
+/// Compiled code in a Lua table. Rust code can refer to some 8,000 Lua values at a time, and the
+/// arguments of a call need these references. Only the functions that ran last have one, which
+/// saves them the look-up.
 pub struct CodeTable {
     functions: Table,
     next: i64,
@@ -22,7 +23,11 @@ impl CodeTable {
     /// # Errors
     /// Out of memory.
     pub fn new(lua: &Lua) -> Result<Self, Error> {
-        Ok(Self { functions: lua.create_table()?, next: 0, recent: Default::default() })
+        Ok(Self {
+            functions: lua.create_table()?,
+            next: 0,
+            recent: Default::default(),
+        })
     }
 
     /// Adds code and returns its number.
@@ -35,7 +40,8 @@ impl CodeTable {
         Ok(self.next)
     }
 
-    /// The code with this number, ready for [`Engine::run`](super::Engine::run); `None` if it was removed.
+    /// The code with this number, ready for [`Engine::run`](super::Engine::run); `None` if it was
+    /// removed.
     pub fn get(&mut self, number: i64) -> Option<CompiledCode> {
         let place = &mut self.recent[number as usize % REFERRED_MAX];
         if let Some((found, code)) = place
@@ -43,7 +49,9 @@ impl CodeTable {
         {
             return Some(code.clone());
         }
-        let code = CompiledCode { function: self.functions.raw_get(number).ok()? };
+        let code = CompiledCode {
+            function: self.functions.raw_get(number).ok()?,
+        };
         *place = Some((number, code.clone()));
         Some(code)
     }

@@ -34,7 +34,11 @@ impl Host for MockHost {
                 reply.extend_from_slice(b"\r\n");
             }
             b"raw" => reply.extend_from_slice(args.get(1).unwrap_or_default()),
-            b"stop" => return Err(ScriptAbort { error: "ERR stopped".into() }),
+            b"stop" => {
+                return Err(ScriptAbort {
+                    error: "ERR stopped".into(),
+                });
+            }
             b"panic" => panic!("a callback panics"),
             _ => reply.extend_from_slice(b"-ERR no such thing\r\n"),
         }
@@ -43,7 +47,9 @@ impl Host for MockHost {
 
     fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
         match &mut self.checkpoints_left {
-            Some(0) => Err(ScriptAbort { error: "ERR killed".into() }),
+            Some(0) => Err(ScriptAbort {
+                error: "ERR killed".into(),
+            }),
             Some(left) => {
                 *left -= 1;
                 Ok(())
@@ -75,24 +81,37 @@ impl Host for MockHost {
 }
 
 fn engine() -> Engine {
-    Engine::new(LuaEnvironment::Scripts, LIMIT_BYTES, |_, _| Ok(())).expect("memory for the libraries")
+    Engine::new(LuaEnvironment::Scripts, LIMIT_BYTES, |_, _| Ok(()))
+        .expect("memory for the libraries")
 }
 
 fn bytes(reply: &Reply) -> String {
     let mut slices = vec![IoSlice::new(&[]); 20_000];
     let filled = reply.slices(&mut slices);
-    let bytes: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).collect();
+    let bytes: Vec<u8> = slices[..filled]
+        .iter()
+        .flat_map(|slice| slice.to_vec())
+        .collect();
     String::from_utf8_lossy(&bytes).replace("\r\n", "|")
 }
 
-fn run_on(engine: &mut Engine, host: &mut MockHost, source: &str, proto: Proto) -> Result<String, Failure> {
+fn run_on(
+    engine: &mut Engine,
+    host: &mut MockHost,
+    source: &str,
+    proto: Proto,
+) -> Result<String, Failure> {
     let script = match engine.compile(source.as_bytes()) {
         Ok(script) => script,
         Err(error) => return Err(Failure::new(error.0)),
     };
     let keys = OwnedArgs::from_slices(&["k1", "k2"]);
     let argv = OwnedArgs::from_slices(&["a1"]);
-    let run = RunInput { name: "sha", keys: keys.as_args(), argv: argv.as_args() };
+    let run = RunInput {
+        name: "sha",
+        keys: keys.as_args(),
+        argv: argv.as_args(),
+    };
     let returned = engine.run(host, &script, run)?;
     let mut reply = Reply::new(proto);
     returned.write(&mut reply, &mut |_| {});
@@ -101,7 +120,12 @@ fn run_on(engine: &mut Engine, host: &mut MockHost, source: &str, proto: Proto) 
 
 /// The reply in RESP2, or `!` and the error.
 fn run(source: &str) -> String {
-    match run_on(&mut engine(), &mut MockHost::default(), source, Proto::Resp2) {
+    match run_on(
+        &mut engine(),
+        &mut MockHost::default(),
+        source,
+        Proto::Resp2,
+    ) {
         Ok(text) => text,
         Err(failure) => format!("!{}", String::from_utf8_lossy(&failure.line)),
     }
@@ -125,9 +149,15 @@ fn values_become_replies() {
         ("return {set={a=true}}", "*1|$1|a|"),
         ("return {double=1.5}", "$3|1.5|"),
         ("return {big_number='12'}", "$2|12|"),
-        ("return {verbatim_string={format='txt',string='x'}}", "$1|x|"),
+        (
+            "return {verbatim_string={format='txt',string='x'}}",
+            "$1|x|",
+        ),
         ("return 1e20", ":-9223372036854775808|"),
-        ("return {KEYS[1],KEYS[2],ARGV[1],#KEYS}", "*4|$2|k1|$2|k2|$2|a1|:2|"),
+        (
+            "return {KEYS[1],KEYS[2],ARGV[1],#KEYS}",
+            "*4|$2|k1|$2|k2|$2|a1|:2|",
+        ),
         (
             "return print",
             "!ERR user_script:1: Script attempted to access nonexistent global variable 'print' script: sha, on @user_script:1.",
@@ -143,23 +173,47 @@ fn replies_of_commands_become_values() {
     let cases = [
         ("return redis.call('echo','hi')", "$2|hi|"),
         ("return type(redis.call('raw',':5\\r\\n'))", "$6|number|"),
-        ("return tostring(redis.call('raw','$-1\\r\\n'))", "$5|false|"),
-        ("return tostring(redis.call('raw','*-1\\r\\n'))", "$5|false|"),
+        (
+            "return tostring(redis.call('raw','$-1\\r\\n'))",
+            "$5|false|",
+        ),
+        (
+            "return tostring(redis.call('raw','*-1\\r\\n'))",
+            "$5|false|",
+        ),
         ("return redis.call('raw','+OK\\r\\n').ok", "$2|OK|"),
-        ("return redis.call('raw','*2\\r\\n:1\\r\\n*1\\r\\n$1\\r\\nx\\r\\n')[2][1]", "$1|x|"),
-        ("return redis.call('raw','%1\\r\\n+a\\r\\n:1\\r\\n').map ~= nil", ":1|"),
+        (
+            "return redis.call('raw','*2\\r\\n:1\\r\\n*1\\r\\n$1\\r\\nx\\r\\n')[2][1]",
+            "$1|x|",
+        ),
+        (
+            "return redis.call('raw','%1\\r\\n+a\\r\\n:1\\r\\n').map ~= nil",
+            ":1|",
+        ),
         ("return tostring(redis.call('raw','_\\r\\n'))", "$3|nil|"),
         ("return tostring(redis.call('raw','#t\\r\\n'))", "$4|true|"),
         ("return redis.call('raw',',1.5\\r\\n').double * 2", ":3|"),
-        ("return redis.call('raw','(123\\r\\n').big_number", "$3|123|"),
-        ("return redis.call('raw','=7\\r\\ntxt:abc\\r\\n').verbatim_string.string", "$3|abc|"),
-        ("return redis.call('raw','|1\\r\\n+a\\r\\n+b\\r\\n:7\\r\\n')", ":7|"),
+        (
+            "return redis.call('raw','(123\\r\\n').big_number",
+            "$3|123|",
+        ),
+        (
+            "return redis.call('raw','=7\\r\\ntxt:abc\\r\\n').verbatim_string.string",
+            "$3|abc|",
+        ),
+        (
+            "return redis.call('raw','|1\\r\\n+a\\r\\n+b\\r\\n:7\\r\\n')",
+            ":7|",
+        ),
         ("return tostring(redis.call('raw','*9\\r\\n:1'))", "table"),
         ("return tostring(redis.call('raw',''))", "$3|nil|"),
     ];
     for (source, reply) in cases {
         let found = run(source);
-        assert!(found == reply || (reply == "table" && found.contains("table: ")), "{source}: {found}");
+        assert!(
+            found == reply || (reply == "table" && found.contains("table: ")),
+            "{source}: {found}"
+        );
     }
 }
 
@@ -174,31 +228,88 @@ fn errors_say_where() {
         ("error({err='MY x'})", "!MY x"),
         ("error({})", "!ERR unknown error"),
         ("return redis.call('foo')", "!ERR no such thing"),
-        ("return redis.call()", "!ERR Please specify at least one argument for this redis lib call"),
-        ("return redis.call({})", "!ERR Lua redis lib command arguments must be strings or integers"),
-        ("return 1 + {}", "!ERR user_script:1: attempt to perform arithmetic on a table value"),
-        ("KEYS = 1", "!ERR user_script:1: Attempt to modify a readonly table"),
-        ("redis.call = 1", "!ERR user_script:1: Attempt to modify a readonly table"),
-        ("getmetatable(_G).__index = 1", "!ERR user_script:1: Attempt to modify a readonly table"),
-        ("getmetatable('').__index = 1", "!ERR user_script:1: Attempt to modify a readonly table"),
-        ("setmetatable(_G, {})", "!ERR Attempt to modify a readonly table"),
-        ("rawset(_G, 'a', 1)", "!ERR Attempt to modify a readonly table"),
-        ("table.insert(string, 1)", "!ERR Attempt to modify a readonly table"),
+        (
+            "return redis.call()",
+            "!ERR Please specify at least one argument for this redis lib call",
+        ),
+        (
+            "return redis.call({})",
+            "!ERR Lua redis lib command arguments must be strings or integers",
+        ),
+        (
+            "return 1 + {}",
+            "!ERR user_script:1: attempt to perform arithmetic on a table value",
+        ),
+        (
+            "KEYS = 1",
+            "!ERR user_script:1: Attempt to modify a readonly table",
+        ),
+        (
+            "redis.call = 1",
+            "!ERR user_script:1: Attempt to modify a readonly table",
+        ),
+        (
+            "getmetatable(_G).__index = 1",
+            "!ERR user_script:1: Attempt to modify a readonly table",
+        ),
+        (
+            "getmetatable('').__index = 1",
+            "!ERR user_script:1: Attempt to modify a readonly table",
+        ),
+        (
+            "setmetatable(_G, {})",
+            "!ERR Attempt to modify a readonly table",
+        ),
+        (
+            "rawset(_G, 'a', 1)",
+            "!ERR Attempt to modify a readonly table",
+        ),
+        (
+            "table.insert(string, 1)",
+            "!ERR Attempt to modify a readonly table",
+        ),
         (
             "return setmetatable({}, 1)",
             "!ERR user_script:1: bad argument #2 to 'setmetatable' (nil or table expected)",
         ),
-        ("local x = unpack({}, 1, 1e8)", "!ERR user_script:1: too many results to unpack"),
-        ("unpack({}, -2^31, 2^31 - 1)", "!ERR user_script:1: too many results to unpack"),
-        ("unpack(nil)", "!ERR user_script:1: bad argument #1 to 'unpack' (table expected, got nil)"),
-        ("local _ = ('x'):gsub('[', '')", "!ERR user_script:1: malformed pattern (missing ']')"),
-        ("local _ = ('x'):gsub('(', {})", "!ERR user_script:1: unfinished capture"),
-        ("table.insert({}, 1, 2, 3)", "!ERR user_script:1: wrong number of arguments to 'insert'"),
-        ("local function f() return f() + 1 end return f()", "!ERR user_script:1: stack overflow"),
-        ("redis.log(1)", "!ERR redis.log() requires two arguments or more."),
+        (
+            "local x = unpack({}, 1, 1e8)",
+            "!ERR user_script:1: too many results to unpack",
+        ),
+        (
+            "unpack({}, -2^31, 2^31 - 1)",
+            "!ERR user_script:1: too many results to unpack",
+        ),
+        (
+            "unpack(nil)",
+            "!ERR user_script:1: bad argument #1 to 'unpack' (table expected, got nil)",
+        ),
+        (
+            "local _ = ('x'):gsub('[', '')",
+            "!ERR user_script:1: malformed pattern (missing ']')",
+        ),
+        (
+            "local _ = ('x'):gsub('(', {})",
+            "!ERR user_script:1: unfinished capture",
+        ),
+        (
+            "table.insert({}, 1, 2, 3)",
+            "!ERR user_script:1: wrong number of arguments to 'insert'",
+        ),
+        (
+            "local function f() return f() + 1 end return f()",
+            "!ERR user_script:1: stack overflow",
+        ),
+        (
+            "redis.log(1)",
+            "!ERR redis.log() requires two arguments or more.",
+        ),
         ("redis.log(9, 'x')", "!ERR Invalid log level."),
         ("redis.setresp(4)", "!ERR RESP version must be 2 or 3."),
-        ("return redis.acl_check_cmd('foo')", "!ERR Invalid command passed to redis.acl_check_cmd()"),
+        (
+            "return redis.acl_check_cmd('foo')",
+            "!ERR Invalid command passed to redis.acl_check_cmd()",
+        ),
     ];
     for (source, reply) in cases {
         assert_eq!(run(source), format!("{reply}{at}"), "{source}");
@@ -261,26 +372,43 @@ fn replaced_functions_behave_as_in_lua() {
     ];
     let mut engine = engine();
     for expression in expressions {
-        let source =
-            format!("{SHOW} return show(pcall(function() local r = show({expression}) return r end))");
-        let expected: String =
-            mlua::Lua::new().load(&source).set_name("@user_script").eval().expect(expression);
+        let source = format!(
+            "{SHOW} return show(pcall(function() local r = show({expression}) return r end))"
+        );
+        let expected: String = mlua::Lua::new()
+            .load(&source)
+            .set_name("@user_script")
+            .eval()
+            .expect(expression);
         let found = run_on(&mut engine, &mut MockHost::default(), &source, Proto::Resp2);
-        assert_eq!(found, Ok(format!("${}|{expected}|", expected.len())), "{expression}");
+        assert_eq!(
+            found,
+            Ok(format!("${}|{expected}|", expected.len())),
+            "{expression}"
+        );
     }
 }
 
 /// Lua removes the caller of a last call from the stack, unless it calls a C function.
 #[test]
 fn a_last_call_has_a_line_unless_it_calls_the_prelude() {
-    assert_eq!(run("\n\nreturn redis.call('foo')"), "!ERR no such thing script: sha, on @user_script:3.");
-    assert_eq!(run("\n\nreturn unpack(nil)"), "!ERR bad argument #1 to 'unpack' (table expected, got nil)");
+    assert_eq!(
+        run("\n\nreturn redis.call('foo')"),
+        "!ERR no such thing script: sha, on @user_script:3."
+    );
+    assert_eq!(
+        run("\n\nreturn unpack(nil)"),
+        "!ERR bad argument #1 to 'unpack' (table expected, got nil)"
+    );
 }
 
 #[test]
 fn caught_errors_are_strings_or_tables() {
     let cases = [
-        ("local _, e = pcall(redis.call, 'foo') return e", "$17|ERR no such thing|"),
+        (
+            "local _, e = pcall(redis.call, 'foo') return e",
+            "$17|ERR no such thing|",
+        ),
         ("local _, e = pcall(error, {err='X'}) return e", "$1|X|"),
         ("local _, e = pcall(error, {err=1}) return e", ":1|"),
         ("local _, e = pcall(error, {x=1}) return e.x", ":1|"),
@@ -298,14 +426,23 @@ fn caught_errors_are_strings_or_tables() {
             "local _, e = coroutine.resume(coroutine.create(function() redis.call('foo') end)) return e.err",
             "$17|ERR no such thing|",
         ),
-        ("local f, e = loadstring('x x') return e", "$39|[string \"x x\"]:1: '=' expected near 'x'|"),
+        (
+            "local f, e = loadstring('x x') return e",
+            "$39|[string \"x x\"]:1: '=' expected near 'x'|",
+        ),
         ("local f, e = loadstring('\\27Lua') return f == nil", ":1|"),
         ("return loadstring('return 7')()", ":7|"),
-        ("local n = 0 return load(function() n = n + 1 return ({'return ', '8'})[n] end)()", ":8|"),
+        (
+            "local n = 0 return load(function() n = n + 1 return ({'return ', '8'})[n] end)()",
+            ":8|",
+        ),
         ("return redis.error_reply('x')", "-ERR x|"),
         ("return redis.error_reply('-MY x')", "-MY x|"),
         ("return redis.status_reply('x')", "+x|"),
-        ("return redis.sha1hex('')", "$40|da39a3ee5e6b4b0d3255bfef95601890afd80709|"),
+        (
+            "return redis.sha1hex('')",
+            "$40|da39a3ee5e6b4b0d3255bfef95601890afd80709|",
+        ),
     ];
     for (source, reply) in cases {
         assert_eq!(run(source), reply, "{source}");
@@ -315,15 +452,24 @@ fn caught_errors_are_strings_or_tables() {
 #[test]
 fn the_sandbox_hides_dangerous_globals() {
     for name in [
-        "print", "dofile", "loadfile", "require", "package", "io", "debug", "newproxy", "module", "setfenv",
-        "getfenv",
+        "print", "dofile", "loadfile", "require", "package", "io", "debug", "newproxy", "module",
+        "setfenv", "getfenv",
     ] {
         let reply = run(&format!("return {name}"));
-        assert!(reply.contains("nonexistent global variable"), "{name}: {reply}");
+        assert!(
+            reply.contains("nonexistent global variable"),
+            "{name}: {reply}"
+        );
     }
-    assert_eq!(run("local n = {} for k in pairs(os) do n[#n+1] = k end return n"), "*1|$5|clock|");
+    assert_eq!(
+        run("local n = {} for k in pairs(os) do n[#n+1] = k end return n"),
+        "*1|$5|clock|"
+    );
     assert_eq!(run("return rawget(_G, 'redis') == redis"), ":1|");
-    assert_eq!(run("for k, v in pairs(_G) do if k == 'redis' then return v == redis end end"), ":1|");
+    assert_eq!(
+        run("for k, v in pairs(_G) do if k == 'redis' then return v == redis end end"),
+        ":1|"
+    );
     assert_eq!(
         run("local f, s = pairs(string) s.x = 1"),
         "!ERR user_script:1: Attempt to modify a readonly table script: sha, on @user_script:1."
@@ -396,13 +542,21 @@ fn resource_exhaustion_ends_in_errors() {
     ];
     let mut engine = engine();
     for source in sources {
-        let mut host = MockHost { checkpoints_left: Some(150_000), ..MockHost::default() };
+        let mut host = MockHost {
+            checkpoints_left: Some(150_000),
+            ..MockHost::default()
+        };
         let outcome = run_on(&mut engine, &mut host, source, Proto::Resp2);
         assert!(outcome.is_err(), "{source}: {outcome:?}");
         if engine.is_tainted() {
             engine = self::engine();
         }
-        let after = run_on(&mut engine, &mut MockHost::default(), "return 5", Proto::Resp2);
+        let after = run_on(
+            &mut engine,
+            &mut MockHost::default(),
+            "return 5",
+            Proto::Resp2,
+        );
         assert_eq!(after.as_deref(), Ok(":5|"), "after {source}");
     }
 }
@@ -443,12 +597,24 @@ fn a_stop_cannot_be_caught() {
     ];
     let mut engine = engine();
     for source in loops {
-        let mut host = MockHost { checkpoints_left: Some(3), ..MockHost::default() };
+        let mut host = MockHost {
+            checkpoints_left: Some(3),
+            ..MockHost::default()
+        };
         let failure = run_on(&mut engine, &mut host, source, Proto::Resp2).expect_err(source);
-        assert_eq!(failure.stopped, !source.starts_with("goto_"), "{source}: {failure:?}");
+        assert_eq!(
+            failure.stopped,
+            !source.starts_with("goto_"),
+            "{source}: {failure:?}"
+        );
         let line = String::from_utf8_lossy(&failure.line).into_owned();
         assert!(!failure.stopped || is_stop(&line), "{line}");
-        let after = run_on(&mut engine, &mut MockHost::default(), "return 5", Proto::Resp2);
+        let after = run_on(
+            &mut engine,
+            &mut MockHost::default(),
+            "return 5",
+            Proto::Resp2,
+        );
         assert_eq!(after.as_deref(), Ok(":5|"), "after {source}");
     }
 }
@@ -458,7 +624,11 @@ fn a_stop_cannot_be_caught() {
 fn slow_instructions_reach_a_checkpoint_one_by_one() {
     let source = format!("local x = 1\n{}", "x = x + x\n".repeat(1000));
     for (tick_ns, line) in [(0, 800), (100_000_000, 23)] {
-        let mut host = MockHost { checkpoints_left: Some(3), tick_ns, ..MockHost::default() };
+        let mut host = MockHost {
+            checkpoints_left: Some(3),
+            tick_ns,
+            ..MockHost::default()
+        };
         let failure = run_on(&mut engine(), &mut host, &source, Proto::Resp2).expect_err("a stop");
         let expected = format!("ERR killed script: sha, on @user_script:{line}.");
         assert_eq!(String::from_utf8_lossy(&failure.line), expected);
@@ -466,14 +636,17 @@ fn slow_instructions_reach_a_checkpoint_one_by_one() {
 }
 
 fn is_stop(line: &str) -> bool {
-    ["ERR killed", "ERR stopped", "ERR the script's calls"].iter().any(|start| line.starts_with(start))
+    ["ERR killed", "ERR stopped", "ERR the script's calls"]
+        .iter()
+        .any(|start| line.starts_with(start))
 }
 
 #[test]
 fn a_panic_in_a_callback_taints_the_engine() {
     let mut engine = engine();
     let source = "pcall(redis.call, 'panic') return 1";
-    let failure = run_on(&mut engine, &mut MockHost::default(), source, Proto::Resp2).expect_err("it panics");
+    let failure =
+        run_on(&mut engine, &mut MockHost::default(), source, Proto::Resp2).expect_err("it panics");
     assert!(String::from_utf8_lossy(&failure.line).contains("internal error"));
     assert!(engine.is_tainted());
 }
@@ -486,12 +659,16 @@ fn settings_reach_the_host() {
     assert_eq!(reply, "#t|");
     assert!(host.resp3);
     assert_eq!(host.logged, [(ScriptLogLevel::Warning, b"a 1 b".to_vec())]);
-    assert_eq!(host.calls, [[b"echo".to_vec(), b"1.5".to_vec(), b"10".to_vec()]]);
+    assert_eq!(
+        host.calls,
+        [[b"echo".to_vec(), b"1.5".to_vec(), b"10".to_vec()]]
+    );
 }
 
 #[test]
 fn random_numbers_follow_their_seed() {
-    let seeded = "math.randomseed(1) return {tostring(math.random()), math.random(10), math.random(5, 8)}";
+    let seeded =
+        "math.randomseed(1) return {tostring(math.random()), math.random(10), math.random(5, 8)}";
     assert_eq!(run(seeded), "*3|$17|0.041630344484761|:5|:8|");
     assert_eq!(
         run("return math.random(2, 1)"),
@@ -503,7 +680,16 @@ fn random_numbers_follow_their_seed() {
 fn keys_and_argv_can_be_returned_and_are_reset() {
     let mut engine = engine();
     let mut reply = |source| run_on(&mut engine, &mut MockHost::default(), source, Proto::Resp2);
-    assert_eq!(reply("return {KEYS, ARGV}"), Ok("*2|*2|$2|k1|$2|k2|*1|$2|a1|".to_owned()));
-    assert_eq!(reply("KEYS[3] = 'x' KEYS.a = 'b' return KEYS"), Ok("*3|$2|k1|$2|k2|$1|x|".to_owned()));
-    assert_eq!(reply("return {#KEYS, KEYS.a or 'none'}"), Ok("*2|:2|$4|none|".to_owned()));
+    assert_eq!(
+        reply("return {KEYS, ARGV}"),
+        Ok("*2|*2|$2|k1|$2|k2|*1|$2|a1|".to_owned())
+    );
+    assert_eq!(
+        reply("KEYS[3] = 'x' KEYS.a = 'b' return KEYS"),
+        Ok("*3|$2|k1|$2|k2|$1|x|".to_owned())
+    );
+    assert_eq!(
+        reply("return {#KEYS, KEYS.a or 'none'}"),
+        Ok("*2|:2|$4|none|".to_owned())
+    );
 }

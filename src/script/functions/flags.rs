@@ -17,7 +17,8 @@ impl ScriptFlags {
     pub const NO_CLUSTER: Self = Self(1 << 3);
     /// The script may use keys of several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
-    /// The script has no shebang line, and so keeps the rules of Redis 6. It has no name that a script could use.
+    /// The script has no shebang line, and so keeps the rules of Redis 6. It has no name that a
+    /// script could use.
     pub const EVAL_COMPAT: Self = Self(1 << 5);
 
     const NAMES: [(Self, &'static str); 5] = [
@@ -30,7 +31,10 @@ impl ScriptFlags {
 
     /// The flag with this name, which is in lower case.
     pub fn from_name(name: &[u8]) -> Option<Self> {
-        Self::NAMES.iter().find(|(_, known)| name == known.as_bytes()).map(|(flag, _)| *flag)
+        Self::NAMES
+            .iter()
+            .find(|(_, known)| name == known.as_bytes())
+            .map(|(flag, _)| *flag)
     }
 
     /// Adds the flags of `other`.
@@ -45,7 +49,10 @@ impl ScriptFlags {
 
     /// The names of the flags in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Self::NAMES.into_iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| name)
+        Self::NAMES
+            .into_iter()
+            .filter(move |(flag, _)| self.has(*flag))
+            .map(|(_, name)| name)
     }
 }
 
@@ -58,7 +65,10 @@ mod tests {
         let mut flags = ScriptFlags::from_name(b"allow-oom").unwrap();
         flags.add(ScriptFlags::NO_WRITES);
         assert!(flags.has(ScriptFlags::ALLOW_OOM) && !flags.has(ScriptFlags::NO_CLUSTER));
-        assert_eq!(flags.names().collect::<Vec<_>>(), ["no-writes", "allow-oom"]);
+        assert_eq!(
+            flags.names().collect::<Vec<_>>(),
+            ["no-writes", "allow-oom"]
+        );
         assert_eq!(ScriptFlags::from_name(b"allow"), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Parses a library's first line: `#!<engine> name=<name>`. Words and quotes follow the rules of inline
-//! requests.
+//! Parses a library's first line: `#!<engine> name=<name>`. Words and quotes follow the rules of
+//! inline requests.
 
 use larder_resp::args::Args;
 use larder_resp::inline;
@@ -41,7 +41,8 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
         return Err("Missing library metadata".into());
     }
     // As in C, a NUL ends the text.
-    let end = memchr::memchr2(b'\n', 0, source).filter(|end| source[*end] == b'\n' && *end <= LINE_MAX_BYTES);
+    let end = memchr::memchr2(b'\n', 0, source)
+        .filter(|end| source[*end] == b'\n' && *end <= LINE_MAX_BYTES);
     let (line, code) = source.split_at(end.ok_or(INVALID)?);
     let mut bytes = Vec::new();
     let mut ranges = Vec::new();
@@ -53,7 +54,9 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
         match word.get(..5) {
             Some(key) if key.eq_ignore_ascii_case(b"name=") => {
                 if name.replace(&word[5..]).is_some() {
-                    return Err("Invalid metadata value, name argument was given multiple times".into());
+                    return Err(
+                        "Invalid metadata value, name argument was given multiple times".into(),
+                    );
                 }
             }
             _ => {
@@ -65,7 +68,11 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
         }
     }
     let name = checked_name(name.ok_or("Library name was not given")?)?;
-    Ok(LibraryHeader { engine: String::from_utf8_lossy(engine).into_owned(), name, code })
+    Ok(LibraryHeader {
+        engine: String::from_utf8_lossy(engine).into_owned(),
+        name,
+        code,
+    })
 }
 
 /// Checks the name of a library or function.
@@ -73,7 +80,10 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
 /// # Errors
 /// [`BAD_NAME`]
 pub(crate) fn checked_name(name: &[u8]) -> Result<String, &'static str> {
-    let is_right = !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+    let is_right = !name.is_empty()
+        && name
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
     if !is_right {
         return Err(BAD_NAME);
     }
@@ -87,14 +97,26 @@ mod tests {
 
     #[test]
     fn headers_are_parsed_as_in_redis() {
-        for line in ["#!lua name=a_1", "#!LUA nAme=\"a_1\"", "#!lua\tname='a_1'\r", "  #!lua name=a_1"] {
+        for line in [
+            "#!lua name=a_1",
+            "#!LUA nAme=\"a_1\"",
+            "#!lua\tname='a_1'\r",
+            "  #!lua name=a_1",
+        ] {
             let source = format!("{line}\nreturn");
             match parse(source.as_bytes()) {
                 Ok(read) => {
-                    assert_eq!((read.name.as_str(), read.code), ("a_1", b"\nreturn".as_slice()), "{line}");
+                    assert_eq!(
+                        (read.name.as_str(), read.code),
+                        ("a_1", b"\nreturn".as_slice()),
+                        "{line}"
+                    );
                     assert!(read.engine.eq_ignore_ascii_case("lua"));
                 }
-                Err(error) => assert_eq!((error.0.as_str(), &line[..1]), ("Missing library metadata", " ")),
+                Err(error) => assert_eq!(
+                    (error.0.as_str(), &line[..1]),
+                    ("Missing library metadata", " ")
+                ),
             }
         }
         for (source, expected) in [
@@ -106,11 +128,21 @@ mod tests {
             ("#!lua\n", "Library name was not given"),
             ("#!lua name=\n", BAD_NAME),
             ("#!lua name=a-b\n", BAD_NAME),
-            ("#!lua name=a name=b\n", "Invalid metadata value, name argument was given multiple times"),
-            ("#!lua name=a foo=bar\n", "Invalid metadata value given: foo=bar"),
+            (
+                "#!lua name=a name=b\n",
+                "Invalid metadata value, name argument was given multiple times",
+            ),
+            (
+                "#!lua name=a foo=bar\n",
+                "Invalid metadata value given: foo=bar",
+            ),
             ("#!lua name\n", "Invalid metadata value given: name"),
         ] {
-            assert_eq!(parse(source.as_bytes()).unwrap_err().0, expected, "{source:?}");
+            assert_eq!(
+                parse(source.as_bytes()).unwrap_err().0,
+                expected,
+                "{source:?}"
+            );
         }
         assert_eq!(parse(b"#! name=a\n").unwrap().engine, "");
     }

@@ -1,8 +1,8 @@
 //! Loads function libraries into an interpreter, and records the functions that they register.
 //!
-//! While a library loads, its code sees only a reduced table `redis`, which has `register_function`. Its
-//! functions see all globals when they run later. The engine therefore replaces the globals during loading
-//! and always restores them.
+//! While a library loads, its code sees only a reduced table `redis`, which has
+//! `register_function`. Its functions see all globals when they run later. The engine therefore
+//! replaces the globals during loading and always restores them.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -25,12 +25,20 @@ use larder_base::version::RedisVersion;
 const SOURCE: &str = "@user_function";
 
 /// Members of `redis` that a loading library shares with running functions.
-const LOAD_TIME_API: &[&str] =
-    &["log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION", "REDIS_VERSION_NUM"];
+const LOAD_TIME_API: &[&str] = &[
+    "log",
+    "LOG_DEBUG",
+    "LOG_VERBOSE",
+    "LOG_NOTICE",
+    "LOG_WARNING",
+    "REDIS_VERSION",
+    "REDIS_VERSION_NUM",
+];
 
 /// Most functions in one library.
 const FUNCTIONS_MAX: usize = 100_000;
-/// Longest name or description of a function, and the most for all of a library. They are outside of Lua's heap.
+/// Longest name or description of a function, and the most for all of a library. They are outside
+/// of Lua's heap.
 const TEXT_MAX_BYTES: usize = 64 << 10;
 const TEXTS_MAX_BYTES: usize = 4 << 20;
 
@@ -88,7 +96,11 @@ impl FunctionInterpreter {
         };
         let (registry, apis) = prepared.ok_or_else(broken)?;
         let load_globals = engine.load_globals(&apis).map_err(|_| broken())?;
-        Ok(Self { engine, registry, load_globals })
+        Ok(Self {
+            engine,
+            registry,
+            load_globals,
+        })
     }
 
     /// The engine that runs the functions.
@@ -108,8 +120,12 @@ impl FunctionInterpreter {
         let compiled = self.engine.compile_named(code, SOURCE);
         let compiled =
             compiled.map_err(|error| LibraryError(format!("Error compiling function: {error}")))?;
-        self.registry.loading.replace(Some(LoadingLibrary::default()));
-        let outcome = self.engine.run_with_globals(&self.load_globals, host, &compiled);
+        self.registry
+            .loading
+            .replace(Some(LoadingLibrary::default()));
+        let outcome = self
+            .engine
+            .run_with_globals(&self.load_globals, host, &compiled);
         let registered = self.registry.loading.take().unwrap_or_default().functions;
         if let Err(failure) = outcome {
             self.unregister(registered.iter().map(|function| function.number));
@@ -139,18 +155,23 @@ impl FunctionInterpreter {
 /// The reduced table `redis`, under both of its names.
 type Apis = [(&'static str, Table); 2];
 
-/// Creates the function registry and the reduced tables. `full` is the table `redis` of running functions.
+/// Creates the function registry and the reduced tables. `full` is the table `redis` of running
+/// functions.
 fn prepare(lua: &Lua, full: &Table) -> Result<(Rc<RegisteredFunctions>, Apis), Error> {
     let functions = RefCell::new(CodeTable::new(lua)?);
-    let registry = Rc::new(RegisteredFunctions { functions, loading: RefCell::new(None) });
+    let registry = Rc::new(RegisteredFunctions {
+        functions,
+        loading: RefCell::new(None),
+    });
     let api = |name: &'static str| {
         let api = lua.create_table()?;
         for shared in LOAD_TIME_API {
             api.raw_set(*shared, full.raw_get::<Value>(*shared)?)?;
         }
         let own = Rc::clone(&registry);
-        let register =
-            move |lua: &Lua, args: Variadic<Value>| RegisterCall { lua, api: name }.register(&own, &args);
+        let register = move |lua: &Lua, args: Variadic<Value>| {
+            RegisterCall { lua, api: name }.register(&own, &args)
+        };
         api.raw_set("register_function", callback::create(lua, register)?)?;
         Ok::<_, Error>((name, api))
     };
@@ -171,7 +192,12 @@ impl RegisterCall<'_> {
         let Some(library) = loading.as_mut() else {
             return Err(self.refuse("@ can only be called on FUNCTION LOAD command"));
         };
-        let FunctionDraft { name, description, flags, function } = match args {
+        let FunctionDraft {
+            name,
+            description,
+            flags,
+            function,
+        } = match args {
             [Value::Table(named)] => self.named_arguments(named)?,
             [_] => {
                 return Err(self.refuse(
@@ -186,15 +212,27 @@ impl RegisterCall<'_> {
             return Err(RaisedError::err("Function already exists in the library"));
         }
         if library.functions.len() >= FUNCTIONS_MAX {
-            return Err(RaisedError::err("Library exceeds the limit of 100000 functions"));
+            return Err(RaisedError::err(
+                "Library exceeds the limit of 100000 functions",
+            ));
         }
         library.text_bytes += name.len() + description.as_ref().map_or(0, Vec::len);
         if library.text_bytes > TEXTS_MAX_BYTES {
-            return Err(RaisedError::err("Library exceeds the limit of 4 MB for names and descriptions"));
+            return Err(RaisedError::err(
+                "Library exceeds the limit of 4 MB for names and descriptions",
+            ));
         }
-        let number = registry.functions.borrow_mut().add(CompiledCode::from_function(function))?;
+        let number = registry
+            .functions
+            .borrow_mut()
+            .add(CompiledCode::from_function(function))?;
         library.names.insert(name.to_ascii_lowercase());
-        library.functions.push(RegisteredFunction { number, name, description, flags });
+        library.functions.push(RegisteredFunction {
+            number,
+            name,
+            description,
+            flags,
+        });
         Ok(())
     }
 
@@ -246,11 +284,14 @@ impl RegisterCall<'_> {
             let key = self.text(&key, "named argument key given to @ is not a string")?;
             match (key.to_ascii_lowercase().as_slice(), &value) {
                 (b"function_name", _) => {
-                    name = Some(self.text(&value, "function_name argument given to @ must be a string")?);
+                    name = Some(
+                        self.text(&value, "function_name argument given to @ must be a string")?,
+                    );
                 }
                 (b"description", _) => {
-                    description =
-                        Some(self.text(&value, "description argument given to @ must be a string")?);
+                    description = Some(
+                        self.text(&value, "description argument given to @ must be a string")?,
+                    );
                 }
                 (b"callback", Value::Function(callback)) => function = Some(callback.clone()),
                 (b"callback", _) => {
@@ -258,16 +299,21 @@ impl RegisterCall<'_> {
                 }
                 (b"flags", Value::Table(names)) => flags = self.flags(names)?,
                 (b"flags", _) => {
-                    return Err(
-                        self.refuse("flags argument to @ must be a table representing function flags")
-                    );
+                    return Err(self.refuse(
+                        "flags argument to @ must be a table representing function flags",
+                    ));
                 }
                 _ => return Err(self.refuse("unknown argument given to @")),
             }
         }
         let name = name.ok_or_else(|| self.refuse("@ must get a function name argument"))?;
         let function = function.ok_or_else(|| self.refuse("@ must get a callback argument"))?;
-        Ok(FunctionDraft { name, description, flags, function })
+        Ok(FunctionDraft {
+            name,
+            description,
+            flags,
+            function,
+        })
     }
 
     fn flags(&self, names: &Table) -> Result<ScriptFlags, Error> {
@@ -279,8 +325,10 @@ impl RegisterCall<'_> {
                 break;
             }
             let name = self.text(&name, UNKNOWN)?;
-            flags
-                .add(ScriptFlags::from_name(&name.to_ascii_lowercase()).ok_or_else(|| self.refuse(UNKNOWN))?);
+            flags.add(
+                ScriptFlags::from_name(&name.to_ascii_lowercase())
+                    .ok_or_else(|| self.refuse(UNKNOWN))?,
+            );
         }
         Ok(flags)
     }

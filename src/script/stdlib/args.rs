@@ -13,7 +13,8 @@ pub struct CallArgs<'a> {
     values: MultiValue,
 }
 
-/// An error raised where the stack does not show the caller. [`Self::into_lua_error`] adds the position.
+/// An error raised where the stack does not show the caller. [`Self::into_lua_error`] adds the
+/// position.
 pub(super) enum CallError {
     Text(String),
     Lua(Error),
@@ -52,7 +53,11 @@ impl StepCounter<'_> {
     #[inline]
     pub(super) fn step(&mut self) -> Result<()> {
         self.remaining -= 1;
-        if self.remaining == 0 { self.check_interrupt() } else { Ok(()) }
+        if self.remaining == 0 {
+            self.check_interrupt()
+        } else {
+            Ok(())
+        }
     }
 
     #[cold]
@@ -64,7 +69,9 @@ impl StepCounter<'_> {
 
 /// Fails if the script must end.
 fn check_interrupt(lua: &Lua) -> Result<()> {
-    let check = lua.app_data_ref::<InterruptCheck>().map(|check| Rc::clone(&check.0));
+    let check = lua
+        .app_data_ref::<InterruptCheck>()
+        .map(|check| Rc::clone(&check.0));
     check.map_or(Ok(()), |check| check(lua))
 }
 
@@ -76,7 +83,9 @@ pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
     run: impl Fn(&CallArgs<'_>) -> Result<R> + 'static,
 ) -> Result<Function> {
-    callback::create(lua, move |lua, values: MultiValue| run(&CallArgs { lua, values }))
+    callback::create(lua, move |lua, values: MultiValue| {
+        run(&CallArgs { lua, values })
+    })
 }
 
 impl<'a> CallArgs<'a> {
@@ -87,7 +96,10 @@ impl<'a> CallArgs<'a> {
 
     /// A step counter for this call.
     pub(super) fn steps(&self) -> StepCounter<'a> {
-        StepCounter { lua: self.lua, remaining: StepCounter::STEPS_PER_CHECK }
+        StepCounter {
+            lua: self.lua,
+            remaining: StepCounter::STEPS_PER_CHECK,
+        }
     }
 
     /// A checkpoint for a call that takes long.
@@ -100,7 +112,9 @@ impl<'a> CallArgs<'a> {
 
     /// Most bytes that the call may produce.
     pub(crate) fn output_max(&self) -> usize {
-        self.lua.app_data_ref::<OutputMax>().map_or(OUTPUT_MAX_BYTES, |max| max.0)
+        self.lua
+            .app_data_ref::<OutputMax>()
+            .map_or(OUTPUT_MAX_BYTES, |max| max.0)
     }
 
     /// The number of arguments, trailing nils included.
@@ -130,9 +144,10 @@ impl<'a> CallArgs<'a> {
     pub fn string(&self, position: usize) -> Result<LuaString> {
         match self.get(position) {
             Some(Value::String(text)) => Ok(text.clone()),
-            Some(number @ (Value::Integer(_) | Value::Number(_))) => {
-                self.lua.coerce_string(number.clone())?.ok_or_else(|| self.bad_type(position, "string"))
-            }
+            Some(number @ (Value::Integer(_) | Value::Number(_))) => self
+                .lua
+                .coerce_string(number.clone())?
+                .ok_or_else(|| self.bad_type(position, "string")),
             _ => Err(self.bad_type(position, "string")),
         }
     }
@@ -159,7 +174,8 @@ impl<'a> CallArgs<'a> {
     /// # Errors
     /// The argument is not a number.
     pub fn number(&self, position: usize) -> Result<f64> {
-        self.to_number(position)?.ok_or_else(|| self.bad_type(position, "number"))
+        self.to_number(position)?
+            .ok_or_else(|| self.bad_type(position, "number"))
     }
 
     /// The number at `position`, truncated to an integer.
@@ -175,7 +191,11 @@ impl<'a> CallArgs<'a> {
     /// # Errors
     /// The argument is not a number.
     pub(crate) fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
-        if self.is_nil(position) { Ok(default) } else { self.integer(position) }
+        if self.is_nil(position) {
+            Ok(default)
+        } else {
+            self.integer(position)
+        }
     }
 
     /// An error about the argument at `position`, as Lua's `luaL_argerror` words it.
@@ -183,7 +203,10 @@ impl<'a> CallArgs<'a> {
         // Lua names a function as its caller does. A call from C gives no name.
         let named = self.lua.inspect_stack(0, |debug| {
             let names = debug.names();
-            (names.name.map(|name| name.into_owned()), names.name_what == Some("method"))
+            (
+                names.name.map(|name| name.into_owned()),
+                names.name_what == Some("method"),
+            )
         });
         let (name, is_method) = named.unwrap_or_default();
         let name = name.as_deref().unwrap_or("?");
@@ -192,7 +215,10 @@ impl<'a> CallArgs<'a> {
         }
         match position {
             1 => self.fail(&format!("calling '{name}' on bad self ({text})")),
-            _ => self.fail(&format!("bad argument #{} to '{name}' ({text})", position.wrapping_sub(1))),
+            _ => self.fail(&format!(
+                "bad argument #{} to '{name}' ({text})",
+                position.wrapping_sub(1)
+            )),
         }
     }
 
@@ -202,8 +228,8 @@ impl<'a> CallArgs<'a> {
         self.bad(position, &format!("{expected} expected, got {found}"))
     }
 
-    /// An error with the position of the calling script line. Inside a callback of [`mlua::Table::for_each`],
-    /// which is a call of its own, use `CallError` instead.
+    /// An error with the position of the calling script line. Inside a callback of
+    /// [`mlua::Table::for_each`], which is a call of its own, use `CallError` instead.
     pub fn fail(&self, text: &str) -> Error {
         let place = self.lua.inspect_stack(1, |debug| {
             let line = debug.current_line()?;

@@ -1,6 +1,8 @@
-//! `bit`: operations on 32-bit integers, with the results and errors of Lua BitOp 1.0.2, as in Redis.
+//! `bit`: operations on 32-bit integers, with the results and errors of Lua BitOp 1.0.2, as in
+//! Redis.
 //!
-//! Arguments are rounded to the nearest integer, halves to even, and taken modulo 2^32. Results are signed.
+//! Arguments are rounded to the nearest integer, halves to even, and taken modulo 2^32. Results are
+//! signed.
 
 use super::args::{CallArgs, function};
 use mlua::{Lua, Result, Table};
@@ -16,7 +18,10 @@ pub fn open(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("tobit", function(lua, |args| Ok(signed(bits(args, 1)?)))?)?;
     table.raw_set("bnot", function(lua, |args| Ok(signed(!bits(args, 1)?)))?)?;
-    table.raw_set("bswap", function(lua, |args| Ok(signed(bits(args, 1)?.swap_bytes())))?)?;
+    table.raw_set(
+        "bswap",
+        function(lua, |args| Ok(signed(bits(args, 1)?.swap_bytes())))?,
+    )?;
     table.raw_set("tohex", function(lua, to_hex)?)?;
     let folds: [(&str, Operation); 3] = [
         ("band", |left, right| left & right),
@@ -29,7 +34,9 @@ pub fn open(lua: &Lua) -> Result<Table> {
     let shifts: [(&str, Operation); 5] = [
         ("lshift", |bits, by| bits << by),
         ("rshift", |bits, by| bits >> by),
-        ("arshift", |bits, by| (bits.cast_signed() >> by).cast_unsigned()),
+        ("arshift", |bits, by| {
+            (bits.cast_signed() >> by).cast_unsigned()
+        }),
         ("rol", u32::rotate_left),
         ("ror", u32::rotate_right),
     ];
@@ -70,8 +77,16 @@ fn fold(args: &CallArgs<'_>, operation: Operation) -> Result<i64> {
 fn to_hex(args: &CallArgs<'_>) -> Result<String> {
     const DIGITS_MAX: usize = 8;
     let value = bits(args, 1)?;
-    let width = if args.count() < 2 { DIGITS_MAX as i32 } else { bits(args, 2)?.cast_signed() };
-    let digits = if width < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
+    let width = if args.count() < 2 {
+        DIGITS_MAX as i32
+    } else {
+        bits(args, 2)?.cast_signed()
+    };
+    let digits = if width < 0 {
+        format!("{value:08X}")
+    } else {
+        format!("{value:08x}")
+    };
     let shown = (width.unsigned_abs() as usize).min(DIGITS_MAX);
     Ok(digits[DIGITS_MAX - shown..].to_owned())
 }

@@ -32,7 +32,10 @@ mod tests {
     #[test]
     fn a_seed_gives_the_numbers_that_redis_gives() {
         let mut random = Drand48::new(1);
-        assert_eq!(format!("{:.14}", random.next_fraction()), "0.04163034448476");
+        assert_eq!(
+            format!("{:.14}", random.next_fraction()),
+            "0.04163034448476"
+        );
         assert_eq!((random.next_fraction() * 10.0).floor() + 1.0, 5.0);
         assert_eq!((random.next_fraction() * 4.0).floor() + 5.0, 8.0);
     }

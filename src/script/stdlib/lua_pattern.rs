@@ -1,8 +1,8 @@
 //! Lua's string patterns, matched with bounded time and recursion.
 //!
-//! Behaves as `lstrlib.c` of Lua 5.1, with its limits and error texts. That matcher recurses without a limit
-//! and cannot be interrupted. This one regularly asks whether to continue, and refuses patterns that need
-//! deep recursion.
+//! Behaves as `lstrlib.c` of Lua 5.1, with its limits and error texts. That matcher recurses
+//! without a limit and cannot be interrupted. This one regularly asks whether to continue, and
+//! refuses patterns that need deep recursion.
 
 const CAPTURES_MAX: usize = 32;
 /// Deepest recursion. Quantifiers and open captures each take one level.
@@ -58,7 +58,9 @@ type MatchResult = Result<Option<usize>, MatchError>;
 
 /// Whether a pattern contains no special characters.
 pub(crate) fn is_literal(pattern: &[u8]) -> bool {
-    !until_nul(pattern).iter().any(|byte| SPECIALS.contains(byte))
+    !until_nul(pattern)
+        .iter()
+        .any(|byte| SPECIALS.contains(byte))
 }
 
 /// The pattern up to its first NUL, where C ends it.
@@ -206,7 +208,13 @@ impl<'a> Matcher<'a> {
                             item = end + 1;
                         }
                         b'*' => return self.max_expand(at, item, end),
-                        b'+' => return if single { self.max_expand(at + 1, item, end) } else { Ok(None) },
+                        b'+' => {
+                            return if single {
+                                self.max_expand(at + 1, item, end)
+                            } else {
+                                Ok(None)
+                            };
+                        }
                         b'-' => return self.min_expand(at, item, end),
                         _ if !single => return Ok(None),
                         _ => {
@@ -263,9 +271,15 @@ impl<'a> Matcher<'a> {
     }
 
     fn end_capture(&mut self, at: usize, item: usize) -> MatchResult {
-        let open = self.captures[..self.level].iter().rposition(|one| matches!(one, Capture::Open(_)));
-        let Some(index) = open else { return Err(MatchError::Malformed("invalid pattern capture")) };
-        let Capture::Open(start) = self.captures[index] else { return Ok(None) };
+        let open = self.captures[..self.level]
+            .iter()
+            .rposition(|one| matches!(one, Capture::Open(_)));
+        let Some(index) = open else {
+            return Err(MatchError::Malformed("invalid pattern capture"));
+        };
+        let Capture::Open(start) = self.captures[index] else {
+            return Ok(None);
+        };
         self.captures[index] = Capture::Text(start, at);
         let found = self.run(at, item)?;
         if found.is_none() {
@@ -359,7 +373,9 @@ impl<'a> Matcher<'a> {
 
     /// Whether the subject's byte at `at` matches the class from `item` to `end`.
     fn single_match(&self, at: usize, item: usize, end: usize) -> bool {
-        let Some(&byte) = self.subject.get(at) else { return false };
+        let Some(&byte) = self.subject.get(at) else {
+            return false;
+        };
         match self.byte(item) {
             b'.' => true,
             ESCAPE => in_class(byte, self.byte(item + 1)),

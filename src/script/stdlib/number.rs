@@ -2,19 +2,21 @@
 
 use larder_base::num::long_double::read_hex_digits;
 
-/// The number at the start of `text`, and its length in bytes. Accepts decimal and hexadecimal numbers, infinities
-/// and NaN, but no leading space.
+/// The number at the start of `text`, and its length in bytes. Accepts decimal and hexadecimal
+/// numbers, infinities and NaN, but no leading space.
 pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let is_negative = text.first() == Some(&b'-');
     let unsigned = text.get(sign..)?;
-    let (value, length) =
-        read_word(unsigned).or_else(|| read_hexadecimal(unsigned)).or_else(|| read_decimal(unsigned))?;
+    let (value, length) = read_word(unsigned)
+        .or_else(|| read_hexadecimal(unsigned))
+        .or_else(|| read_decimal(unsigned))?;
     Some((if is_negative { -value } else { value }, sign + length))
 }
 
 fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
-    text.get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word))
+    text.get(..word.len())
+        .is_some_and(|head| head.eq_ignore_ascii_case(word))
 }
 
 /// `inf`, `infinity`, `nan` or `nan(payload)`, in any case of letters.
@@ -30,7 +32,10 @@ fn read_word(text: &[u8]) -> Option<(f64, usize)> {
     }
     let rest = text.get(3..).unwrap_or_default();
     let payload = rest.strip_prefix(b"(").map(|inside| {
-        let length = inside.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
+        let length = inside
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_')
+            .count();
         (length, inside.get(length) == Some(&b')'))
     });
     match payload {
@@ -40,7 +45,11 @@ fn read_word(text: &[u8]) -> Option<(f64, usize)> {
 }
 
 fn digits_at(text: &[u8], at: usize) -> usize {
-    text.get(at..).unwrap_or_default().iter().take_while(|byte| byte.is_ascii_digit()).count()
+    text.get(at..)
+        .unwrap_or_default()
+        .iter()
+        .take_while(|byte| byte.is_ascii_digit())
+        .count()
 }
 
 fn read_decimal(text: &[u8]) -> Option<(f64, usize)> {
@@ -74,13 +83,23 @@ fn exponent_length(text: &[u8], at: usize, letters: [u8; 2]) -> usize {
 
 /// A hexadecimal number. `0x` without a digit is not one: C reads the decimal 0 before the `x`.
 fn read_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
-    let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X")).and_then(read_hex_digits)?;
+    let digits = text
+        .strip_prefix(b"0x")
+        .or_else(|| text.strip_prefix(b"0X"))
+        .and_then(read_hex_digits)?;
     let end = 2 + digits.length;
     let length = exponent_length(text, end, [b'p', b'P']);
-    let exponent = if length > 0 { clamped_integer(text.get(end + 1..end + length)?) } else { 0 };
+    let exponent = if length > 0 {
+        clamped_integer(text.get(end + 1..end + length)?)
+    } else {
+        0
+    };
     // The lowest bit is far below the rounding position, and stands for all lost digits.
     let mantissa = digits.mantissa | u128::from(digits.is_inexact);
-    Some((scaled(mantissa as f64, digits.exponent + exponent), end + length))
+    Some((
+        scaled(mantissa as f64, digits.exponent + exponent),
+        end + length,
+    ))
 }
 
 /// A decimal integer with a sign, limited to a size that no exponent needs.
@@ -88,7 +107,9 @@ fn clamped_integer(text: &[u8]) -> i64 {
     const EXPONENT_CAP: i64 = 1_000_000_000_000;
     let is_negative = text.first() == Some(&b'-');
     let digits = text.iter().filter(|byte| byte.is_ascii_digit());
-    let size = digits.fold(0_i64, |sum, digit| (sum * 10 + i64::from(digit - b'0')).min(EXPONENT_CAP));
+    let size = digits.fold(0_i64, |sum, digit| {
+        (sum * 10 + i64::from(digit - b'0')).min(EXPONENT_CAP)
+    });
     if is_negative { -size } else { size }
 }
 
@@ -122,7 +143,11 @@ mod tests {
             ("0x", 0.0, 1),
             ("0x.8", 0.5, 4),
             ("0xffffffffffffffffff", 4722366482869645213695.0, 20),
-            ("0x1.000000000000080000000000000000000000001", 1.0000000000000002, 43),
+            (
+                "0x1.000000000000080000000000000000000000001",
+                1.0000000000000002,
+                43,
+            ),
             ("1.", 1.0, 2),
             ("1.5e", 1.5, 3),
             ("1.5e+", 1.5, 3),
@@ -134,7 +159,11 @@ mod tests {
             ("0x1p-1074", 5e-324, 9),
             ("0x1p99999999999", f64::INFINITY, 15),
         ] {
-            assert_eq!(parse_prefix(text.as_bytes()), Some((value, length)), "{text}");
+            assert_eq!(
+                parse_prefix(text.as_bytes()),
+                Some((value, length)),
+                "{text}"
+            );
         }
         for text in ["", "-", "+", ".", "e5", "-.e5", "x", "in"] {
             assert_eq!(parse_prefix(text.as_bytes()), None, "{text}");
@@ -143,7 +172,10 @@ mod tests {
             parse_prefix(b"nan(a_1)b").map(|(value, length)| (value.is_nan(), length)),
             Some((true, 8))
         );
-        assert_eq!(parse_prefix(b"-nan(a").map(|(value, length)| (value.is_nan(), length)), Some((true, 4)));
+        assert_eq!(
+            parse_prefix(b"-nan(a").map(|(value, length)| (value.is_nan(), length)),
+            Some((true, 4))
+        );
     }
 
     proptest! {

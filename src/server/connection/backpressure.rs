@@ -1,13 +1,14 @@
 //! Backpressure on clients that send requests without reading the replies.
 //!
-//! While more than `client-output-high-watermark` bytes of replies are unsent, the connection executes nothing
-//! and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A client that writes its whole
-//! pipeline before it reads would now wait forever, and so would the server. After [`DEADLOCK_MS`] without
-//! progress the connection therefore reads on, within the bound for one request and `client-query-buffer-limit`. The requests
-//! still wait, because their replies may be far larger than they are.
+//! While more than `client-output-high-watermark` bytes of replies are unsent, the connection
+//! executes nothing and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A
+//! client that writes its whole pipeline before it reads would now wait forever, and so would the
+//! server. After [`DEADLOCK_MS`] without progress the connection therefore reads on, within the
+//! bound for one request and `client-query-buffer-limit`. The requests still wait, because their
+//! replies may be far larger than they are.
 //!
-//! A client that has not authenticated gets none of this. While more than [`UNAUTHENTICATED_OUTPUT_BYTES`] of its
-//! replies are unsent, nothing is read from it.
+//! A client that has not authenticated gets none of this. While more than
+//! [`UNAUTHENTICATED_OUTPUT_BYTES`] of its replies are unsent, nothing is read from it.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -51,24 +52,31 @@ impl Backpressure {
     }
 }
 
-/// The most input that a connection reads behind a request that waits. That input cannot run yet, so it should cost no keys.
+/// The most input that a connection reads behind a request that waits. That input cannot run yet,
+/// so it should cost no keys.
 fn read_ahead_bytes(worker: &WorkerLocal) -> usize {
     let config = worker.state.config();
     let room_bytes = worker.hub.client_bounds(config).room.max(0) as usize;
-    (room_bytes / READ_AHEAD_DIVISOR).max(READ_BYTES / 2).min(config.backlog_bytes())
+    (room_bytes / READ_AHEAD_DIVISOR)
+        .max(READ_BYTES / 2)
+        .min(config.backlog_bytes())
 }
 
-/// Limits the next reply on a link from a gateway, whatever the replies to other clients before it. Returns its start.
+/// Limits the next reply on a link from a gateway, whatever the replies to other clients before it.
+/// Returns its start.
 pub(super) fn begin_link_reply(worker: &WorkerLocal, reply: &mut Reply) -> OutputMark {
     let limit_bytes = worker.hub.forwarded_limit_bytes(worker.state.config());
     if limit_bytes != 0 {
-        reply.set_limit(reply.pending_bytes() + worker.hub.clients.memory.link_reply_room(limit_bytes));
+        reply.set_limit(
+            reply.pending_bytes() + worker.hub.clients.memory.link_reply_room(limit_bytes),
+        );
     }
     reply.mark()
 }
 
-/// Replaces a reply that exceeds `maxmemory-clients` with an error on a link from a gateway, because other clients share
-/// that link. `mark` is the start of the reply, or `None` on any other connection.
+/// Replaces a reply that exceeds `maxmemory-clients` with an error on a link from a gateway,
+/// because other clients share that link. `mark` is the start of the reply, or `None` on any other
+/// connection.
 #[inline]
 pub(super) fn keep_link_open(reply: &mut Reply, mark: Option<OutputMark>) {
     let Some(mark) = mark else { return };
@@ -90,7 +98,8 @@ impl Connection {
         }
     }
 
-    /// Bound of the replies while they are written, before `maxmemory-clients` can count them; 0 for none.
+    /// Bound of the replies while they are written, before `maxmemory-clients` can count them; 0
+    /// for none.
     #[inline]
     pub(super) fn reply_limit_bytes(&self, config: &Config) -> usize {
         if self.guard.client.has(flag::NO_EVICT) {
@@ -100,14 +109,16 @@ impl Connection {
         }
     }
 
-    /// Sets the bounds for the replies of a batch. A read that needs more than a quarter of the limit only measures its reply, and asks for that.
+    /// Sets the bounds for the replies of a batch. A read that needs more than a quarter of the
+    /// limit only measures its reply, and asks for that.
     #[inline]
     pub(super) fn limit_replies(&self, config: &Config, reply: &mut Reply) {
         let limit_bytes = self.reply_limit_bytes(config);
         if limit_bytes == 0 {
             return;
         }
-        let taken_bytes = reply.pending_bytes() + self.guard.client.reserved_bytes.load(Ordering::Relaxed);
+        let taken_bytes =
+            reply.pending_bytes() + self.guard.client.reserved_bytes.load(Ordering::Relaxed);
         reply.set_limit(taken_bytes + limit_bytes);
         if self.movable.session.link().is_none() {
             reply.set_read_limit(taken_bytes + config.shared_limit_bytes() as usize);
@@ -117,7 +128,9 @@ impl Connection {
     /// Closes the connection without any of its replies, because a part of them is missing.
     #[cold]
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
-        worker.hub.evict_client(&self.guard.client, reply.pending_bytes());
+        worker
+            .hub
+            .evict_client(&self.guard.client, reply.pending_bytes());
         reply.discard();
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.discard_batch();
@@ -126,7 +139,8 @@ impl Connection {
         self.movable.state = ConnectionState::Aborted;
     }
 
-    /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last time.
+    /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last
+    /// time.
     #[inline]
     pub(super) fn has_report(&self) -> bool {
         self.must_report
@@ -136,8 +150,8 @@ impl Connection {
             || self.pipeline.is_some() && self.guard.client.has_gateway_share()
     }
 
-    /// Reports the connection's memory for `maxmemory-clients`, and its handshake for `auth-timeout`. The former may
-    /// evict this client or others.
+    /// Reports the connection's memory for `maxmemory-clients`, and its handshake for
+    /// `auth-timeout`. The former may evict this client or others.
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
         self.publish_input_size();
@@ -145,7 +159,9 @@ impl Connection {
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
-        let has_share = worker.hub.count_client_memory(client, worker.state.config());
+        let has_share = worker
+            .hub
+            .count_client_memory(client, worker.state.config());
         self.must_report = has_share || is_in_handshake;
     }
 
@@ -202,7 +218,9 @@ impl Connection {
             return NextStep::Wait;
         }
         let backlog_bytes = read_ahead_bytes(&scratch.worker);
-        if self.movable.input_ended || self.movable.input.len() - self.movable.consumed < backlog_bytes {
+        if self.movable.input_ended
+            || self.movable.input.len() - self.movable.consumed < backlog_bytes
+        {
             return self.read_backlog(cx, scratch, budget);
         }
         if self.movable.held.is_some() {

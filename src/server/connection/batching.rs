@@ -1,16 +1,19 @@
-//! Batching: the worker reads short requests of several connections before it executes the first of them.
+//! Batching: the worker reads short requests of several connections before it executes the first of
+//! them.
 //!
-//! Without pipelining, each request alone would wait for the two or three cache lines that lead to its entry.
-//! So the worker copies each request to a shared buffer and hashes its key. It executes the request in the connection's
-//! next poll, when all ready connections have been read, and first prefetches for the next ones. The wait for memory was 1.1 of 7.3 µs
-//! per request, with a million keys and 50 connections.
+//! Without pipelining, each request alone would wait for the two or three cache lines that lead to
+//! its entry. So the worker copies each request to a shared buffer and hashes its key. It executes
+//! the request in the connection's next poll, when all ready connections have been read, and first
+//! prefetches for the next ones. The wait for memory was 1.1 of 7.3 µs per request, with a million
+//! keys and 50 connections.
 //!
-//! Bounds: a batch has at most [`BATCHING_BYTES`], with at most [`BATCHING_REQUEST_MAX_BYTES`] for each
-//! connection. Other input is executed at once, and so are the next [`BATCHING_RETRY_READS`] reads after a
-//! batch of fewer than [`BATCHING_REQUESTS_MIN`]. A request waits for others to be read, never for others to
-//! arrive.
+//! Bounds: a batch has at most [`BATCHING_BYTES`], with at most [`BATCHING_REQUEST_MAX_BYTES`] for
+//! each connection. Other input is executed at once, and so are the next [`BATCHING_RETRY_READS`]
+//! reads after a batch of fewer than [`BATCHING_REQUESTS_MIN`]. A request waits for others to be
+//! read, never for others to arrive.
 //!
-//! Invariant: `pending` is the number of connections with a [`BatchedInput`]. At 0 the buffer is free.
+//! Invariant: `pending` is the number of connections with a [`BatchedInput`]. At 0 the buffer is
+//! free.
 
 use std::cell::{Cell, Ref, RefCell};
 
@@ -59,8 +62,8 @@ impl Default for ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds a connection's input, or returns `None` if it must be executed at once. [`Self::take`] or
-    /// [`Self::release`] must follow. `key_of` finds the key in the copy of the input.
+    /// Adds a connection's input, or returns `None` if it must be executed at once. [`Self::take`]
+    /// or [`Self::release`] must follow. `key_of` finds the key in the copy of the input.
     #[inline]
     pub(super) fn add(
         &self,
@@ -83,10 +86,15 @@ impl ReadBatch {
         keys.push(key_of(copy));
         self.used.set(end);
         self.pending.set(self.pending.get() + 1);
-        Some(BatchedInput { start, end, number: keys.len() - 1 })
+        Some(BatchedInput {
+            start,
+            end,
+            number: keys.len() - 1,
+        })
     }
 
-    /// Returns the key of an input. If it has not been prefetched, `prefetch` gets it with the following ones.
+    /// Returns the key of an input. If it has not been prefetched, `prefetch` gets it with the
+    /// following ones.
     #[inline]
     pub(super) fn key(
         &self,
@@ -112,7 +120,9 @@ impl ReadBatch {
             }
         }
         self.release();
-        Ref::map(self.bytes.borrow(), |bytes| &bytes[batched.start..batched.end])
+        Ref::map(self.bytes.borrow(), |bytes| {
+            &bytes[batched.start..batched.end]
+        })
     }
 
     /// Removes one connection from the batch.
@@ -141,9 +151,13 @@ mod tests {
     fn inputs_are_unchanged_until_they_are_taken() {
         let batch = ReadBatch::default();
         for _ in 0..3 {
-            let texts: Vec<Vec<u8>> =
-                (0..50_u8).map(|number| vec![number; usize::from(number) + 1]).collect();
-            let joined: Vec<_> = texts.iter().map(|text| add(&batch, text).expect("free space")).collect();
+            let texts: Vec<Vec<u8>> = (0..50_u8)
+                .map(|number| vec![number; usize::from(number) + 1])
+                .collect();
+            let joined: Vec<_> = texts
+                .iter()
+                .map(|text| add(&batch, text).expect("free space"))
+                .collect();
             for (text, batched) in texts.iter().zip(joined) {
                 assert_eq!(*batch.take(batched), *text);
             }

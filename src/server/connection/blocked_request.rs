@@ -21,14 +21,22 @@ pub(crate) struct BlockedRequest {
     pub fill: Option<FillWait>,
     /// Request to run again at once, because a key changed before it was parked.
     pub retry: Option<Box<ParkedCommand>>,
-    /// Another thread runs the request. It must finish even if the client has closed its sending side.
+    /// Another thread runs the request. It must finish even if the client has closed its sending
+    /// side.
     pub is_offloaded: bool,
 }
 
 impl BlockedRequest {
     /// State of a connection whose request another thread runs.
     pub(crate) fn offloaded(waiter: Arc<Waiter>) -> Self {
-        Self { waiter, deadline_ms: None, timer: None, fill: None, retry: None, is_offloaded: true }
+        Self {
+            waiter,
+            deadline_ms: None,
+            timer: None,
+            fill: None,
+            retry: None,
+            is_offloaded: true,
+        }
     }
 
     /// Unix time at which the timer ends.
@@ -36,22 +44,34 @@ impl BlockedRequest {
         self.fill.map(|fill| fill.recheck_ms).or(self.deadline_ms)
     }
 
-    /// Returns the reason for which the connection itself ends the wait, if there is one. `has_input` is true if the
-    /// client has sent more, or will send no more.
-    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>, has_input: bool) -> Option<UnblockReason> {
+    /// Returns the reason for which the connection itself ends the wait, if there is one.
+    /// `has_input` is true if the client has sent more, or will send no more.
+    pub(crate) fn poll_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        has_input: bool,
+    ) -> Option<UnblockReason> {
         if has_input && self.fill.is_some_and(|fill| fill.ends_at_input) {
             return Some(UnblockReason::Timeout);
         }
-        let has_fired = self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-        has_fired.then_some(if self.fill.is_some() { UnblockReason::Retry } else { UnblockReason::Timeout })
+        let has_fired = self
+            .timer
+            .as_mut()
+            .is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+        has_fired.then_some(if self.fill.is_some() {
+            UnblockReason::Retry
+        } else {
+            UnblockReason::Timeout
+        })
     }
 
-    /// Ends the wait when the connection closes. Returns the session, unless another thread runs the request.
+    /// Ends the wait when the connection closes. Returns the session, unless another thread runs
+    /// the request.
     pub(crate) fn abandon(self, hub: &Hub) -> Option<Session> {
         let parked = match self.waiter.take_state() {
-            WaitState::Waiting(parked) | WaitState::Served(parked) | WaitState::Unblocked(parked, _) => {
-                parked.downcast().ok()
-            }
+            WaitState::Waiting(parked)
+            | WaitState::Served(parked)
+            | WaitState::Unblocked(parked, _) => parked.downcast().ok(),
             _ => self.retry,
         };
         blocking::leave_queues(hub, &self.waiter);

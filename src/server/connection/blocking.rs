@@ -1,11 +1,12 @@
 //! Blocked connections: the client waits in a blocking command, or for an offloaded script.
 //!
-//! The connection keeps reading, to notice when the client disconnects. It executes nothing until the client is
-//! served, unblocked, or the timeout expires. If a gateway client's slot migrates, the wait continues on the
-//! new owner.
+//! The connection keeps reading, to notice when the client disconnects. It executes nothing until
+//! the client is served, unblocked, or the timeout expires. If a gateway client's slot migrates,
+//! the wait continues on the new owner.
 //!
-//! Session and request are parked in a `Waiter`, where the thread that changes a key runs the request. In
-//! that time the connection has a placeholder session without rights, which no request uses.
+//! Session and request are parked in a `Waiter`, where the thread that changes a key runs the
+//! request. In that time the connection has a placeholder session without rights, which no request
+//! uses.
 
 use std::mem;
 use std::pin::Pin;
@@ -54,7 +55,10 @@ impl Connection {
             on_timeout: wait.on_timeout,
         });
         worker.hub.clients.set_blocked(&self.guard.client, true);
-        let retry = waiter.park(parked).err().and_then(|parked| parked.downcast().ok());
+        let retry = waiter
+            .park(parked)
+            .err()
+            .and_then(|parked| parked.downcast().ok());
         if retry.is_some() {
             blocking::leave_queues(&worker.hub, &waiter);
         }
@@ -79,7 +83,9 @@ impl Connection {
     ) -> NextStep {
         let is_leaving = self.is_leaving();
         let has_input = is_leaving || self.movable.consumed < self.movable.input.len();
-        let Some(blocked) = &mut self.movable.blocked else { return NextStep::Continue };
+        let Some(blocked) = &mut self.movable.blocked else {
+            return NextStep::Continue;
+        };
         if let Some(parked) = blocked.retry.take() {
             self.retry_request(cx, scratch, *parked);
             return NextStep::Continue;
@@ -120,29 +126,47 @@ impl Connection {
     ) {
         let Some(mut parked) = parked else { return };
         if reason == UnblockReason::Timeout
-            && let Some(blocked) = self.movable.blocked.as_mut().filter(|blocked| blocked.fill.is_some())
+            && let Some(blocked) = self
+                .movable
+                .blocked
+                .as_mut()
+                .filter(|blocked| blocked.fill.is_some())
         {
             // With a deadline in the past, the read returns what it finds.
             blocked.deadline_ms = Some(0);
             return self.retry_request(cx, scratch, *parked);
         }
-        // Without a lease the reply could not leave, and the connection would close. A gateway holds the command instead.
+        // Without a lease the reply could not leave, and the connection would close. A gateway
+        // holds the command instead.
         let worker = &scratch.worker;
         let is_held = parked.session.serves_gateway()
             && parked.slot.is_some()
-            && !worker.hub.cluster.router.has_lasting_lease(worker.state.clock.boot_ns());
+            && !worker
+                .hub
+                .cluster
+                .router
+                .has_lasting_lease(worker.state.clock.boot_ns());
         match reason {
             UnblockReason::Timeout if is_held => return self.retry_request(cx, scratch, *parked),
             UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
             UnblockReason::Error => parked.reply.error(&Error::Unblocked),
             UnblockReason::Retry => return self.retry_request(cx, scratch, *parked),
         }
-        record_timeout(&mut scratch.worker, parked.command, reason == UnblockReason::Error);
+        record_timeout(
+            &mut scratch.worker,
+            parked.command,
+            reason == UnblockReason::Error,
+        );
         self.unblock(cx, scratch, Some(parked));
     }
 
     /// Ends the wait, takes the session back and sends the reply.
-    fn unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, parked: Option<Box<ParkedCommand>>) {
+    fn unblock(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        parked: Option<Box<ParkedCommand>>,
+    ) {
         self.clear_blocked(scratch);
         let Some(mut parked) = parked else {
             self.movable.state = ConnectionState::Aborted;
@@ -169,32 +193,62 @@ impl Connection {
     }
 
     /// Runs the request again, with its original place in the queues.
-    fn retry_request(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, parked: ParkedCommand) {
-        let Some(blocked) = self.movable.blocked.take() else { return };
-        scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
+    fn retry_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        parked: ParkedCommand,
+    ) {
+        let Some(blocked) = self.movable.blocked.take() else {
+            return;
+        };
+        scratch
+            .worker
+            .hub
+            .clients
+            .set_blocked(&self.guard.client, false);
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
         self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
         let mut reply = self.late_reply(scratch.worker.state.config(), parked.reply.proto());
-        match execute(&mut scratch.worker, &mut self.movable.session, &mut reply, parked.args.as_args()) {
+        match execute(
+            &mut scratch.worker,
+            &mut self.movable.session,
+            &mut reply,
+            parked.args.as_args(),
+        ) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry => {
                 let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);
-                // The pause reads the placeholder to learn whether it outlasts the end of the client's input.
+                // The pause reads the placeholder to learn whether it outlasts the end of the
+                // client's input.
                 placeholder.awaits_store = mem::take(&mut self.movable.session.awaits_store);
                 let session = mem::replace(&mut self.movable.session, placeholder);
                 self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
                 });
-                self.pause = Some(Box::pin(sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS))));
-                scratch.worker.hub.clients.set_blocked(&self.guard.client, true);
-                scratch.worker.hub.cluster.wake_when_resumed(&self.guard.client);
+                self.pause = Some(Box::pin(sleep(Duration::from_millis(
+                    MIGRATION_PAUSE_RETRY_MS,
+                ))));
+                scratch
+                    .worker
+                    .hub
+                    .clients
+                    .set_blocked(&self.guard.client, true);
+                scratch
+                    .worker
+                    .hub
+                    .cluster
+                    .wake_when_resumed(&self.guard.client);
             }
             CommandOutcome::Remote(_) => {
                 self.movable.session.queue_ticket = None;
-                let command =
-                    RemoteBlockingCommand::after_migration(parked.command, parked.args, blocked.deadline_ms);
+                let command = RemoteBlockingCommand::after_migration(
+                    parked.command,
+                    parked.args,
+                    blocked.deadline_ms,
+                );
                 self.block_remotely(scratch, parked.slot, command);
             }
             CommandOutcome::Offload => {
@@ -225,24 +279,43 @@ impl Connection {
 
     fn clear_blocked(&mut self, scratch: &mut Scratch) {
         self.movable.blocked = None;
-        scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
+        scratch
+            .worker
+            .hub
+            .clients
+            .set_blocked(&self.guard.client, false);
     }
 
     fn append_late_reply(&mut self, scratch: &mut Scratch, reply: Reply) {
-        let output = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
-        if reply.exceeds_limit() { output.error(&REPLY_TOO_LARGE) } else { output.append(reply) }
+        let output = reply_buffer(
+            &mut self.movable.unsent,
+            &mut scratch.output,
+            self.movable.protocol,
+        );
+        if reply.exceeds_limit() {
+            output.error(&REPLY_TOO_LARGE)
+        } else {
+            output.append(reply)
+        }
     }
 
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, touched_data: bool) {
         scratch.worker.refresh_now();
         scratch.worker.state.touched_data = touched_data;
         let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
-        hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+        hold(
+            &mut self.movable.held,
+            &mut self.movable.session,
+            None,
+            reply,
+        );
         let reply_bytes = self
             .movable
             .unsent
             .as_ref()
-            .map_or(scratch.output.pending_bytes(), |unsent| unsent.pending_bytes());
+            .map_or(scratch.output.pending_bytes(), |unsent| {
+                unsent.pending_bytes()
+            });
         let limits = &scratch.worker.state.config().client_output_buffer_limit;
         let hard_bytes = self.guard.client.output_limit(limits).hard_bytes;
         self.check_output(&mut scratch.worker, reply_bytes, hard_bytes);
@@ -258,5 +331,7 @@ impl Connection {
 /// Timer for a wait until this Unix time in ms.
 pub(super) fn wait_timer(deadline_ms: Option<u64>, now_ms: u64) -> Option<Pin<Box<Sleep>>> {
     let left_ms = deadline_ms?.saturating_sub(now_ms);
-    Some(Box::pin(sleep(Duration::from_millis(left_ms.min(TIMER_MAX_MS)))))
+    Some(Box::pin(sleep(Duration::from_millis(
+        left_ms.min(TIMER_MAX_MS),
+    ))))
 }

@@ -1,4 +1,5 @@
-//! The client's certificate: authentication by it (`tls-auth-clients-user`), and the reason why it is not taken.
+//! The client's certificate: authentication by it (`tls-auth-clients-user`), and the reason why it
+//! is not taken.
 
 use std::io;
 
@@ -11,12 +12,14 @@ use larder_command::core::context::WorkerLocal;
 use larder_config::choices::CertificateUser;
 use larder_config::tls;
 
-/// Logs the cause and the cure of a failed handshake, because the client gets only a code. Each cause is logged once,
-/// so that no client can fill the log.
+/// Logs the cause and the cure of a failed handshake, because the client gets only a code. Each
+/// cause is logged once, so that no client can fill the log.
 pub(super) fn explain_failure(peer: &str, error: &io::Error) {
     static EXPLAINED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let Some(advice) = cause.and_then(tls::advice::of_handshake) else { return };
+    let Some(advice) = cause.and_then(tls::advice::of_handshake) else {
+        return;
+    };
     let mut explained = EXPLAINED.lock();
     if !explained.contains(&advice) {
         explained.push(advice);

@@ -1,10 +1,12 @@
-//! Counts errors for INFO, the overview and the metrics, at the moment at which they leave for a client.
+//! Counts errors for INFO, the overview and the metrics, at the moment at which they leave for a
+//! client.
 //!
-//! So the code that writes an error counts nothing, and need not know whether a client will get it. An error that passes
-//! a link counts once, at the node of the gateway. One that the gateway absorbs, or that CLIENT REPLY drops, does not count.
+//! So the code that writes an error counts nothing, and need not know whether a client will get it.
+//! An error that passes a link counts once, at the node of the gateway. One that the gateway
+//! absorbs, or that CLIENT REPLY drops, does not count.
 //!
-//! Two kinds of errors pass no connection. The listener counts those with which it rejects one, and a script counts those
-//! that it catches, as in Redis.
+//! Two kinds of errors pass no connection. The listener counts those with which it rejects one, and
+//! a script counts those that it catches, as in Redis.
 
 use larder_command::core::context::WorkerLocal;
 use larder_hub::clients::{Client, flag};

@@ -1,4 +1,5 @@
-//! Executes the requests in a connection's input, until one must wait or a bound of the connection is reached.
+//! Executes the requests in a connection's input, until one must wait or a bound of the connection
+//! is reached.
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -41,15 +42,27 @@ impl Connection {
         }
         if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory {
             let has_room = self.reserve_memory(&scratch.worker, bytes);
-            self.movable.session.reply_memory =
-                if has_room { ReplyMemory::Unasked } else { ReplyMemory::Refused };
+            self.movable.session.reply_memory = if has_room {
+                ReplyMemory::Unasked
+            } else {
+                ReplyMemory::Refused
+            };
             if self.guard.client.is_killed() {
                 return NextStep::Close;
             }
         }
         let input = mem::take(&mut self.movable.input);
-        let Scratch { worker, scanned, output, .. } = scratch;
-        let executor = Executor { worker, scanned, output };
+        let Scratch {
+            worker,
+            scanned,
+            output,
+            ..
+        } = scratch;
+        let executor = Executor {
+            worker,
+            scanned,
+            output,
+        };
         let start = self.movable.consumed;
         // A value can keep the buffer only if the buffer was filled for its request alone.
         let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
@@ -78,9 +91,10 @@ impl Connection {
         NextStep::Continue
     }
 
-    /// Executes the requests at the start of `input` and returns the number of bytes used. It stops at the end
-    /// of the input, at an incomplete or invalid request, and before a request that must wait. The limits of a
-    /// poll and of the unsent replies stop it, too. `first_key` is that of the first request, if it was prefetched.
+    /// Executes the requests at the start of `input` and returns the number of bytes used. It stops
+    /// at the end of the input, at an incomplete or invalid request, and before a request that must
+    /// wait. The limits of a poll and of the unsent replies stop it, too. `first_key` is that of
+    /// the first request, if it was prefetched.
     pub(super) fn execute(
         &mut self,
         input: &[u8],
@@ -88,7 +102,11 @@ impl Connection {
         executor: Executor<'_>,
         budget: &mut TurnBudget,
     ) -> usize {
-        let Executor { worker, scanned, output } = executor;
+        let Executor {
+            worker,
+            scanned,
+            output,
+        } = executor;
         worker.refresh_now();
         if let Some(key) = first_key {
             worker.lookahead.set_request_key(key);
@@ -96,7 +114,11 @@ impl Connection {
         let started_ns = worker.state.last_end_ns;
         let config = worker.state.config();
         let pause_bytes = self.high_watermark(config);
-        let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
+        let hard_bytes = self
+            .guard
+            .client
+            .output_limit(&config.client_output_buffer_limit)
+            .hard_bytes;
         self.movable.missing_bytes = 0;
         self.use_certificate(worker);
         let mut unsent = self.movable.unsent.take();
@@ -107,7 +129,10 @@ impl Connection {
             pipeline.begin_batch(worker, reply, pause_bytes);
         }
         // No limit wraps around to the largest one.
-        let reply_bytes_max = pause_bytes.wrapping_sub(1).min(hard_bytes.wrapping_sub(1)).saturating_add(1);
+        let reply_bytes_max = pause_bytes
+            .wrapping_sub(1)
+            .min(hard_bytes.wrapping_sub(1))
+            .saturating_add(1);
         let mut rest = input;
         // The numbers of the scanned requests that have not run yet.
         let mut ahead = 0..0;
@@ -144,20 +169,31 @@ impl Connection {
             }
             rest = &rest[length..];
             budget.requests -= 1;
-            // A long request or reply ends the batch, so that its memory is freed or counted before the next request.
+            // A long request or reply ends the batch, so that its memory is freed or counted before
+            // the next request.
             if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES {
                 break;
             }
         }
         self.end_execution(worker, reply, start, hard_bytes);
         self.movable.unsent = unsent;
-        worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
+        worker
+            .state
+            .stats
+            .busy_ns
+            .add(worker.state.last_end_ns - started_ns);
         input.len() - rest.len()
     }
 
-    /// Scans the next ordinary requests, and prefetches their keys if there are several. Returns their number.
+    /// Scans the next ordinary requests, and prefetches their keys if there are several. Returns
+    /// their number.
     #[inline(never)]
-    fn scan_ahead(&self, input: &[u8], scanned: &mut ScannedRequests, worker: &mut WorkerLocal) -> usize {
+    fn scan_ahead(
+        &self,
+        input: &[u8],
+        scanned: &mut ScannedRequests,
+        worker: &mut WorkerLocal,
+    ) -> usize {
         if !self.movable.session.authenticated || self.movable.scanner.is_inside_request() {
             return 0;
         }
@@ -172,16 +208,21 @@ impl Connection {
         count
     }
 
-    /// Scans any other input. Returns the length of a request, whose arguments the scanner then has. Otherwise it skips
-    /// an empty request, notes the missing bytes, or closes the connection with an error.
+    /// Scans any other input. Returns the length of a request, whose arguments the scanner then
+    /// has. Otherwise it skips an empty request, notes the missing bytes, or closes the connection
+    /// with an error.
     #[inline(never)]
-    fn scan_unusual(&mut self, input: &mut &[u8], worker: &WorkerLocal, reply: &mut Reply) -> Option<usize> {
+    fn scan_unusual(
+        &mut self,
+        input: &mut &[u8],
+        worker: &WorkerLocal,
+        reply: &mut Reply,
+    ) -> Option<usize> {
         let bulk_max = worker.state.config().proto_max_bulk_len as usize;
-        match self
-            .movable
-            .scanner
-            .scan(input, &RequestLimits::new(bulk_max, self.movable.session.authenticated))
-        {
+        match self.movable.scanner.scan(
+            input,
+            &RequestLimits::new(bulk_max, self.movable.session.authenticated),
+        ) {
             Scan::Request { consumed_bytes } => return Some(consumed_bytes),
             Scan::Nothing { consumed_bytes } => *input = &input[consumed_bytes..],
             Scan::Incomplete { wanted_bytes } => self.movable.missing_bytes = wanted_bytes,
@@ -211,12 +252,22 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(worker, reply);
         }
-        hold(&mut self.movable.held, &mut self.movable.session, start, reply);
+        hold(
+            &mut self.movable.held,
+            &mut self.movable.session,
+            start,
+            reply,
+        );
         self.check_output(worker, reply.pending_bytes(), hard_bytes);
     }
 
     /// Checks whether replies may be sent. `reply_bytes` is the size of the unsent ones.
-    pub(super) fn check_output(&mut self, worker: &mut WorkerLocal, reply_bytes: usize, hard_bytes: u64) {
+    pub(super) fn check_output(
+        &mut self,
+        worker: &mut WorkerLocal,
+        reply_bytes: usize,
+        hard_bytes: u64,
+    ) {
         // Like Redis, this closes the connection even if the socket could accept the replies.
         if hard_bytes != 0 && exceeds(reply_bytes + self.guard.client.outbox_bytes(), hard_bytes) {
             self.close_over_output_limit(worker);
@@ -230,8 +281,8 @@ impl Connection {
         }
     }
 
-    /// Executes the request that `input` consists of, and that has `later_bytes` behind it. Without `args`, the scanner has them.
-    /// Returns false if the request must wait.
+    /// Executes the request that `input` consists of, and that has `later_bytes` behind it. Without
+    /// `args`, the scanner has them. Returns false if the request must wait.
     #[inline]
     fn execute_one(
         &mut self,
@@ -246,7 +297,8 @@ impl Connection {
             self.refuse_http();
             return false;
         }
-        // A client without the password gets its errors at once, so that it cannot fill the input buffer.
+        // A client without the password gets its errors at once, so that it cannot fill the input
+        // buffer.
         if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
             && self.movable.session.authenticated
             && paused_by(worker, &self.movable.session, args).is_some()
@@ -263,32 +315,55 @@ impl Connection {
         {
             return false;
         }
-        let link_mark =
-            self.movable.session.link().is_some().then(|| backpressure::begin_link_reply(worker, reply));
-        if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
+        let link_mark = self
+            .movable
+            .session
+            .link()
+            .is_some()
+            .then(|| backpressure::begin_link_reply(worker, reply));
+        if link_mark.is_some()
+            && handle_message(&worker.hub, &mut self.movable.session, reply, args)
+        {
             return true;
         }
-        match (execute_inline(worker, &mut self.movable.session, reply, &args), &mut self.pipeline) {
+        match (
+            execute_inline(worker, &mut self.movable.session, reply, &args),
+            &mut self.pipeline,
+        ) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();
-                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+                hold(
+                    &mut self.movable.held,
+                    &mut self.movable.session,
+                    None,
+                    reply,
+                );
                 self.block(worker, reply, args);
                 return true;
             }
             (CommandOutcome::Offload, _) => {
                 let args = args.to_owned();
-                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+                hold(
+                    &mut self.movable.held,
+                    &mut self.movable.session,
+                    None,
+                    reply,
+                );
                 self.offload(worker, reply, args);
                 return true;
             }
             (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
             (CommandOutcome::Remote(slot), pipeline) => {
-                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref(), &self.guard));
+                let pipeline =
+                    pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref(), &self.guard));
                 let raw = (input[0] == b'*').then_some(input);
                 let pool = &self.guard.context.upstreams;
-                let mut context =
-                    GatewayContext { upstreams: pool, worker, session: &mut self.movable.session };
+                let mut context = GatewayContext {
+                    upstreams: pool,
+                    worker,
+                    session: &mut self.movable.session,
+                };
                 if !pipeline.submit(&mut context, reply, args, raw, slot) {
                     return false;
                 }
@@ -299,13 +374,18 @@ impl Connection {
                 return false;
             }
             (CommandOutcome::Retry, pipeline) => {
-                if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {
+                if pipeline
+                    .as_mut()
+                    .is_some_and(|pipeline| pipeline.wait_until_drained())
+                {
                     return false;
                 }
                 if let Some(pipeline) = pipeline {
                     pipeline.record_delay(later_bytes);
                 }
-                self.pause = Some(Box::pin(sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS))));
+                self.pause = Some(Box::pin(sleep(Duration::from_millis(
+                    MIGRATION_PAUSE_RETRY_MS,
+                ))));
                 worker.hub.clients.set_blocked(&self.guard.client, true);
                 worker.hub.cluster.wake_when_resumed(&self.guard.client);
                 return false;
@@ -317,7 +397,10 @@ impl Connection {
 
     #[cold]
     fn refuse_http(&mut self) {
-        info!("closing {}: it sent an HTTP request (possible cross-protocol attack)", self.guard.client.peer);
+        info!(
+            "closing {}: it sent an HTTP request (possible cross-protocol attack)",
+            self.guard.client.peer
+        );
         self.movable.session.closing = Some(Closing::Now);
         self.movable.state = ConnectionState::Aborted;
     }
@@ -338,8 +421,8 @@ impl Connection {
     }
 }
 
-/// Whether an inline request is part of an HTTP request. A web page can make a browser send one to any port,
-/// with commands in its body.
+/// Whether an inline request is part of an HTTP request. A web page can make a browser send one to
+/// any port, with commands in its body.
 fn is_http(args: Args<'_>) -> bool {
     args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:")
 }

@@ -1,5 +1,5 @@
-//! Gateway connections: collect the replies of other nodes in order, and delay requests that must wait for
-//! them.
+//! Gateway connections: collect the replies of other nodes in order, and delay requests that must
+//! wait for them.
 
 use std::task::{Context, Waker};
 
@@ -19,14 +19,20 @@ use larder_resp::reply::Reply;
 /// Creates the pipeline of a connection. The connection has its waker from the first poll on.
 #[cold]
 pub(super) fn new_pipeline(waker: Option<&Waker>, guard: &ClientGuard) -> Box<Pipeline> {
-    Box::new(Pipeline::new(waker.unwrap_or(Waker::noop()).clone(), &guard.context.hub, &guard.client))
+    Box::new(Pipeline::new(
+        waker.unwrap_or(Waker::noop()).clone(),
+        &guard.context.hub,
+        &guard.client,
+    ))
 }
 
 impl Connection {
     /// Writes the replies that have arrived from other nodes.
     pub(super) fn collect_remote_replies(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         let is_leaving = self.is_leaving();
-        let Some(pipeline) = &mut self.pipeline else { return };
+        let Some(pipeline) = &mut self.pipeline else {
+            return;
+        };
         pipeline.set_leaving(is_leaving);
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
@@ -37,7 +43,12 @@ impl Connection {
             session: &mut self.movable.session,
         };
         pipeline.collect_replies(cx, &mut context, reply);
-        hold(&mut self.movable.held, &mut self.movable.session, Some(start), reply);
+        hold(
+            &mut self.movable.held,
+            &mut self.movable.session,
+            Some(start),
+            reply,
+        );
         if pipeline.must_close() && self.movable.state == ConnectionState::Open {
             self.movable.state = ConnectionState::Closing;
         }
@@ -62,13 +73,23 @@ impl Connection {
 
     /// Leaves the unanswered invalidations of a closed connection to the gateway.
     pub(super) fn keep_invalidations(&mut self, worker: &mut WorkerLocal) {
-        let Some(pipeline) = &mut self.pipeline else { return };
-        let MovableState { session, fence, input, consumed, .. } = &mut self.movable;
-        // The operator wants no more writes of a killed client, and none at all during CLIENT PAUSE.
-        let is_stopped =
-            self.guard.client.is_killed() || worker.hub.clients.paused(worker.state.now_ms).is_some();
+        let Some(pipeline) = &mut self.pipeline else {
+            return;
+        };
+        let MovableState {
+            session,
+            fence,
+            input,
+            consumed,
+            ..
+        } = &mut self.movable;
+        // The operator wants no more writes of a killed client, and none at all during CLIENT
+        // PAUSE.
+        let is_stopped = self.guard.client.is_killed()
+            || worker.hub.clients.paused(worker.state.now_ms).is_some();
         // A node that has not joined yet may not know the present permissions.
-        let is_unchecked = worker.hub.persistence.has(Restriction::Joining) || session.lacks_database;
+        let is_unchecked =
+            worker.hub.persistence.has(Restriction::Joining) || session.lacks_database;
         if is_stopped
             || is_unchecked
             || fence.as_ref().is_none_or(Fence::is_closed)
@@ -77,33 +98,51 @@ impl Connection {
             return;
         }
         // Nothing behind QUIT or the start of an HTTP request is a request.
-        let input = if session.closing.is_some() { &[] } else { &input[*consumed..] };
-        let mut context = GatewayContext { upstreams: &self.guard.context.upstreams, worker, session };
+        let input = if session.closing.is_some() {
+            &[]
+        } else {
+            &input[*consumed..]
+        };
+        let mut context = GatewayContext {
+            upstreams: &self.guard.context.upstreams,
+            worker,
+            session,
+        };
         pipeline.keep_invalidations(&mut context, input);
     }
 
     /// Puts back the elements that the gateway of a closed link has not taken.
     pub(super) fn return_reserved(&mut self) {
-        if let Some(reservation) = self.movable.session.link_mut().and_then(|link| link.reservation.take()) {
+        if let Some(reservation) = self
+            .movable
+            .session
+            .link_mut()
+            .and_then(|link| link.reservation.take())
+        {
             larder_gateway::give_back(&self.guard.context.upstreams, *reservation);
         }
     }
 
     /// Whether replies of other nodes are pending.
     pub(super) fn awaits_remote_replies(&self) -> bool {
-        self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_pending())
+        self.pipeline
+            .as_ref()
+            .is_some_and(|pipeline| pipeline.has_pending())
     }
 
-    /// Keeps the messages of a client that caches keys behind the pending replies. Returns false if they must be
-    /// written now.
+    /// Keeps the messages of a client that caches keys behind the pending replies. Returns false if
+    /// they must be written now.
     pub(super) fn defer_invalidations(&mut self) -> bool {
         let client = &self.guard.client;
         client.has(flag::TRACKING)
-            && self.pipeline.as_mut().is_some_and(|pipeline| pipeline.defer_messages(client))
+            && self
+                .pipeline
+                .as_mut()
+                .is_some_and(|pipeline| pipeline.defer_messages(client))
     }
 
-    /// Keeps reading while the next request waits for other nodes, or the client is blocked there. Returns
-    /// `None` if neither holds.
+    /// Keeps reading while the next request waits for other nodes, or the client is blocked there.
+    /// Returns `None` if neither holds.
     pub(super) fn wait_for_remote(
         &mut self,
         cx: &mut Context<'_>,
@@ -130,7 +169,9 @@ impl Connection {
         slot: Option<Slot>,
         command: RemoteBlockingCommand,
     ) {
-        let Some(pipeline) = &mut self.pipeline else { return };
+        let Some(pipeline) = &mut self.pipeline else {
+            return;
+        };
         let Some(slot) = slot else { return };
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);

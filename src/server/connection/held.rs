@@ -1,15 +1,18 @@
 //! Held replies: replies to writes that wait until the replicas have the writes.
 //!
-//! A command marks its reply as held in `Session::replicated_writes`. All replies of its batch then wait, and so
-//! does all later output of the connection, but the next requests run unless a replica lags. The batch leaves when
-//! the replicas have its writes and all earlier ones of the connection. So no reply overtakes another.
+//! A command marks its reply as held in `Session::replicated_writes`. All replies of its batch then
+//! wait, and so does all later output of the connection, but the next requests run unless a replica
+//! lags. The batch leaves when the replicas have its writes and all earlier ones of the connection.
+//! So no reply overtakes another.
 //!
-//! Before held replies leave, the lease is read again. If this node has lost its slots since, the new owner may lack
-//! the writes. The connection is then closed without a reply. It also closes if the lease expires during the wait,
-//! because a node that is cut off may not reach its replicas for long. The clients of gateways must survive an election,
-//! so their replies wait for the next lease, for up to `gateway-hold-timeout`.
+//! Before held replies leave, the lease is read again. If this node has lost its slots since, the
+//! new owner may lack the writes. The connection is then closed without a reply. It also closes if
+//! the lease expires during the wait, because a node that is cut off may not reach its replicas for
+//! long. The clients of gateways must survive an election, so their replies wait for the next
+//! lease, for up to `gateway-hold-timeout`.
 //!
-//! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches join the last.
+//! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches
+//! join the last.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,7 +51,9 @@ pub(super) fn hold(
     start: Option<OutputMark>,
     reply: &Reply,
 ) {
-    let Some(writes) = &mut session.replicated_writes else { return };
+    let Some(writes) = &mut session.replicated_writes else {
+        return;
+    };
     let start = start.unwrap_or_else(|| reply.start());
     // Without output, as after CLIENT REPLY OFF, the next reply waits.
     if writes.has_awaited()
@@ -59,8 +64,8 @@ pub(super) fn hold(
     }
 }
 
-/// Returns how many bytes at the end of the output must still wait for replicas. The client is woken when some of
-/// them can leave.
+/// Returns how many bytes at the end of the output must still wait for replicas. The client is
+/// woken when some of them can leave.
 ///
 /// # Errors
 /// The connection must close at once.
@@ -73,8 +78,8 @@ pub(super) fn held_bytes(
 ) -> Result<usize, UnknownOutcome> {
     let Some(replies) = held else { return Ok(0) };
     let client = &session.client;
-    // The lease may be missing only for an election. All replies stay held then, because `release` would close the
-    // connection.
+    // The lease may be missing only for an election. All replies stay held then, because `release`
+    // would close the connection.
     let start = if session.serves_gateway() && worker.awaits_lease() {
         worker.hub.cluster.wake_when_resumed(client);
         Ok(replies.0.front().map(|first| first.start))
@@ -91,23 +96,28 @@ pub(super) fn held_bytes(
     if start.is_none() {
         *held = None;
     }
-    Ok(start.map_or(0, |start| reply.bytes_since(start).min(reply.pending_bytes())))
+    Ok(start.map_or(0, |start| {
+        reply.bytes_since(start).min(reply.pending_bytes())
+    }))
 }
 
 impl HeldReplies {
     fn push(&mut self, start: OutputMark, mut awaited: AwaitedWrites) {
-        // Joining the last batch only delays its replies. Its count of failovers is the earlier one, so none is missed.
+        // Joining the last batch only delays its replies. Its count of failovers is the earlier
+        // one, so none is missed.
         if self.0.len() >= HELD_BATCHES_MAX
             && let Some(last) = self.0.back_mut()
         {
             return last.awaited.writes.append(&mut awaited.writes);
         }
-        // The output before an earlier batch may leave at any time, and a mark within it would then be invalid.
+        // The output before an earlier batch may leave at any time, and a mark within it would then
+        // be invalid.
         let start = self.0.back().map_or(start, |last| start.max(last.start));
         self.0.push_back(HeldBatch { start, awaited });
     }
 
-    /// Releases the batches whose writes all replicas have. Returns the start of the first one that must wait on.
+    /// Releases the batches whose writes all replicas have. Returns the start of the first one that
+    /// must wait on.
     fn release(
         &mut self,
         replication: &Replication,
@@ -124,10 +134,15 @@ impl HeldReplies {
             }
             self.0.pop_front();
         }
-        // The failovers are read after the progress. A failover leaves no replica to wait for, so all writes would
-        // count as applied.
-        let has_lost_slots = failovers.is_some_and(|failovers| failovers != replication.failovers());
-        if has_lost_slots || !is_leased() { Err(UnknownOutcome) } else { Ok(start) }
+        // The failovers are read after the progress. A failover leaves no replica to wait for, so
+        // all writes would count as applied.
+        let has_lost_slots =
+            failovers.is_some_and(|failovers| failovers != replication.failovers());
+        if has_lost_slots || !is_leased() {
+            Err(UnknownOutcome)
+        } else {
+            Ok(start)
+        }
     }
 }
 
@@ -179,7 +194,11 @@ mod tests {
         /// Executes a batch with one write, whose reply is the number of the changeset.
         fn write(&mut self, slot: u16, changeset: u64, waits: bool) {
             let start: OutputMark = self.reply.mark();
-            let at = WritePosition { slot: Slot::new(slot), shard: slot as u8, changeset };
+            let at = WritePosition {
+                slot: Slot::new(slot),
+                shard: slot as u8,
+                changeset,
+            };
             self.writes.add(&self.replication, at);
             self.writes.end_command(waits, true);
             self.reply.integer(changeset as i64);
@@ -191,7 +210,9 @@ mod tests {
         /// Sends what may leave, and returns the numbers in it.
         fn send(&mut self) -> Result<Vec<u64>, UnknownOutcome> {
             let is_leased = self.is_leased;
-            let start = self.held.release(&self.replication, &self.client, || is_leased)?;
+            let start = self
+                .held
+                .release(&self.replication, &self.client, || is_leased)?;
             let held_bytes = start.map_or(0, |start| self.reply.bytes_since(start));
             let end = start.unwrap_or_else(|| self.reply.mark());
             let rest = self.reply.split_off(end);
@@ -200,7 +221,10 @@ mod tests {
             self.reply.take_into(&mut sent);
             self.reply.append(rest);
             let text = String::from_utf8(sent).expect("numbers");
-            Ok(text.lines().map(|line| line[1..].parse().expect("a number")).collect())
+            Ok(text
+                .lines()
+                .map(|line| line[1..].parse().expect("a number"))
+                .collect())
         }
     }
 
@@ -208,13 +232,21 @@ mod tests {
     fn replies_behind_a_held_one_keep_their_order() {
         let mut connection = Connection::new();
         connection.write(0, 1, false);
-        assert_eq!(connection.send(), Ok(vec![1]), "an unconditional SET is answered at once");
+        assert_eq!(
+            connection.send(),
+            Ok(vec![1]),
+            "an unconditional SET is answered at once"
+        );
         connection.write(1, 2, true);
         connection.write(1, 3, false);
         connection.write(0, 4, true);
         assert_eq!(connection.send(), Ok(vec![]));
         connection.replication.record_applied(NODES[1], 1, 9);
-        assert_eq!(connection.send(), Ok(vec![]), "the unconditional SET before it is not applied yet");
+        assert_eq!(
+            connection.send(),
+            Ok(vec![]),
+            "the unconditional SET before it is not applied yet"
+        );
         connection.client.take_signals();
         connection.replication.record_applied(NODES[0], 0, 3);
         assert_eq!(connection.client.take_signals(), signal::RESUME);
@@ -264,8 +296,14 @@ mod tests {
         assert_eq!(connection.send(), Ok(vec![]));
         connection.replication.record_failover();
         assert_eq!(connection.client.take_signals(), signal::RESUME);
-        connection.replication.set_replicas(Slot::new(0).expect("a slot"), &[]);
-        assert_eq!(connection.send(), Err(UnknownOutcome), "although the node has a lease again");
+        connection
+            .replication
+            .set_replicas(Slot::new(0).expect("a slot"), &[]);
+        assert_eq!(
+            connection.send(),
+            Err(UnknownOutcome),
+            "although the node has a lease again"
+        );
     }
 
     #[test]
@@ -273,8 +311,14 @@ mod tests {
         let mut connection = Connection::new();
         connection.write(0, 1, true);
         assert_eq!(connection.send(), Ok(vec![]));
-        connection.replication.set_replicas(Slot::new(0).expect("a slot"), &[NODES[1]]);
-        assert_eq!(connection.client.take_signals(), 0, "the other replica lacks the write");
+        connection
+            .replication
+            .set_replicas(Slot::new(0).expect("a slot"), &[NODES[1]]);
+        assert_eq!(
+            connection.client.take_signals(),
+            0,
+            "the other replica lacks the write"
+        );
         connection.replication.record_applied(NODES[1], 0, 1);
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         assert_eq!(connection.send(), Ok(vec![1]));
@@ -288,9 +332,19 @@ mod tests {
             connection.write(0, changeset, true);
         }
         assert_eq!(connection.held.0.len(), HELD_BATCHES_MAX);
-        connection.replication.record_applied(NODES[0], 0, changesets - 1);
-        assert_eq!(connection.send().map(|sent| sent.len()), Ok(HELD_BATCHES_MAX - 1));
-        connection.replication.record_applied(NODES[0], 0, changesets);
-        assert_eq!(connection.send().map(|sent| sent.last().copied()), Ok(Some(changesets)));
+        connection
+            .replication
+            .record_applied(NODES[0], 0, changesets - 1);
+        assert_eq!(
+            connection.send().map(|sent| sent.len()),
+            Ok(HELD_BATCHES_MAX - 1)
+        );
+        connection
+            .replication
+            .record_applied(NODES[0], 0, changesets);
+        assert_eq!(
+            connection.send().map(|sent| sent.last().copied()),
+            Ok(Some(changesets))
+        );
     }
 }

@@ -1,17 +1,18 @@
 //! Client connection: a task that reads requests, executes them and writes the replies.
 //!
-//! This is the hot path. One poll reads once, executes all complete requests in place and writes once. It
-//! allocates nothing and reads the clock once. If many connections have a short request each, the worker reads
-//! them all before it executes the first (`batching`). A connection owns an input buffer only while a request
-//! is incomplete, and a reply buffer only while the socket accepts no more. Otherwise it uses those of the
-//! worker's `Scratch`.
+//! This is the hot path. One poll reads once, executes all complete requests in place and writes
+//! once. It allocates nothing and reads the clock once. If many connections have a short request
+//! each, the worker reads them all before it executes the first (`batching`). A connection owns an
+//! input buffer only while a request is incomplete, and a reply buffer only while the socket
+//! accepts no more. Otherwise it uses those of the worker's `Scratch`.
 //!
 //! Bounds:
-//! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`] reads or
-//!   [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other clients.
-//! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is executed, and at
-//!   most `Config::backlog_bytes` of input are read. `backpressure` lifts the latter bound for a client that sends on
-//!   without reading.
+//! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`]
+//!   reads or [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other
+//!   clients.
+//! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is
+//!   executed, and at most `Config::backlog_bytes` of input are read. `backpressure` lifts the
+//!   latter bound for a client that sends on without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 //! - Large requests and replies first take their memory from the ledger (`read_buffer`).
 //!
@@ -53,7 +54,9 @@ use tracing::debug;
 
 use crate::net::listener::ListenerKind;
 use crate::net::stream::ClientStream;
-use larder_base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
+use larder_base::limits::{
+    WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
+};
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
@@ -98,7 +101,8 @@ pub(crate) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
     Open,
-    /// Drops the rest of the input for which there is no memory, so that its client gets to read the error. Then it is `Closing`.
+    /// Drops the rest of the input for which there is no memory, so that its client gets to read
+    /// the error. Then it is `Closing`.
     Discarding,
     /// Executes nothing more, and closes when all replies are written.
     Closing,
@@ -126,7 +130,11 @@ struct TurnBudget {
 
 impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
-    pub(crate) fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
+    pub(crate) fn new(
+        guard: ClientGuard,
+        stream: ClientStream,
+        listener_kind: ListenerKind,
+    ) -> Self {
         let mut session = Session::new(Arc::clone(&guard.client), false);
         login::connect(&guard.context.hub, &mut session);
         if listener_kind == ListenerKind::Gateway {
@@ -134,14 +142,21 @@ impl Connection {
             session.select(session.default_database(&guard.context.hub.config.load()));
         }
         session.client.set(flag::GATEWAY, session.via_gateway());
-        session.client.set(flag::SENTINEL_PORT, listener_kind == ListenerKind::Sentinel);
-        session.client.set(flag::NO_EVICT | flag::ADMIN_PORT, listener_kind == ListenerKind::Admin);
+        session
+            .client
+            .set(flag::SENTINEL_PORT, listener_kind == ListenerKind::Sentinel);
+        session.client.set(
+            flag::NO_EVICT | flag::ADMIN_PORT,
+            listener_kind == ListenerKind::Admin,
+        );
         session.network = if listener_kind == ListenerKind::External {
             ClientNetwork::External
         } else {
             ClientNetwork::Internal
         };
-        let fence = session.via_gateway().then(|| guard.context.hub.cluster.fences.own());
+        let fence = session
+            .via_gateway()
+            .then(|| guard.context.hub.cluster.fences.own());
         Self::with_state(guard, stream, MovableState::new(session, fence))
     }
 
@@ -170,7 +185,10 @@ impl Connection {
     /// Serves the client until it must wait. Ready means that the connection must be closed.
     fn poll(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> Poll<()> {
         self.register_waker(cx);
-        let mut budget = TurnBudget { requests: YIELD_AFTER_REQUESTS, reads: YIELD_AFTER_READS };
+        let mut budget = TurnBudget {
+            requests: YIELD_AFTER_REQUESTS,
+            reads: YIELD_AFTER_READS,
+        };
         loop {
             let next = self.advance(cx, scratch, &mut budget);
             if !matches!(next, NextStep::Continue) && self.has_report() {
@@ -196,9 +214,14 @@ impl Connection {
         }
     }
 
-    /// Registers the waker with other threads. It stays the same for the life of a task, so this happens once.
+    /// Registers the waker with other threads. It stays the same for the life of a task, so this
+    /// happens once.
     fn register_waker(&mut self, cx: &Context<'_>) {
-        if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+        if !self
+            .waker
+            .as_ref()
+            .is_some_and(|waker| waker.will_wake(cx.waker()))
+        {
             self.waker = Some(cx.waker().clone());
             self.guard.client.set_waker(cx.waker().clone());
             if self.guard.client.has(flag::GATEWAY) && self.pipeline.is_none() {
@@ -207,14 +230,26 @@ impl Connection {
         }
     }
 
-    fn advance(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, budget: &mut TurnBudget) -> NextStep {
+    fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        budget: &mut TurnBudget,
+    ) -> NextStep {
         if self.movable.fence.as_ref().is_some_and(Fence::is_closed) {
             return NextStep::Close;
         }
         // A write that has waited must not be tried again if its client has left in between.
-        if self.pipeline.as_ref().is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries()) {
+        if self
+            .pipeline
+            .as_ref()
+            .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries())
+        {
             self.movable.input_ended |= self.stream.has_ended();
-            if self.pause.is_some() && self.movable.input_ended && !self.movable.session.awaits_store {
+            if self.pause.is_some()
+                && self.movable.input_ended
+                && !self.movable.session.awaits_store
+            {
                 return NextStep::Close;
             }
         }
@@ -222,13 +257,13 @@ impl Connection {
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);
         }
-        // An aborted connection may still have replies that must never leave: their writes may be lost in a failover, or
-        // the lease has expired before they were complete (R1).
+        // An aborted connection may still have replies that must never leave: their writes may be
+        // lost in a failover, or the lease has expired before they were complete (R1).
         if self.movable.unsent.is_some() && self.movable.state != ConnectionState::Aborted {
             self.send(cx, scratch);
         }
-        // This comes before all reasons to wait, because the buffer of the worker is free only when each connection has
-        // taken its input.
+        // This comes before all reasons to wait, because the buffer of the worker is free only when
+        // each connection has taken its input.
         if self.batched.is_some() {
             return self.execute_batched(cx, scratch, budget);
         }
@@ -240,10 +275,15 @@ impl Connection {
                 return NextStep::Wait;
             }
             // A client that has closed only its sending side still expects these replies.
-            (ConnectionState::Closing, None) if self.awaits_remote_replies() => return NextStep::Wait,
+            (ConnectionState::Closing, None) if self.awaits_remote_replies() => {
+                return NextStep::Wait;
+            }
             (ConnectionState::Closing, None) => return self.close_gracefully(),
             (ConnectionState::Open, Some(unsent))
-                if exceeds(unsent.pending_bytes(), self.high_watermark(scratch.worker.state.config())) =>
+                if exceeds(
+                    unsent.pending_bytes(),
+                    self.high_watermark(scratch.worker.state.config()),
+                ) =>
             {
                 return self.read_ahead(cx, scratch, budget);
             }
@@ -267,8 +307,8 @@ impl Connection {
         if let Some(next) = self.wait_for_remote(cx, scratch, budget) {
             return next;
         }
-        // Complete requests run before the end of the input closes the connection. An incomplete one is scanned again
-        // only when its missing bytes have arrived.
+        // Complete requests run before the end of the input closes the connection. An incomplete
+        // one is scanned again only when its missing bytes have arrived.
         if self.has_request() {
             return self.execute_buffered(cx, scratch, budget);
         }
@@ -299,8 +339,8 @@ impl Connection {
         }
     }
 
-    /// Writes messages that other threads have queued. In RESP2 they look like replies, so they wait until all
-    /// replies of other nodes have arrived.
+    /// Writes messages that other threads have queued. In RESP2 they look like replies, so they
+    /// wait until all replies of other nodes have arrived.
     fn write_outbox(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         if self.movable.state != ConnectionState::Open {
             return self.guard.client.clear_outbox();
@@ -310,8 +350,14 @@ impl Connection {
         {
             return;
         }
-        let out = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
-        self.guard.client.drain_outbox(|frame| out.raw_shared(frame));
+        let out = reply_buffer(
+            &mut self.movable.unsent,
+            &mut scratch.output,
+            self.movable.protocol,
+        );
+        self.guard
+            .client
+            .drain_outbox(|frame| out.raw_shared(frame));
         self.send(cx, scratch);
     }
 
@@ -324,7 +370,10 @@ impl Connection {
         }
         // A client that waits for another node is not idle.
         if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
-            debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
+            debug!(
+                "closing {}: it was idle for longer than `timeout`",
+                self.guard.client.peer
+            );
             self.movable.state = ConnectionState::Aborted;
         }
         if signals & signal::DRAIN != 0 {
@@ -340,7 +389,9 @@ impl Connection {
 
     /// Whether a pause still delays the next request.
     fn is_paused(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(timer) = &mut self.pause else { return false };
+        let Some(timer) = &mut self.pause else {
+            return false;
+        };
         if timer.as_mut().poll(cx).is_pending() {
             return true;
         }
@@ -352,19 +403,36 @@ impl Connection {
     fn end_pause(&mut self) {
         if self.pause.take().is_some() {
             self.movable.session.awaits_store = false;
-            self.guard.context.hub.clients.set_blocked(&self.guard.client, false);
+            self.guard
+                .context
+                .hub
+                .clients
+                .set_blocked(&self.guard.client, false);
         }
     }
 
     /// Decides whether to close or to wait when the socket has no input.
     fn on_no_input(&mut self) -> NextStep {
-        // Unsent or reserved replies and offloaded scripts must finish before a shutdown closes the connection.
-        let is_offloaded = self.movable.blocked.as_ref().is_some_and(|blocked| blocked.is_offloaded);
+        // Unsent or reserved replies and offloaded scripts must finish before a shutdown closes the
+        // connection.
+        let is_offloaded = self
+            .movable
+            .blocked
+            .as_ref()
+            .is_some_and(|blocked| blocked.is_offloaded);
         let has_work = self.movable.unsent.is_some()
             || self.awaits_remote_replies()
             || is_offloaded
-            || self.movable.session.link().is_some_and(|link| link.reservation.is_some());
-        if self.is_draining() && !has_work { self.close_gracefully() } else { NextStep::Wait }
+            || self
+                .movable
+                .session
+                .link()
+                .is_some_and(|link| link.reservation.is_some());
+        if self.is_draining() && !has_work {
+            self.close_gracefully()
+        } else {
+            NextStep::Wait
+        }
     }
 
     /// Whether the client has closed its sending side, or the server is shutting down.
@@ -372,8 +440,8 @@ impl Connection {
         self.movable.input_ended || self.is_draining()
     }
 
-    /// Whether the server is shutting down. The shutdown may have been aborted after it signalled this
-    /// connection.
+    /// Whether the server is shutting down. The shutdown may have been aborted after it signalled
+    /// this connection.
     fn is_draining(&self) -> bool {
         self.movable.draining && self.guard.context.hub.shutdown_signal.requested().is_some()
     }
@@ -393,10 +461,16 @@ impl Connection {
                 NextStep::Continue
             }
             Err(error) => {
-                let ClientGuard { context, client, .. } = &self.guard;
+                let ClientGuard {
+                    context, client, ..
+                } = &self.guard;
                 debug!("cannot read from {}: {error}", client.peer);
                 if error.kind() == io::ErrorKind::InvalidData {
-                    context.hub.audit(client, AuditEvent::Denial, format_args!("TLS failed: {error}"));
+                    context.hub.audit(
+                        client,
+                        AuditEvent::Denial,
+                        format_args!("TLS failed: {error}"),
+                    );
                     certificate::explain_failure(&client.peer, &error);
                 }
                 NextStep::Close
@@ -420,14 +494,20 @@ impl Connection {
         }
     }
 
-    /// Writes the unsent replies, or those in the worker's buffer if there are none, as far as the socket
-    /// accepts them.
+    /// Writes the unsent replies, or those in the worker's buffer if there are none, as far as the
+    /// socket accepts them.
     fn send(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
-        debug_assert_ne!(self.movable.state, ConnectionState::Aborted, "an aborted connection sends nothing");
+        debug_assert_ne!(
+            self.movable.state,
+            ConnectionState::Aborted,
+            "an aborted connection sends nothing"
+        );
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
         let reply = self.movable.unsent.as_deref_mut().unwrap_or(output);
-        let Ok(held_bytes) = held_bytes(&mut self.movable.held, worker, &self.movable.session, reply) else {
+        let Ok(held_bytes) =
+            held_bytes(&mut self.movable.held, worker, &self.movable.session, reply)
+        else {
             *output = Reply::default();
             self.movable.state = ConnectionState::Aborted;
             return;
@@ -440,15 +520,23 @@ impl Connection {
         let remaining_bytes = reply.pending_bytes();
         if remaining_bytes < previous_bytes {
             stats.writes_processed.add(1);
-            stats.net_output_bytes.add((previous_bytes - remaining_bytes) as u64);
-            self.guard.client.net_output_bytes.add((previous_bytes - remaining_bytes) as u64);
+            stats
+                .net_output_bytes
+                .add((previous_bytes - remaining_bytes) as u64);
+            self.guard
+                .client
+                .net_output_bytes
+                .add((previous_bytes - remaining_bytes) as u64);
         }
         match outcome {
             Poll::Ready(Ok(())) => {
                 if self.movable.unsent.take().is_some() {
                     self.backpressure = Backpressure::Normal;
                     self.guard.client.output_bytes.store(0, Ordering::Relaxed);
-                    self.guard.client.output_memory_bytes.store(0, Ordering::Relaxed);
+                    self.guard
+                        .client
+                        .output_memory_bytes
+                        .store(0, Ordering::Relaxed);
                 }
             }
             Poll::Ready(Err(error)) => {
@@ -456,7 +544,9 @@ impl Connection {
                 *output = Reply::default();
                 self.movable.state = ConnectionState::Aborted;
             }
-            Poll::Pending => self.keep_unsent(scratch, remaining_bytes, remaining_bytes < previous_bytes),
+            Poll::Pending => {
+                self.keep_unsent(scratch, remaining_bytes, remaining_bytes < previous_bytes)
+            }
         }
     }
 
@@ -464,10 +554,17 @@ impl Connection {
     #[cold]
     fn keep_unsent(&mut self, scratch: &mut Scratch, remaining_bytes: usize, has_progress: bool) {
         let Scratch { worker, output, .. } = scratch;
-        let unsent = self.movable.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
+        let unsent = self
+            .movable
+            .unsent
+            .get_or_insert_with(|| Box::new(mem::take(output)));
         let client = &self.guard.client;
-        client.output_bytes.store(remaining_bytes, Ordering::Relaxed);
-        client.output_memory_bytes.store(unsent.memory_bytes(), Ordering::Relaxed);
+        client
+            .output_bytes
+            .store(remaining_bytes, Ordering::Relaxed);
+        client
+            .output_memory_bytes
+            .store(unsent.memory_bytes(), Ordering::Relaxed);
         unsent.lend_stored(|value| worker.hub.clients.memory.lent_values.lend(value));
         if has_progress {
             self.backpressure.on_progress();
@@ -481,7 +578,9 @@ impl Connection {
     #[cold]
     fn close_over_output_limit(&mut self, worker: &WorkerLocal) {
         let client = &self.guard.client;
-        worker.hub.record_cut_off(client, Cause::OutputLimit, client.unsent_bytes() as usize);
+        worker
+            .hub
+            .record_cut_off(client, Cause::OutputLimit, client.unsent_bytes() as usize);
         worker.state.stats.output_limit_closed.add(1);
         if self.guard.client.has(flag::PUBSUB) {
             worker.hub.pubsub.record_dropped_client();
@@ -492,8 +591,8 @@ impl Connection {
     }
 }
 
-/// Writes all but the last `held_bytes` of the reply, until the socket accepts no more or the poll's share is
-/// written. In these cases the task is woken when it can continue.
+/// Writes all but the last `held_bytes` of the reply, until the socket accepts no more or the
+/// poll's share is written. In these cases the task is woken when it can continue.
 fn write(
     stream: &mut ClientStream,
     cx: &mut Context<'_>,
@@ -504,8 +603,13 @@ fn write(
         let sendable_bytes = reply.pending_bytes() - held_bytes;
         if sendable_bytes == 0 {
             ready!(stream.poll_flush(cx))?;
-            // The socket will not wake the task for held replies. The replicas do, through `held_bytes`.
-            return if held_bytes == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
+            // The socket will not wake the task for held replies. The replicas do, through
+            // `held_bytes`.
+            return if held_bytes == 0 {
+                Poll::Ready(Ok(()))
+            } else {
+                Poll::Pending
+            };
         }
         let written = ready!(match reply.contiguous() {
             Some(bytes) => stream.poll_write(cx, &[IoSlice::new(&bytes[..sendable_bytes])]),

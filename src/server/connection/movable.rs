@@ -25,8 +25,8 @@ pub(super) struct MovableState {
     pub held: Option<Box<HeldReplies>>,
     pub protocol: Proto,
     pub state: ConnectionState,
-    /// The server has asked to close the connection as soon as no request is pending. The shutdown may have
-    /// been aborted since.
+    /// The server has asked to close the connection as soon as no request is pending. The shutdown
+    /// may have been aborted since.
     pub draining: bool,
     /// The client has closed its sending side.
     pub input_ended: bool,

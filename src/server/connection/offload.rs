@@ -1,5 +1,5 @@
-//! Offloaded scripts: the connection parks the session and a long-running script. The script thread runs it and
-//! returns both with the reply.
+//! Offloaded scripts: the connection parks the session and a long-running script. The script thread
+//! runs it and returns both with the reply.
 
 use std::mem;
 use std::sync::Arc;
@@ -16,11 +16,13 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 
 impl Connection {
-    /// Hands the request that was just executed to the script thread, or replies with an error if that thread has
-    /// ended.
+    /// Hands the request that was just executed to the script thread, or replies with an error if
+    /// that thread has ended.
     #[cold]
     pub(super) fn offload(&mut self, worker: &mut WorkerLocal, reply: &mut Reply, args: OwnedArgs) {
-        let Some((entry, slot)) = worker.state.waiting_command.take() else { return };
+        let Some((entry, slot)) = worker.state.waiting_command.take() else {
+            return;
+        };
         let waiter = Waiter::for_offload(&self.guard.client);
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
         let own_reply = self.late_reply(worker.state.config(), reply.proto());
@@ -33,7 +35,8 @@ impl Connection {
             on_timeout: TimeoutReply::Null,
         });
         // No other thread knows the waiter yet, so it cannot have missed a wake-up.
-        if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter)) {
+        if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter))
+        {
             worker.hub.clients.set_blocked(&self.guard.client, true);
             self.movable.blocked = Some(BlockedRequest::offloaded(waiter));
             return;
@@ -43,6 +46,8 @@ impl Connection {
         {
             self.movable.session = parked.session;
         }
-        reply.error(&Error::Fixed("ERR The script did not run, because the server is shutting down"));
+        reply.error(&Error::Fixed(
+            "ERR The script did not run, because the server is shutting down",
+        ));
     }
 }

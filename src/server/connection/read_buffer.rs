@@ -1,7 +1,9 @@
-//! Input of a connection: reads from the socket, batches short requests, and buffers incomplete ones.
+//! Input of a connection: reads from the socket, batches short requests, and buffers incomplete
+//! ones.
 //!
-//! The buffer of a large request grows in steps, each of which first [takes its memory](larder_hub::memory::clients). The last one
-//! has the final size, so the value can keep the buffer.
+//! The buffer of a large request grows in steps, each of which first
+//! [takes its memory](larder_hub::memory::clients). The last one has the final size, so the value
+//! can keep the buffer.
 //!
 //! Bounds: those of the connection. An announced length alone reserves no memory.
 
@@ -22,17 +24,19 @@ use larder_hub::events::action::Cause;
 use larder_resp::error::{Error, ProtocolError};
 use larder_store::index::prefetch::PrefetchTarget;
 
-/// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to grow once more.
+/// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to
+/// grow once more.
 const OPTIONS_BYTES: usize = 128;
-/// The buffer for a large value is at most this many times as long as its input. So a client must send a part of what it announces,
-/// and the growth copies a seventh of the value at most.
+/// The buffer for a large value is at most this many times as long as its input. So a client must
+/// send a part of what it announces, and the growth copies a seventh of the value at most.
 const GROWTH_FACTOR: usize = 8;
 
-const NO_ROOM: Error = Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
+const NO_ROOM: Error =
+    Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
 
 impl Connection {
-    /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
-    /// input of its own.
+    /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The
+    /// connection has no input of its own.
     pub(super) fn read(
         &mut self,
         cx: &mut Context<'_>,
@@ -43,7 +47,13 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
-        let Scratch { worker, input, batch, scanned, output } = scratch;
+        let Scratch {
+            worker,
+            input,
+            batch,
+            scanned,
+            output,
+        } = scratch;
         let length = match self.stream.poll_read(cx, input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => length,
@@ -67,7 +77,16 @@ impl Connection {
                 return NextStep::YieldToReady;
             }
         }
-        let used = self.execute(&input[..length], None, Executor { worker, scanned, output }, budget);
+        let used = self.execute(
+            &input[..length],
+            None,
+            Executor {
+                worker,
+                scanned,
+                output,
+            },
+            budget,
+        );
         if used < length {
             self.buffer_input(&input[used..length]);
         }
@@ -82,15 +101,35 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        let Some(batched) = self.batched.take() else { return NextStep::Continue };
-        let Scratch { worker, batch, scanned, output, .. } = scratch;
-        let key =
-            batch.key(&batched, |keys| worker.hub.keyspace.prefetch_batch(keys, worker.lookahead.depth()));
+        let Some(batched) = self.batched.take() else {
+            return NextStep::Continue;
+        };
+        let Scratch {
+            worker,
+            batch,
+            scanned,
+            output,
+            ..
+        } = scratch;
+        let key = batch.key(&batched, |keys| {
+            worker
+                .hub
+                .keyspace
+                .prefetch_batch(keys, worker.lookahead.depth())
+        });
         let input = batch.take(batched);
         // Messages from other threads may have filled or closed the socket in between.
         let is_ready = self.movable.state == ConnectionState::Open && self.movable.unsent.is_none();
-        let executor = Executor { worker, scanned, output };
-        let used = if is_ready { self.execute(&input, Some(key), executor, budget) } else { 0 };
+        let executor = Executor {
+            worker,
+            scanned,
+            output,
+        };
+        let used = if is_ready {
+            self.execute(&input, Some(key), executor, budget)
+        } else {
+            0
+        };
         if used < input.len() {
             self.buffer_input(&input[used..]);
         }
@@ -102,8 +141,11 @@ impl Connection {
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
         // A long value must ask for its memory, which the next read does.
-        let room = (self.movable.missing_bytes + OPTIONS_BYTES).max(self.growth_min_bytes(rest.len()));
-        self.movable.input.reserve_exact(rest.len() + if room <= READ_BYTES { room } else { 0 });
+        let room =
+            (self.movable.missing_bytes + OPTIONS_BYTES).max(self.growth_min_bytes(rest.len()));
+        self.movable
+            .input
+            .reserve_exact(rest.len() + if room <= READ_BYTES { room } else { 0 });
         self.movable.input.extend_from_slice(rest);
     }
 
@@ -137,16 +179,27 @@ impl Connection {
         }
     }
 
-    /// Closes the connection if its input exceeds `client-query-buffer-limit`, with an error if no earlier reply
-    /// is missing.
+    /// Closes the connection if its input exceeds `client-query-buffer-limit`, with an error if no
+    /// earlier reply is missing.
     fn check_query_limit(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> NextStep {
         let input_bytes = self.movable.input.len() - self.movable.consumed;
-        if !exceeds(input_bytes, scratch.worker.state.config().client_query_buffer_limit) {
+        if !exceeds(
+            input_bytes,
+            scratch.worker.state.config().client_query_buffer_limit,
+        ) {
             return NextStep::Continue;
         }
-        scratch.worker.hub.record_cut_off(&self.guard.client, Cause::QueryLimit, input_bytes);
+        scratch
+            .worker
+            .hub
+            .record_cut_off(&self.guard.client, Cause::QueryLimit, input_bytes);
         scratch.worker.state.stats.query_limit_closed.add(1);
-        self.refuse_input(cx, scratch, &ProtocolError::TooMuchInput.into(), ConnectionState::Closing)
+        self.refuse_input(
+            cx,
+            scratch,
+            &ProtocolError::TooMuchInput.into(),
+            ConnectionState::Closing,
+        )
     }
 
     /// Drops the input, and ends the connection through `state`.
@@ -163,7 +216,11 @@ impl Connection {
         }
         self.movable.input = Vec::new();
         self.movable.consumed = 0;
-        let reply = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
+        let reply = reply_buffer(
+            &mut self.movable.unsent,
+            &mut scratch.output,
+            self.movable.protocol,
+        );
         reply.error(error);
         self.movable.state = state;
         self.finish_batch(cx, scratch);
@@ -172,7 +229,12 @@ impl Connection {
 
     /// Frees used input once that is the larger part, so each byte is moved once on average.
     pub(super) fn free_used_input(&mut self) {
-        let MovableState { input, consumed, missing_bytes, .. } = &mut self.movable;
+        let MovableState {
+            input,
+            consumed,
+            missing_bytes,
+            ..
+        } = &mut self.movable;
         if *consumed > input.len() / 2 {
             input.drain(..*consumed);
             *consumed = 0;
@@ -180,8 +242,8 @@ impl Connection {
         }
     }
 
-    /// The least growth of a buffer of this length. Thousands of clients may wait with a few short requests each, so the buffer
-    /// behind a complete request at most doubles.
+    /// The least growth of a buffer of this length. Thousands of clients may wait with a few short
+    /// requests each, so the buffer behind a complete request at most doubles.
     fn growth_min_bytes(&self, length: usize) -> usize {
         if self.movable.missing_bytes == 0 {
             length.clamp(OPTIONS_BYTES, READ_GROWTH_BYTES)
@@ -214,7 +276,8 @@ impl Connection {
         self.movable.consumed < self.movable.input.len() && self.movable.missing_bytes == 0
     }
 
-    /// Whether the client has much memory in requests that were read, and that its next ones would add to.
+    /// Whether the client has much memory in requests that were read, and that its next ones would
+    /// add to.
     #[inline]
     pub(super) fn keeps_requests(&self) -> bool {
         let client = &self.guard.client;
@@ -234,8 +297,10 @@ impl Connection {
     ) -> Result<(), NextStep> {
         let worker = &mut scratch.worker;
         self.report(worker);
-        // Otherwise the pipelines of many clients would fill the memory during a failover. The next reply wakes the connection.
-        if self.awaits_remote_replies() && worker.hub.client_bounds(worker.state.config()).room <= 0 {
+        // Otherwise the pipelines of many clients would fill the memory during a failover. The next
+        // reply wakes the connection.
+        if self.awaits_remote_replies() && worker.hub.client_bounds(worker.state.config()).room <= 0
+        {
             return Err(NextStep::Wait);
         }
         if self.input_room_bytes(worker) == 0 {
@@ -254,7 +319,8 @@ impl Connection {
             return Ok(());
         }
 
-        // The announced length of a value is checked, so one that can never fit is refused before it has cost a key.
+        // The announced length of a value is checked, so one that can never fit is refused before
+        // it has cost a key.
         let missing_bytes = self.movable.missing_bytes;
         if self.movable.input.len() + step.max(missing_bytes) > READ_BYTES {
             let room_bytes = self.input_room_bytes(&scratch.worker);
@@ -281,13 +347,16 @@ impl Connection {
             return usize::MAX;
         }
         let used_bytes = client.memory_bytes() - client.query_free_bytes.load(Ordering::Relaxed);
-        (worker.hub.client_bounds(worker.state.config()).request_max as usize).saturating_sub(used_bytes)
+        (worker.hub.client_bounds(worker.state.config()).request_max as usize)
+            .saturating_sub(used_bytes)
     }
 
     /// See [`larder_hub::Hub::reserve_for_client`].
     pub(super) fn reserve_memory(&mut self, worker: &WorkerLocal, bytes: usize) -> bool {
         self.must_report = true;
-        worker.hub.reserve_for_client(&self.guard.client, bytes, worker.state.config())
+        worker
+            .hub
+            .reserve_for_client(&self.guard.client, bytes, worker.state.config())
     }
 
     /// Handles input that does not fit.
@@ -297,11 +366,19 @@ impl Connection {
         if client.is_killed() {
             return NextStep::Close;
         }
-        // The gateway's earlier requests will free their memory and wake the connection, and their replies come before the error.
-        if self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_pending() && !pipeline.is_blocked()) {
+        // The gateway's earlier requests will free their memory and wake the connection, and their
+        // replies come before the error.
+        if self
+            .pipeline
+            .as_ref()
+            .is_some_and(|pipeline| pipeline.has_pending() && !pipeline.is_blocked())
+        {
             return NextStep::Wait;
         }
-        scratch.worker.hub.count_client_eviction(client, client.memory_bytes() + self.movable.missing_bytes);
+        scratch
+            .worker
+            .hub
+            .count_client_eviction(client, client.memory_bytes() + self.movable.missing_bytes);
         self.refuse_input(cx, scratch, &NO_ROOM, ConnectionState::Discarding)
     }
 
@@ -320,10 +397,11 @@ impl Connection {
         budget.reads -= 1;
         match self.stream.poll_read(cx, &mut scratch.input) {
             Poll::Pending => {
-                // More arguments or requests may follow the refused value, and most clients read only after their last write.
-                let silence = self
-                    .silence
-                    .get_or_insert_with(|| Box::pin(sleep(Duration::from_millis(DISCARD_SILENCE_MS))));
+                // More arguments or requests may follow the refused value, and most clients read
+                // only after their last write.
+                let silence = self.silence.get_or_insert_with(|| {
+                    Box::pin(sleep(Duration::from_millis(DISCARD_SILENCE_MS)))
+                });
                 if self.movable.missing_bytes != 0 || silence.as_mut().poll(cx).is_pending() {
                     return self.on_no_input();
                 }
@@ -340,12 +418,17 @@ impl Connection {
         }
     }
 
-    /// Updates the buffer sizes in CLIENT LIST and for the ledger. Used input counts until it is freed.
+    /// Updates the buffer sizes in CLIENT LIST and for the ledger. Used input counts until it is
+    /// freed.
     pub(super) fn publish_input_size(&self) {
         let client = &self.guard.client;
-        client.query_bytes.store(self.movable.input.len(), Ordering::Relaxed);
+        client
+            .query_bytes
+            .store(self.movable.input.len(), Ordering::Relaxed);
         let spare_bytes = self.movable.input.capacity() - self.movable.input.len();
-        client.query_free_bytes.store(spare_bytes, Ordering::Relaxed);
+        client
+            .query_free_bytes
+            .store(spare_bytes, Ordering::Relaxed);
     }
 
     /// Adds a read of `length` bytes to the statistics, and tells the gateway of its time.
@@ -355,7 +438,11 @@ impl Connection {
         worker.state.stats.reads_processed.add(1);
         worker.state.stats.net_input_bytes.add(length as u64);
         if let Some(pipeline) = &mut self.pipeline {
-            pipeline.record_input(&self.guard.context.upstreams, length, !self.movable.input.is_empty());
+            pipeline.record_input(
+                &self.guard.context.upstreams,
+                length,
+                !self.movable.input.is_empty(),
+            );
         }
     }
 }

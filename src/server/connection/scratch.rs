@@ -1,4 +1,5 @@
-//! State that a worker's connections share: its context, and the buffers that a connection borrows for one poll.
+//! State that a worker's connections share: its context, and the buffers that a connection borrows
+//! for one poll.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -46,12 +47,22 @@ pub struct WorkerContext {
 impl WorkerContext {
     /// Creates the context of a worker, on its thread.
     pub fn new(config: WorkerConfig) -> Rc<Self> {
-        let WorkerConfig { index, hub, workers, queue, resumed, stop, threads, inherited } = config;
+        let WorkerConfig {
+            index,
+            hub,
+            workers,
+            queue,
+            resumed,
+            stop,
+            threads,
+            inherited,
+        } = config;
         let mut worker = WorkerLocal::new(Arc::clone(&hub), index);
         let batch = Rc::new(ReadBatch::default());
         Rc::new_cyclic(|context: &Weak<Self>| {
             let context = Weak::clone(context);
-            worker.state.client_release = Some(Rc::new(move || context.upgrade()?.replace_thread()));
+            worker.state.client_release =
+                Some(Rc::new(move || context.upgrade()?.replace_thread()));
             Self {
                 upstreams: Rc::new(UpstreamPool::new(&hub)),
                 stats: RefCell::new(Arc::clone(&worker.state.stats)),
@@ -73,11 +84,13 @@ impl WorkerContext {
         })
     }
 
-    /// Removes the subscriptions of a closed connection: the first [`UNSUBSCRIBE_BATCH`] now, the others in
-    /// later ticks.
+    /// Removes the subscriptions of a closed connection: the first [`UNSUBSCRIBE_BATCH`] now, the
+    /// others in later ticks.
     pub(crate) fn end_subscriptions(&self, client: Arc<Client>, mut subscriptions: Subscriptions) {
         if subscriptions.unsubscribe_up_to(&self.hub, &client, UNSUBSCRIBE_BATCH) {
-            self.ending_subscriptions.borrow_mut().push_back((client, subscriptions));
+            self.ending_subscriptions
+                .borrow_mut()
+                .push_back((client, subscriptions));
         }
     }
 }
@@ -95,15 +108,16 @@ pub struct Scratch {
     pub output: Reply,
 }
 
-/// The parts of a [`Scratch`] that the execution of requests needs, whose input may lie in another part.
+/// The parts of a [`Scratch`] that the execution of requests needs, whose input may lie in another
+/// part.
 pub(crate) struct Executor<'a> {
     pub worker: &'a mut WorkerLocal,
     pub scanned: &'a mut ScannedRequests,
     pub output: &'a mut Reply,
 }
 
-/// Registration of a connection with its worker and in the client list. Dropping it removes both, unless the
-/// connection has moved to another thread.
+/// Registration of a connection with its worker and in the client list. Dropping it removes both,
+/// unless the connection has moved to another thread.
 pub struct ClientGuard {
     pub context: Rc<WorkerContext>,
     pub client: Arc<Client>,
@@ -117,14 +131,17 @@ impl Drop for ClientGuard {
         }
         self.context.hub.clients.unregister(&self.client);
         self.context.hub.cluster.forget_waiting_client(&self.client);
-        self.context.handle().connections.fetch_sub(1, Ordering::Relaxed);
+        self.context
+            .handle()
+            .connections
+            .fetch_sub(1, Ordering::Relaxed);
         self.context.stats.borrow().connections_closed.add(1);
     }
 }
 
-/// Returns the buffer for a connection's next replies: its unsent ones, or the worker's `output` if there are
-/// none. Between two polls `output` is empty, unless a handler panicked and left part of another client's reply.
-/// That part is discarded.
+/// Returns the buffer for a connection's next replies: its unsent ones, or the worker's `output` if
+/// there are none. Between two polls `output` is empty, unless a handler panicked and left part of
+/// another client's reply. That part is discarded.
 #[inline(always)]
 pub(crate) fn reply_buffer<'a>(
     unsent: &'a mut Option<Box<Reply>>,

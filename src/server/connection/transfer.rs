@@ -1,9 +1,10 @@
-//! Transfer of a connection to another thread: one that replaces its own (`server::replacement`), or that of another
-//! worker (`server::balance`).
+//! Transfer of a connection to another thread: one that replaces its own (`server::replacement`),
+//! or that of another worker (`server::balance`).
 //!
-//! A connection is in a [`ConnectionSlot`], from which a command that runs on its thread can take it. Socket,
-//! session, buffers and waits move to the other thread. Requests that other nodes have not answered cannot move,
-//! because their upstreams belong to the old thread. The connection of such a request closes.
+//! A connection is in a [`ConnectionSlot`], from which a command that runs on its thread can take
+//! it. Socket, session, buffers and waits move to the other thread. Requests that other nodes have
+//! not answered cannot move, because their upstreams belong to the old thread. The connection of
+//! such a request closes.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -47,14 +48,17 @@ pub(crate) enum HandoffTiming {
     Now,
     /// As soon as no reply from another node is outstanding.
     WhenAnswered,
-    /// Only if the client cannot notice it: it waits for nothing, and watches no keys of another node.
+    /// Only if the client cannot notice it: it waits for nothing, and watches no keys of another
+    /// node.
     Unnoticed,
 }
 
 impl ConnectionSlot {
     /// The slot of a new connection.
     pub(crate) fn new(connection: Connection, moved_ns: Option<u64>) -> Rc<Self> {
-        let ClientGuard { client, context, .. } = &connection.guard;
+        let ClientGuard {
+            client, context, ..
+        } = &connection.guard;
         let client = Arc::clone(client);
         let context = Rc::clone(context);
         let known_commands = Cell::new(client.commands.get());
@@ -75,15 +79,30 @@ impl ConnectionSlot {
 
     /// Whether the connection is here, its task is not running, and `timing` lets it go.
     pub(crate) fn may_leave(&self, timing: HandoffTiming) -> bool {
-        let Ok(held) = self.connection.try_borrow() else { return false };
-        let Some(connection) = held.as_ref() else { return false };
-        let MovableState { session, blocked, .. } = &connection.movable;
+        let Ok(held) = self.connection.try_borrow() else {
+            return false;
+        };
+        let Some(connection) = held.as_ref() else {
+            return false;
+        };
+        let MovableState {
+            session, blocked, ..
+        } = &connection.movable;
         match timing {
-            HandoffTiming::Now => !connection.pipeline.as_ref().is_some_and(|pipeline| pipeline.is_blocked()),
+            HandoffTiming::Now => !connection
+                .pipeline
+                .as_ref()
+                .is_some_and(|pipeline| pipeline.is_blocked()),
             HandoffTiming::WhenAnswered => !connection.awaits_remote_replies(),
             HandoffTiming::Unnoticed => {
-                let is_remote = connection.pipeline.as_ref().is_some_and(|pipeline| !pipeline.is_detached());
-                !is_remote && blocked.is_none() && connection.pause.is_none() && session.purge.is_none()
+                let is_remote = connection
+                    .pipeline
+                    .as_ref()
+                    .is_some_and(|pipeline| !pipeline.is_detached());
+                !is_remote
+                    && blocked.is_none()
+                    && connection.pause.is_none()
+                    && session.purge.is_none()
             }
         }
     }
@@ -98,14 +117,25 @@ impl ConnectionSlot {
 
     /// Whether the connection has moved.
     pub(crate) fn is_empty(&self) -> bool {
-        self.connection.try_borrow().is_ok_and(|held| held.is_none())
+        self.connection
+            .try_borrow()
+            .is_ok_and(|held| held.is_none())
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.get_mut().take() else { return };
-        let Connection { stream, movable, batched, pipeline, guard, .. } = connection;
+        let Some(connection) = self.connection.get_mut().take() else {
+            return;
+        };
+        let Connection {
+            stream,
+            movable,
+            batched,
+            pipeline,
+            guard,
+            ..
+        } = connection;
         if batched.is_some() {
             self.context.batch.release();
         }
@@ -125,7 +155,9 @@ impl Future for ConnectionTask {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let slot = &self.0;
         let mut held = slot.connection.borrow_mut();
-        let Some(connection) = held.as_mut() else { return Poll::Ready(()) };
+        let Some(connection) = held.as_mut() else {
+            return Poll::Ready(());
+        };
         slot.context.note_activity();
         let outcome = connection.poll(cx, &mut slot.context.scratch.borrow_mut());
         if outcome.is_ready() || !slot.context.thread.is_replaced() {
@@ -158,7 +190,8 @@ impl MovedConnection {
 }
 
 impl Connection {
-    /// Separates the connection from this thread. `None` if that fails. The connection is then closed.
+    /// Separates the connection from this thread. `None` if that fails. The connection is then
+    /// closed.
     fn into_handoff(mut self) -> Option<Handoff> {
         let context = Rc::clone(&self.guard.context);
         if let Some(batched) = self.batched.take() {
@@ -167,8 +200,11 @@ impl Connection {
         if let Some(mut pipeline) = self.pipeline.take()
             && pipeline.has_pending()
         {
-            let mut replies =
-                self.movable.unsent.take().unwrap_or_else(|| Box::new(Reply::new(self.movable.protocol)));
+            let mut replies = self
+                .movable
+                .unsent
+                .take()
+                .unwrap_or_else(|| Box::new(Reply::new(self.movable.protocol)));
             pipeline.abandon(&context.hub, &mut Rng::from_entropy(), &mut replies);
             if pipeline.must_close() && self.movable.state == ConnectionState::Open {
                 self.movable.state = ConnectionState::Closing;
@@ -178,11 +214,19 @@ impl Connection {
             }
             self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }
-        let Self { stream, mut movable, mut guard, .. } = self;
+        let Self {
+            stream,
+            mut movable,
+            mut guard,
+            ..
+        } = self;
         let socket = match stream.into_accepted() {
             Ok(socket) => socket,
             Err(error) => {
-                warn!("closing {}: cannot move its socket to another thread: {error}", guard.client.peer);
+                warn!(
+                    "closing {}: cannot move its socket to another thread: {error}",
+                    guard.client.peer
+                );
                 end_session(&guard, movable);
                 context.thread.on_connection_closed();
                 return None;
@@ -192,9 +236,16 @@ impl Connection {
         if let Some(blocked) = &mut movable.blocked {
             blocked.timer = None;
         }
-        let moved = MovedConnection { movable, is_paused: self.pause.is_some() };
+        let moved = MovedConnection {
+            movable,
+            is_paused: self.pause.is_some(),
+        };
         let client = Arc::clone(&guard.client);
-        Some(Handoff { socket, client, origin: HandoffOrigin::Moved(Box::new(moved)) })
+        Some(Handoff {
+            socket,
+            client,
+            origin: HandoffOrigin::Moved(Box::new(moved)),
+        })
     }
 
     /// Continues a connection on this thread.
@@ -212,10 +263,17 @@ impl Connection {
 
 /// Releases all that refers to the session of a closed connection.
 fn end_session(guard: &ClientGuard, movable: MovableState) {
-    let MovableState { session, blocked, .. } = movable;
+    let MovableState {
+        session, blocked, ..
+    } = movable;
     let hub = &guard.context.hub;
     // In a wait the session is parked, and the connection has a placeholder.
-    let mut session = blocked.and_then(|blocked| blocked.abandon(hub)).unwrap_or(session);
-    guard.context.end_subscriptions(Arc::clone(&guard.client), mem::take(&mut session.subscriptions));
+    let mut session = blocked
+        .and_then(|blocked| blocked.abandon(hub))
+        .unwrap_or(session);
+    guard.context.end_subscriptions(
+        Arc::clone(&guard.client),
+        mem::take(&mut session.subscriptions),
+    );
     close_session(hub, &mut session);
 }

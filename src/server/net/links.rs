@@ -1,4 +1,5 @@
-//! Accepts the links of gateways. They have proved the cluster's secret, so the checks for clients do not apply.
+//! Accepts the links of gateways. They have proved the cluster's secret, so the checks for clients
+//! do not apply.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -18,7 +19,8 @@ const LINK_NAME: &str = "larder-gateway";
 const LINK_USER: &str = "(superuser)";
 
 impl Acceptor {
-    /// Passes the links to the workers, and wakes the connections when a fence closes, until the future is dropped.
+    /// Passes the links to the workers, and wakes the connections when a fence closes, until the
+    /// future is dropped.
     pub(crate) async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
         loop {
             tokio::select! {
@@ -32,15 +34,28 @@ impl Acceptor {
     async fn admit_link(&mut self, link: Link) {
         let fence = self.hub.cluster.fences.of_link(link.node);
         // The handshake refuses a dead process, but this one may have been declared dead since.
-        if self.hub.cluster.router.view().table.lists_as_dead(link.node) {
+        if self
+            .hub
+            .cluster
+            .router
+            .view()
+            .table
+            .lists_as_dead(link.node)
+        {
             return;
         }
         let worker = self.least_loaded();
-        let mut new = NewClient { worker, now_ms: self.hub.clock.wall_ms(), ..NewClient::default() };
+        let mut new = NewClient {
+            worker,
+            now_ms: self.hub.clock.wall_ms(),
+            ..NewClient::default()
+        };
         if let Transport::Detached(socket) = &link.socket {
             // A socket without addresses has ended already.
             let Ok(peer) = socket.peer_addr() else { return };
-            let Ok(local) = socket.local_addr() else { return };
+            let Ok(local) = socket.local_addr() else {
+                return;
+            };
             new.peer = peer.to_string();
             new.local = local.to_string();
             new.descriptor = socket.as_raw_fd();
@@ -57,6 +72,14 @@ impl Acceptor {
         });
         let socket = AcceptedSocket::Link(LinkSocket::new(link));
         let origin = HandoffOrigin::Link(fence);
-        self.send_to_worker(worker, Handoff { socket, client, origin }).await;
+        self.send_to_worker(
+            worker,
+            Handoff {
+                socket,
+                client,
+                origin,
+            },
+        )
+        .await;
     }
 }

@@ -1,8 +1,9 @@
 //! Listening sockets: bind, accept and reject.
 //!
-//! Addresses are bound before any thread starts, so that a failure ends the start with a single line. A thread
-//! of its own accepts connections, so that a reconnect storm does not delay clients. They wait for their worker
-//! in a bounded queue, and beyond that in the kernel's backlog. No input is read here.
+//! Addresses are bound before any thread starts, so that a failure ends the start with a single
+//! line. A thread of its own accepts connections, so that a reconnect storm does not delay clients.
+//! They wait for their worker in a bounded queue, and beyond that in the kernel's backlog. No input
+//! is read here.
 
 use std::fs;
 use std::io::{self, Write};
@@ -65,7 +66,11 @@ impl BoundListener {
 
     /// Address of the client port with TLS.
     pub(crate) fn tls_address(&self) -> Option<SocketAddr> {
-        if let Self::Tls(_, local) = self { Some(*local) } else { None }
+        if let Self::Tls(_, local) = self {
+            Some(*local)
+        } else {
+            None
+        }
     }
 }
 
@@ -85,8 +90,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Binds all configured addresses. Port 0 means none if there is a unix socket or a TLS port, and otherwise any free
-/// port. An error is a single line with address and reason.
+/// Binds all configured addresses. Port 0 means none if there is a unix socket or a TLS port, and
+/// otherwise any free port. An error is a single line with address and reason.
 pub(crate) fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
@@ -96,17 +101,23 @@ pub(crate) fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
         }
     }
     if !config.unixsocket.is_empty() {
-        bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
+        bound.push(bind_unix(
+            Path::new(&config.unixsocket),
+            config.unixsocketperm.0,
+            backlog,
+        )?);
     }
     bind_optional_ports(config, &mut bound)?;
     if bound.is_empty() {
-        bail!("nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`");
+        bail!(
+            "nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`"
+        );
     }
     Ok(bound)
 }
 
-/// Binds the ports for TLS, for the gateway, for Sentinel clients and for external clients, if configured, at each address.
-/// The port for operators is on loopback only.
+/// Binds the ports for TLS, for the gateway, for Sentinel clients and for external clients, if
+/// configured, at each address. The port for operators is on loopback only.
 fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> anyhow::Result<()> {
     for &address in &config.bind {
         if let Some((listener, local)) = bind_optional_port(address, config.tls_port, config)? {
@@ -118,11 +129,16 @@ fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> anyho
         if let Some((listener, _)) = bind_optional_port(address, config.sentinel_port, config)? {
             bound.push(BoundListener::Sentinel(listener));
         }
-        if let Some((listener, local)) = bind_optional_port(address, config.cluster_external_port, config)? {
+        if let Some((listener, local)) =
+            bind_optional_port(address, config.cluster_external_port, config)?
+        {
             bound.push(BoundListener::External(listener, local));
         }
     }
-    let loopback = BindAddress { ip: Ipv4Addr::LOCALHOST.into(), optional: false };
+    let loopback = BindAddress {
+        ip: Ipv4Addr::LOCALHOST.into(),
+        optional: false,
+    };
     let admin = bind_optional_port(loopback, config.admin_port, config)?;
     bound.extend(admin.map(|(listener, _)| BoundListener::Admin(listener)));
     Ok(())
@@ -144,21 +160,40 @@ fn bind_optional_port(
 }
 
 /// Binds the same addresses again after an aborted shutdown.
-pub(crate) fn rebind(addresses: &[SocketAddr], config: &Config) -> anyhow::Result<Vec<BoundListener>> {
+pub(crate) fn rebind(
+    addresses: &[SocketAddr],
+    config: &Config,
+) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     for &address in addresses {
-        bound.extend(bind_one(BindAddress { ip: address.ip(), optional: false }, address.port(), backlog)?);
+        bound.extend(bind_one(
+            BindAddress {
+                ip: address.ip(),
+                optional: false,
+            },
+            address.port(),
+            backlog,
+        )?);
     }
     if !config.unixsocket.is_empty() {
-        bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
+        bound.push(bind_unix(
+            Path::new(&config.unixsocket),
+            config.unixsocketperm.0,
+            backlog,
+        )?);
     }
     bind_optional_ports(config, &mut bound)?;
     Ok(bound)
 }
 
-/// Binds one address for TCP; `None` if the machine lacks an optional address, or the whole address family.
-pub fn bind_one(bind_address: BindAddress, port: u16, backlog: i32) -> anyhow::Result<Option<BoundListener>> {
+/// Binds one address for TCP; `None` if the machine lacks an optional address, or the whole address
+/// family.
+pub fn bind_one(
+    bind_address: BindAddress,
+    port: u16,
+    backlog: i32,
+) -> anyhow::Result<Option<BoundListener>> {
     let address = SocketAddr::new(bind_address.ip, port);
     match listen_tcp(address, backlog).and_then(|listener| Ok((listener.local_addr()?, listener))) {
         Ok((local, listener)) => Ok(Some(BoundListener::Tcp(listener, local))),
@@ -175,17 +210,24 @@ pub fn bind_one(bind_address: BindAddress, port: u16, backlog: i32) -> anyhow::R
     }
 }
 
-/// Whether the machine lacks this address, which only an optional one tolerates, or the whole address family.
+/// Whether the machine lacks this address, which only an optional one tolerates, or the whole
+/// address family.
 fn is_absent(error: &io::Error, optional: bool) -> bool {
     match Errno::from_io_error(error) {
         Some(Errno::ADDRNOTAVAIL) => optional,
-        Some(Errno::AFNOSUPPORT | Errno::PFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::SOCKTNOSUPPORT) => true,
+        Some(
+            Errno::AFNOSUPPORT | Errno::PFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::SOCKTNOSUPPORT,
+        ) => true,
         _ => false,
     }
 }
 
 fn listen_tcp(address: SocketAddr, backlog: i32) -> io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     socket.set_nonblocking(true)?;
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
@@ -205,7 +247,10 @@ fn bind_unix(path: &Path, mode: u32, backlog: i32) -> anyhow::Result<BoundListen
     let address = socket2::SockAddr::unix(path).with_context(failed)?;
     socket.bind(&address).with_context(failed)?;
     let inode = fs::symlink_metadata(path).with_context(failed)?.ino();
-    let file = SocketFile { path: path.to_owned(), inode };
+    let file = SocketFile {
+        path: path.to_owned(),
+        inode,
+    };
     if mode != 0 {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).with_context(failed)?;
     }
@@ -213,20 +258,29 @@ fn bind_unix(path: &Path, mode: u32, backlog: i32) -> anyhow::Result<BoundListen
     Ok(BoundListener::Unix(socket.into(), file))
 }
 
-/// Removes the socket file of a dead server. Fails if a server is listening on it, or if it is another kind of
-/// file.
+/// Removes the socket file of a dead server. Fails if a server is listening on it, or if it is
+/// another kind of file.
 fn remove_stale(path: &Path) -> anyhow::Result<()> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };
     if !metadata.file_type().is_socket() {
-        bail!("unix socket {}: the file exists and is not a socket", path.display());
+        bail!(
+            "unix socket {}: the file exists and is not a socket",
+            path.display()
+        );
     }
     match std::os::unix::net::UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)
             .with_context(|| format!("cannot remove the stale unix socket {}", path.display())),
-        Err(error) => bail!("unix socket {} exists and cannot be probed: {error}", path.display()),
-        Ok(_) => bail!("unix socket {}: another server is listening on it", path.display()),
+        Err(error) => bail!(
+            "unix socket {} exists and cannot be probed: {error}",
+            path.display()
+        ),
+        Ok(_) => bail!(
+            "unix socket {}: another server is listening on it",
+            path.display()
+        ),
     }
 }
 
@@ -285,11 +339,13 @@ impl Acceptor {
         }
     }
 
-    /// Accepts until the future is dropped, which closes the listener. Fails only if the listener cannot be
-    /// used.
+    /// Accepts until the future is dropped, which closes the listener. Fails only if the listener
+    /// cannot be used.
     pub(crate) async fn run(mut self, bound: BoundListener) -> io::Result<()> {
         self.listener_kind = match bound {
-            BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => ListenerKind::Main,
+            BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => {
+                ListenerKind::Main
+            }
             BoundListener::Gateway(..) => ListenerKind::Gateway,
             BoundListener::Sentinel(..) => ListenerKind::Sentinel,
             BoundListener::External(..) => ListenerKind::External,
@@ -329,8 +385,8 @@ impl Acceptor {
         }
     }
 
-    /// Admits a connection. After a failure, for example without free descriptors, it waits before the next
-    /// attempt.
+    /// Admits a connection. After a failure, for example without free descriptors, it waits before
+    /// the next attempt.
     async fn handle_accepted(&mut self, accepted: io::Result<IncomingConnection>) {
         match accepted {
             Ok(connection) => {
@@ -339,7 +395,10 @@ impl Acceptor {
             }
             Err(error) if is_peer_error(&error) => {}
             Err(error) => {
-                warn!("cannot accept connections: {error}; retrying in {} ms", self.backoff_ms);
+                warn!(
+                    "cannot accept connections: {error}; retrying in {} ms",
+                    self.backoff_ms
+                );
                 sleep(Duration::from_millis(self.backoff_ms)).await;
                 self.backoff_ms = (self.backoff_ms * 2).min(*ACCEPT_BACKOFF_MS.end());
             }
@@ -349,12 +408,22 @@ impl Acceptor {
     async fn admit(&mut self, connection: IncomingConnection) {
         let config = self.hub.config.load();
         let tls = self.tls_config();
-        if !self.hub.passes_protected_mode(connection.is_local, tls.is_some()) {
+        if !self
+            .hub
+            .passes_protected_mode(connection.is_local, tls.is_some())
+        {
             if config.audit_log {
                 let now_ms = self.hub.clock.wall_ms();
-                let client =
-                    Client::detached_between(connection.peer.clone(), connection.local.clone(), now_ms);
-                self.hub.audit(&client, AuditEvent::Denial, "refused a connection in protected mode");
+                let client = Client::detached_between(
+                    connection.peer.clone(),
+                    connection.local.clone(),
+                    now_ms,
+                );
+                self.hub.audit(
+                    &client,
+                    AuditEvent::Denial,
+                    "refused a connection in protected mode",
+                );
             }
             return self.reject(connection, PROTECTED_MODE_DENIED);
         }
@@ -370,8 +439,8 @@ impl Acceptor {
         let is_admin = self.listener_kind == ListenerKind::Admin;
         let maxclients = config.maxclients as usize;
         // The place of a displaced client is free in a moment.
-        let has_place =
-            is_admin || self.hub.clients.connected() >= maxclients && displace_stranger(&self.hub.clients);
+        let has_place = is_admin
+            || self.hub.clients.connected() >= maxclients && displace_stranger(&self.hub.clients);
         let limit = if has_place { usize::MAX } else { maxclients };
         let Some(client) = self.hub.clients.register(new, limit) else {
             return self.reject(connection, TOO_MANY_CLIENTS);
@@ -387,7 +456,11 @@ impl Acceptor {
         };
         self.send_to_worker(
             worker,
-            Handoff { socket, client, origin: HandoffOrigin::Accepted(self.listener_kind) },
+            Handoff {
+                socket,
+                client,
+                origin: HandoffOrigin::Accepted(self.listener_kind),
+            },
         )
         .await;
     }
@@ -395,16 +468,22 @@ impl Acceptor {
     /// The present TLS configuration of this listener; `None` for plaintext.
     fn tls_config(&self) -> Option<Arc<ServerConfig>> {
         let tls = self.hub.security.tls.read().clone()?;
-        let external = tls.external.clone().filter(|_| self.listener_kind == ListenerKind::External);
+        let external = tls
+            .external
+            .clone()
+            .filter(|_| self.listener_kind == ListenerKind::External);
         external.or_else(|| tls.server.clone().filter(|_| self.uses_tls))
     }
 
-    /// Closes a connection of `admin-port` if there are too many, so that a new one always gets in. The oldest
-    /// unauthenticated one goes first.
+    /// Closes a connection of `admin-port` if there are too many, so that a new one always gets in.
+    /// The oldest unauthenticated one goes first.
     fn add_operator(&mut self, client: &Arc<Client>) {
         self.operators.retain(|known| !known.is_killed());
         if self.operators.len() >= ADMIN_CLIENTS_MAX {
-            let unauthenticated = self.operators.iter().position(|known| known.has(flag::AWAITS_AUTH));
+            let unauthenticated = self
+                .operators
+                .iter()
+                .position(|known| known.has(flag::AWAITS_AUTH));
             self.operators.remove(unauthenticated.unwrap_or(0)).kill();
         }
         self.operators.push(Arc::clone(client));
@@ -467,7 +546,9 @@ struct IncomingConnection {
 
 impl IncomingConnection {
     fn tcp(socket: TcpStream, peer: SocketAddr) -> io::Result<Self> {
-        let local = socket.local_addr().map_or_else(|_| "?:0".to_owned(), |address| address.to_string());
+        let local = socket
+            .local_addr()
+            .map_or_else(|_| "?:0".to_owned(), |address| address.to_string());
         Ok(Self {
             socket: socket.into_std()?.into(),
             is_unix: false,
@@ -507,8 +588,8 @@ impl IncomingConnection {
     }
 }
 
-/// Enables TCP keepalive after this many seconds of silence; 0 disables it. Failures are ignored, because they
-/// mean that the connection has already ended.
+/// Enables TCP keepalive after this many seconds of silence; 0 disables it. Failures are ignored,
+/// because they mean that the connection has already ended.
 fn set_keepalive(socket: &SockRef<'_>, keepalive_s: u64) {
     if keepalive_s > 0 {
         // Like Redis: the first probe after the interval, then three more at a third of it.
@@ -528,8 +609,15 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn config(bind: &[&str]) -> Config {
-        let bind = bind.iter().map(|text| BindAddress::parse(text).expect("an address")).collect();
-        Config { bind, port: 0, ..Config::default() }
+        let bind = bind
+            .iter()
+            .map(|text| BindAddress::parse(text).expect("an address"))
+            .collect();
+        Config {
+            bind,
+            port: 0,
+            ..Config::default()
+        }
     }
 
     fn bind_new(config: &Config) -> Result<Vec<BoundListener>, String> {
@@ -539,10 +627,18 @@ mod tests {
     #[test]
     fn the_error_names_a_port_that_is_in_use() {
         let first = bind_new(&config(&["127.0.0.1"])).expect("any free port");
-        let [BoundListener::Tcp(_, local)] = &first[..] else { panic!("one TCP listener") };
-        let error =
-            bind_new(&Config { port: local.port(), ..config(&["127.0.0.1"]) }).expect_err("a port in use");
-        assert!(error.contains(&local.to_string()) && !error.contains('\n'), "{error}");
+        let [BoundListener::Tcp(_, local)] = &first[..] else {
+            panic!("one TCP listener")
+        };
+        let error = bind_new(&Config {
+            port: local.port(),
+            ..config(&["127.0.0.1"])
+        })
+        .expect_err("a port in use");
+        assert!(
+            error.contains(&local.to_string()) && !error.contains('\n'),
+            "{error}"
+        );
     }
 
     #[test]
@@ -552,7 +648,8 @@ mod tests {
         assert_eq!(bound.len(), 1);
         assert!(bind_new(&config(&["127.0.0.1", "192.0.2.1"])).is_err());
         assert!(
-            bind_new(&config(&["-192.0.2.1"])).is_err_and(|error| error.contains("nothing to listen on"))
+            bind_new(&config(&["-192.0.2.1"]))
+                .is_err_and(|error| error.contains("nothing to listen on"))
         );
     }
 
@@ -564,10 +661,17 @@ mod tests {
         assert!(path.exists(), "a closed listener leaves its file");
 
         let unixsocket = path.to_str().expect("UTF-8").to_owned();
-        let at_path = Config { unixsocket, unixsocketperm: FileMode(0o600), ..config(&["127.0.0.1"]) };
+        let at_path = Config {
+            unixsocket,
+            unixsocketperm: FileMode(0o600),
+            ..config(&["127.0.0.1"])
+        };
         let active = bind_new(&at_path).expect("replaces the stale file");
         assert_eq!(active.len(), 1, "port 0 beside a unix socket means no TCP");
-        let mode = std::fs::metadata(&path).expect("exists").permissions().mode();
+        let mode = std::fs::metadata(&path)
+            .expect("exists")
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
         assert!(bind_new(&at_path).is_err_and(|error| error.contains("another server")));
         drop(active);

@@ -1,5 +1,5 @@
-//! Client socket, TCP, TLS, unix or a gateway's link. All calls poll: they do not block or allocate, and register the task's waker if
-//! the socket is not ready.
+//! Client socket, TCP, TLS, unix or a gateway's link. All calls poll: they do not block or
+//! allocate, and register the task's waker if the socket is not ready.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -68,24 +68,30 @@ impl ClientStream {
         })
     }
 
-    /// Reads to the start of `buffer`. A result of 0 bytes means that the client has closed its sending side.
+    /// Reads to the start of `buffer`. A result of 0 bytes means that the client has closed its
+    /// sending side.
     #[inline(always)]
-    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         use tokio::io::AsyncRead;
         let mut buffer = ReadBuf::new(buffer);
         ready!(match self {
             Self::Tcp(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Unix(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
-            Self::Tls(socket) =>
-                ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(tolerate_abrupt_end),
+            Self::Tls(socket) => ready!(socket.poll_session(cx))?
+                .poll_read(cx, &mut buffer)
+                .map(tolerate_abrupt_end),
             Self::Link(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Simulated(stream) => Pin::new(stream).poll_read(cx, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
-    /// Appends to `buffer` within its spare capacity, which must not be empty. A result of 0 bytes means that
-    /// the client has closed its sending side.
+    /// Appends to `buffer` within its spare capacity, which must not be empty. A result of 0 bytes
+    /// means that the client has closed its sending side.
     pub(crate) fn poll_read_append(
         &mut self,
         cx: &mut Context<'_>,
@@ -99,7 +105,9 @@ impl ClientStream {
             Self::Simulated(stream) => pin!(stream.read_buf(buffer)).poll(cx),
             Self::Tls(socket) => {
                 let mut session = ready!(socket.poll_session(cx))?;
-                pin!(session.read_buf(buffer)).poll(cx).map(tolerate_abrupt_end)
+                pin!(session.read_buf(buffer))
+                    .poll(cx)
+                    .map(tolerate_abrupt_end)
             }
         }
     }
@@ -116,7 +124,9 @@ impl ClientStream {
             (Self::Unix(socket), [slice]) => Pin::new(socket).poll_write(cx, slice),
             (Self::Tcp(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Unix(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
-            (Self::Tls(socket), slices) => ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices),
+            (Self::Tls(socket), slices) => {
+                ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices)
+            }
             (Self::Link(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Simulated(stream), slices) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
@@ -132,17 +142,23 @@ impl ClientStream {
         }
     }
 
-    /// Asks the kernel whether the input of a plain TCP socket is at its end. A busy worker's reactor learns of that much later.
+    /// Asks the kernel whether the input of a plain TCP socket is at its end. A busy worker's
+    /// reactor learns of that much later.
     #[cold]
     pub(crate) fn has_ended(&self) -> bool {
-        let Self::Tcp(socket) = self else { return false };
+        let Self::Tcp(socket) = self else {
+            return false;
+        };
         SockRef::from(socket)
             .peek(&mut [MaybeUninit::uninit()])
-            .map_or_else(|error| error.kind() == io::ErrorKind::ConnectionReset, |bytes| bytes == 0)
+            .map_or_else(
+                |error| error.kind() == io::ErrorKind::ConnectionReset,
+                |bytes| bytes == 0,
+            )
     }
 
-    /// Closes the sending side and discards received input. If a socket is closed with unread input, the kernel
-    /// sends a reset, which can destroy replies on their way to the client.
+    /// Closes the sending side and discards received input. If a socket is closed with unread
+    /// input, the kernel sends a reset, which can destroy replies on their way to the client.
     pub(crate) fn close_gracefully(&mut self) {
         let socket = match self {
             Self::Tcp(socket) => SockRef::from(&*socket),

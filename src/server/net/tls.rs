@@ -1,7 +1,8 @@
-//! A client's socket with TLS. The first read performs the handshake, so the limits of a connection cover it, too.
+//! A client's socket with TLS. The first read performs the handshake, so the limits of a connection
+//! cover it, too.
 //!
-//! Handshakes take at most half of a worker's time. They take turns, and the worker serves established connections for
-//! as long as the last turns took.
+//! Handshakes take at most half of a worker's time. They take turns, and the worker serves
+//! established connections for as long as the last turns took.
 
 use std::cell::Cell;
 use std::io;
@@ -40,7 +41,9 @@ struct Handshake {
 impl Handshake {
     /// Waits for its turn, and goes as far as the socket allows.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<TlsStream<Transport>>> {
-        let waiting = self.turn.get_or_insert_with(|| Box::pin(TURN.with(Arc::clone).lock_owned()));
+        let waiting = self
+            .turn
+            .get_or_insert_with(|| Box::pin(TURN.with(Arc::clone).lock_owned()));
         let turn = ready!(waiting.as_mut().poll(cx));
         self.turn = None;
         let started_ns = thread_cpu_ns();
@@ -76,7 +79,9 @@ impl TlsSocket {
 
     /// The verified certificate of the client, after the handshake.
     pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
-        let Phase::Established(stream) = &self.0 else { return None };
+        let Phase::Established(stream) = &self.0 else {
+            return None;
+        };
         stream.get_ref().1.peer_certificates()?.first()
     }
 
@@ -97,7 +102,9 @@ impl TlsSocket {
         if let Phase::Handshake(handshake) = &mut self.0 {
             handshake.turn = None;
         }
-        self.transport().ok_or(io::ErrorKind::NotConnected)?.set_registered(is_registered)?;
+        self.transport()
+            .ok_or(io::ErrorKind::NotConnected)?
+            .set_registered(is_registered)?;
         Ok(self)
     }
 
@@ -127,10 +134,14 @@ impl TlsSocket {
     }
 }
 
-/// Treats a connection that ends without TLS's own announcement like any other end. Requests have their own framing, so
-/// none can be truncated unnoticed.
+/// Treats a connection that ends without TLS's own announcement like any other end. Requests have
+/// their own framing, so none can be truncated unnoticed.
 pub(crate) fn tolerate_abrupt_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result.or_else(
-        |error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(T::default()) } else { Err(error) },
-    )
+    result.or_else(|error| {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            Ok(T::default())
+        } else {
+            Err(error)
+        }
+    })
 }

@@ -1,19 +1,22 @@
 //! The optional attributes of a string: the cost of its load, its stale window and its cache tags.
 //!
-//! They are one byte string. The same bytes are in the entry, the replication record, the digest, the snapshot and
-//! the DUMP payload, and only this module interprets them. They contain no point in time, so no clock converts them.
-//! A string without attributes has no bytes for them.
+//! They are one byte string. The same bytes are in the entry, the replication record, the digest,
+//! the snapshot and the DUMP payload, and only this module interprets them. They contain no point
+//! in time, so no clock converts them. A string without attributes has no bytes for them.
 //!
 //! ```text
 //! flags (1 byte: bit 0 cost · bit 1 stale window) · cost in ms (2 bytes) · stale window in seconds (4 bytes)
 //! · for each tag: length (1 byte) · name
 //! ```
-//! A window of 0 seconds marks a TTL that a rule has given to a key without one. The next new expiration removes it.
+//! A window of 0 seconds marks a TTL that a rule has given to a key without one. The next new
+//! expiration removes it.
 //!
-//! Numbers are little-endian. A new value has only the attributes that its write names. An edit of the value, such
-//! as APPEND or INCR, keeps them and sets the cost to 0: the value is no longer the result of a load.
+//! Numbers are little-endian. A new value has only the attributes that its write names. An edit of
+//! the value, such as APPEND or INCR, keeps them and sets the cost to 0: the value is no longer the
+//! result of a load.
 //!
-//! `expiry/stale.rs` keeps an entry for its window, and `index/cache_tags.rs` finds the entries of a tag.
+//! `expiry/stale.rs` keeps an entry for its window, and `index/cache_tags.rs` finds the entries of
+//! a tag.
 
 #[cfg(test)]
 mod tests;
@@ -25,10 +28,11 @@ pub const TAGS_MAX: usize = 16;
 /// Longest name of a tag.
 pub const TAG_BYTES_MAX: usize = 128;
 /// Longest encoding of attributes.
-pub(crate) const ATTRIBUTES_BYTES_MAX: usize = 1 + COST_BYTES + WINDOW_BYTES + TAGS_MAX * (1 + TAG_BYTES_MAX);
+pub(crate) const ATTRIBUTES_BYTES_MAX: usize =
+    1 + COST_BYTES + WINDOW_BYTES + TAGS_MAX * (1 + TAG_BYTES_MAX);
 
-/// Memory of a link in the tag index, including its share of the B-tree's free space and inner nodes. Measurements gave 23 to 29
-/// bytes, depending on the order of the writes.
+/// Memory of a link in the tag index, including its share of the B-tree's free space and inner
+/// nodes. Measurements gave 23 to 29 bytes, depending on the order of the writes.
 pub(super) const TAG_LINK_BYTES: usize = 26;
 
 const HAS_COST: u8 = 1;
@@ -43,7 +47,9 @@ pub struct CacheTag<'a>(&'a [u8]);
 impl<'a> CacheTag<'a> {
     /// `None` if the name is empty or too long.
     pub fn new(name: &'a [u8]) -> Option<Self> {
-        (1..=TAG_BYTES_MAX).contains(&name.len()).then_some(Self(name))
+        (1..=TAG_BYTES_MAX)
+            .contains(&name.len())
+            .then_some(Self(name))
     }
 
     pub fn name(self) -> &'a [u8] {
@@ -117,7 +123,11 @@ impl<'a> Attributes<'a> {
     /// Memory of the attributes in an entry and in the tag index.
     #[inline]
     pub fn memory_bytes(self) -> usize {
-        if self.is_empty() { 0 } else { self.0.len() + self.index_bytes() }
+        if self.is_empty() {
+            0
+        } else {
+            self.0.len() + self.index_bytes()
+        }
     }
 
     /// Memory of the tags in the tag index.
@@ -125,7 +135,8 @@ impl<'a> Attributes<'a> {
         self.tags().count() * TAG_LINK_BYTES
     }
 
-    /// A copy for a key that gets this expiration from a client. A key without one has no stale window.
+    /// A copy for a key that gets this expiration from a client. A key without one has no stale
+    /// window.
     pub fn for_expiration(self, expires_at_ms: Option<u64>) -> AttributesBuf {
         if self.has_rule_ttl() || expires_at_ms.is_none() && self.stale_seconds() > 0 {
             AttributesBuf::new(0, self.cost_ms(), self.tags())
@@ -144,7 +155,11 @@ impl AttributesBuf {
     ///
     /// # Panics
     /// If there are more than [`TAGS_MAX`] tags.
-    pub fn new<'a>(stale_seconds: u32, cost_ms: u16, tags: impl Iterator<Item = CacheTag<'a>>) -> Self {
+    pub fn new<'a>(
+        stale_seconds: u32,
+        cost_ms: u16,
+        tags: impl Iterator<Item = CacheTag<'a>>,
+    ) -> Self {
         let mut encoded = Self(SmallVec::from_slice(&[0]));
         if cost_ms > 0 {
             encoded.0[0] |= HAS_COST;
@@ -161,7 +176,11 @@ impl AttributesBuf {
                 encoded.0.extend_from_slice(tag.0);
             }
         }
-        if encoded.0.len() == 1 { Self::default() } else { encoded }
+        if encoded.0.len() == 1 {
+            Self::default()
+        } else {
+            encoded
+        }
     }
 
     #[inline]
@@ -169,7 +188,8 @@ impl AttributesBuf {
         Attributes(&self.0)
     }
 
-    /// The attributes of a key whose TTL is that of a rule. A stale window stays in place of the mark.
+    /// The attributes of a key whose TTL is that of a rule. A stale window stays in place of the
+    /// mark.
     pub fn with_rule_ttl(mut self) -> Self {
         if self.0.is_empty() {
             self.0.push(0);
@@ -178,7 +198,11 @@ impl AttributesBuf {
         if flags & HAS_WINDOW == 0 {
             self.0[0] |= HAS_WINDOW;
             self.0.insert_from_slice(
-                if flags & HAS_COST == 0 { 1 } else { 1 + COST_BYTES },
+                if flags & HAS_COST == 0 {
+                    1
+                } else {
+                    1 + COST_BYTES
+                },
                 &[0; WINDOW_BYTES],
             );
         }
@@ -210,9 +234,14 @@ pub(crate) enum Freshness {
 }
 
 impl Freshness {
-    /// The state of an entry with this expiration. `stale_seconds` is called only if the TTL has ended.
+    /// The state of an entry with this expiration. `stale_seconds` is called only if the TTL has
+    /// ended.
     #[inline]
-    pub(crate) fn of(expires_at_ms: Option<u64>, stale_seconds: impl FnOnce() -> u32, now_ms: u64) -> Self {
+    pub(crate) fn of(
+        expires_at_ms: Option<u64>,
+        stale_seconds: impl FnOnce() -> u32,
+        now_ms: u64,
+    ) -> Self {
         match expires_at_ms {
             Some(expires_at_ms) if expires_at_ms <= now_ms => {
                 if window_end_ms(expires_at_ms, stale_seconds()) > now_ms {
@@ -231,8 +260,8 @@ pub(super) fn window_end_ms(expires_at_ms: u64, stale_seconds: u32) -> u64 {
     expires_at_ms.saturating_add(u64::from(stale_seconds) * 1000)
 }
 
-/// Sets the cost in encoded attributes to 0. Their length stays, so a primary that edits a string in place and a
-/// replica that rewrites it get the same bytes.
+/// Sets the cost in encoded attributes to 0. Their length stays, so a primary that edits a string
+/// in place and a replica that rewrites it get the same bytes.
 pub(super) fn clear_cost(bytes: &mut [u8]) {
     if let [flags, rest @ ..] = bytes
         && *flags & HAS_COST != 0

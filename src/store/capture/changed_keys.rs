@@ -1,7 +1,8 @@
 //! Keys that changed since a snapshot began, for a Redis that replicates this server.
 //!
-//! The replica gets the current value of each such key, not the commands. So the snapshot needs no common moment for
-//! all slots, and a key that changes often is sent once. One replica at a time can follow.
+//! The replica gets the current value of each such key, not the commands. So the snapshot needs no
+//! common moment for all slots, and a key that changes often is sent once. One replica at a time
+//! can follow.
 
 use crate::capture::records::put_attributes;
 use crate::keyspace::Keyspace;
@@ -25,7 +26,8 @@ pub struct ChangedKey {
     pub expires_at_ms: Option<u64>,
 }
 
-/// The replica needs a new snapshot: a database was flushed or swapped, or too many keys have changed.
+/// The replica needs a new snapshot: a database was flushed or swapped, or too many keys have
+/// changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangesLost;
 
@@ -48,22 +50,33 @@ pub struct ChangedKeys<'a> {
 }
 
 impl<'a> ChangedKeys<'a> {
-    /// Begins the record in the first `databases`. The names take at most `max_bytes` in each of them.
+    /// Begins the record in the first `databases`. The names take at most `max_bytes` in each of
+    /// them.
     pub fn begin(keyspace: &'a Keyspace, databases: usize, max_bytes: usize) -> Self {
-        let record = Self { keyspace, databases, max_bytes };
+        let record = Self {
+            keyspace,
+            databases,
+            max_bytes,
+        };
         record.set_all(|number| Some(record.empty_set(number)));
         record
     }
 
     /// The set for one shard of a database.
     fn empty_set(&self, number: usize) -> Box<DirtyKeys> {
-        Box::new(DirtyKeys::with_limit(self.max_bytes / self.keyspace.map_of(number).database_shards().len()))
+        Box::new(DirtyKeys::with_limit(
+            self.max_bytes / self.keyspace.map_of(number).database_shards().len(),
+        ))
     }
 
     /// The recorded databases that have keys in a shard.
     fn databases_in(&self, shard: usize) -> impl Iterator<Item = usize> {
-        (0..self.databases)
-            .filter(move |&number| self.keyspace.map_of(number).database_shards().contains(&shard))
+        (0..self.databases).filter(move |&number| {
+            self.keyspace
+                .map_of(number)
+                .database_shards()
+                .contains(&shard)
+        })
     }
 
     fn set_all(&self, keys: impl Fn(usize) -> Option<Box<DirtyKeys>>) {
@@ -83,13 +96,22 @@ impl<'a> ChangedKeys<'a> {
     /// See [`ChangesLost`].
     pub fn take(&self, shard: usize) -> Result<ShardChanges<'a>, ChangesLost> {
         let mut guard = self.keyspace.lock(shard);
-        let mut changes = ShardChanges { keyspace: self.keyspace, shard, keys: Vec::new() };
+        let mut changes = ShardChanges {
+            keyspace: self.keyspace,
+            shard,
+            keys: Vec::new(),
+        };
         for number in self.databases_in(shard) {
             let db = guard.db(number);
-            let keys = db.observers.get_mut().and_then(|observers| observers.changed_keys.as_mut());
+            let keys = db
+                .observers
+                .get_mut()
+                .and_then(|observers| observers.changed_keys.as_mut());
             let keys = keys.ok_or(ChangesLost)?;
             if keys.len() > 0 {
-                changes.keys.push((number, std::mem::replace(keys, self.empty_set(number))));
+                changes
+                    .keys
+                    .push((number, std::mem::replace(keys, self.empty_set(number))));
                 db.has_changed = true;
             }
         }
@@ -103,8 +125,8 @@ impl ShardChanges<'_> {
         self.keys.is_empty()
     }
 
-    /// Reads the next keys under one hold of the shard's lock, and none while a script has reserved the shard. A large
-    /// value is encoded as a whole.
+    /// Reads the next keys under one hold of the shard's lock, and none while a script has reserved
+    /// the shard. A large value is encoded as a whole.
     ///
     /// # Errors
     /// See [`ChangesLost`].
@@ -117,7 +139,9 @@ impl ShardChanges<'_> {
             return Ok(changed);
         }
         while changed.len() < KEYS_PER_STEP && bytes < BYTES_PER_STEP {
-            let Some((number, keys)) = self.keys.last_mut() else { break };
+            let Some((number, keys)) = self.keys.last_mut() else {
+                break;
+            };
             let mut batch = keys.take(1);
             if batch.flushed || batch.overflowed {
                 return Err(ChangesLost);
@@ -134,7 +158,12 @@ impl ShardChanges<'_> {
             }
             let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
             bytes += value.len();
-            changed.push(ChangedKey { db: *number, name, value, expires_at_ms });
+            changed.push(ChangedKey {
+                db: *number,
+                name,
+                value,
+                expires_at_ms,
+            });
             if keys.len() == 0 {
                 self.keys.pop();
             }

@@ -36,7 +36,10 @@ impl FieldTtlKeys {
     /// The text for the log, which may have to be without names.
     pub fn for_log(&self, hides_names: bool) -> String {
         if hides_names {
-            return format!("hash fields have a TTL in {}", counted(self.count as u64, "key"));
+            return format!(
+                "hash fields have a TTL in {}",
+                counted(self.count as u64, "key")
+            );
         }
         self.to_string()
     }
@@ -50,8 +53,15 @@ impl FieldTtlKeys {
 
 /// A key as printable text on one line.
 fn quoted(key: &[u8]) -> String {
-    let rest = if key.len() > NAME_MAX_BYTES { "..." } else { "" };
-    format!("\"{}\"{rest}", key[..key.len().min(NAME_MAX_BYTES)].escape_ascii())
+    let rest = if key.len() > NAME_MAX_BYTES {
+        "..."
+    } else {
+        ""
+    };
+    format!(
+        "\"{}\"{rest}",
+        key[..key.len().min(NAME_MAX_BYTES)].escape_ascii()
+    )
 }
 
 impl fmt::Display for FieldTtlKeys {

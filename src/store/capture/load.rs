@@ -1,4 +1,5 @@
-//! Stores the keys of a snapshot. They may use the overdraft, so all keys of a full server fit again.
+//! Stores the keys of a snapshot. They may use the overdraft, so all keys of a full server fit
+//! again.
 
 use std::borrow::Cow;
 
@@ -27,16 +28,24 @@ pub struct LoadedKey<'a> {
 impl LoadedKey<'_> {
     /// Approximate memory of the entry.
     pub fn bytes(&self) -> usize {
-        self.name.len() + self.value.bytes() + self.meta.attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
+        self.name.len()
+            + self.value.bytes()
+            + self.meta.attributes.memory_bytes()
+            + ENTRY_OVERHEAD_BYTES
     }
 
     /// Returns whether the key was stored.
     fn store(self, db: &mut Db, shard_map: &ShardMap, now_ms: u64) -> bool {
-        let Self { name, meta, value, .. } = self;
+        let Self {
+            name, meta, value, ..
+        } = self;
         let key = &shard_map.key(&name);
         let found = db.peek(key);
-        let metadata =
-            Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes: meta.attributes };
+        let metadata = Metadata {
+            expires_at_ms: meta.expires_at_ms,
+            raw: meta.raw,
+            attributes: meta.attributes,
+        };
         // The access clock cannot tell longer idle times apart.
         let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
         let stored = db.put(key, found, value, metadata, accessed_ms);
@@ -50,8 +59,8 @@ impl LoadedKey<'_> {
 }
 
 impl Keyspace {
-    /// Stores keys that belong to one shard, under one hold of its lock, and empties the list. Returns the number of
-    /// keys for which there is no room.
+    /// Stores keys that belong to one shard, under one hold of its lock, and empties the list.
+    /// Returns the number of keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);

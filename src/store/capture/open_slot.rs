@@ -12,11 +12,11 @@ use crate::value::rdb::{Dialect, StepStart};
 
 /// Old states of keys, in bytes, from which writers wait for the walk.
 pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
-/// Old states of keys, in bytes, from which the snapshot fails, because its destination is too slow. A single value may
-/// exceed it.
+/// Old states of keys, in bytes, from which the snapshot fails, because its destination is too
+/// slow. A single value may exceed it.
 const PRESERVED_MAX_BYTES: usize = 64 << 20;
-/// In a large database, the bound is this fraction of its memory in the shard. Purges, evictions and scripts do not
-/// wait for the walk, and can change much between two steps.
+/// In a large database, the bound is this fraction of its memory in the shard. Purges, evictions
+/// and scripts do not wait for the walk, and can change much between two steps.
 const PRESERVED_MAX_SHARE: usize = 4;
 
 /// One slot of one database; see the module.
@@ -30,8 +30,9 @@ pub(crate) struct OpenSlot {
     pub(super) now_ms: u64,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.
     pub(super) next_hash: Option<u64>,
-    /// Hashes of further keys that are saved already, or did not exist when the slot was opened. Only keys that
-    /// exist are listed, so a queue that creates and removes keys all the time does not fill it.
+    /// Hashes of further keys that are saved already, or did not exist when the slot was opened.
+    /// Only keys that exist are listed, so a queue that creates and removes keys all the time does
+    /// not fill it.
     pub(super) handled: HashSet<u64, RandomState>,
     /// The large collection whose record is incomplete, and the start of its next step.
     pub(super) current: Option<(Box<[u8]>, StepStart)>,
@@ -50,7 +51,14 @@ impl OpenSlot {
     /// `db_bytes` is the memory of the slot's database in its shard, with plain values.
     pub(super) fn new(slot: LocalSlot, dialect: Dialect, now_ms: u64, db_bytes: usize) -> Self {
         let preserved_max_bytes = PRESERVED_MAX_BYTES.max(db_bytes / PRESERVED_MAX_SHARE);
-        Self { slot, dialect, now_ms, next_hash: Some(0), preserved_max_bytes, ..Self::default() }
+        Self {
+            slot,
+            dialect,
+            now_ms,
+            next_hash: Some(0),
+            preserved_max_bytes,
+            ..Self::default()
+        }
     }
 
     /// Whether the snapshot still needs the present state of the key with this hash.
@@ -59,6 +67,8 @@ impl OpenSlot {
     }
 
     pub(super) fn is_current(&self, key: &[u8]) -> bool {
-        self.current.as_ref().is_some_and(|(name, _)| **name == *key)
+        self.current
+            .as_ref()
+            .is_some_and(|(name, _)| **name == *key)
     }
 }

@@ -1,8 +1,9 @@
 //! Entries as RDB records, and the buffer that holds them until they are written.
 //!
-//! The eviction state of a key travels in Redis's own optional fields, the idle time and the LFU counter. So it
-//! also survives the way from Redis and back. The attributes are an auxiliary field before the key, which Redis and
-//! Valkey ignore. They skip a stale key, because its expiration has passed.
+//! The eviction state of a key travels in Redis's own optional fields, the idle time and the LFU
+//! counter. So it also survives the way from Redis and back. The attributes are an auxiliary field
+//! before the key, which Redis and Valkey ignore. They skip a stale key, because its expiration has
+//! passed.
 
 use bytes::Bytes;
 
@@ -11,7 +12,8 @@ use crate::capture::field_ttls::FieldTtlKeys;
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::value::rdb::{self, Dialect, kind, opcode};
 
-/// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.
+/// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses,
+/// and is left out.
 const COUNTER_NEW: u8 = 5;
 /// The lowest counter of a key in the main queue.
 const COUNTER_MAIN: u8 = COUNTER_NEW + FREQUENCY_MAX + 1;
@@ -47,12 +49,21 @@ pub struct KeyMeta<'a> {
 impl KeyMeta<'_> {
     /// Whether the key's TTL and stale window have ended.
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        Freshness::of(self.expires_at_ms, || self.attributes.stale_seconds(), now_ms) == Freshness::Expired
+        Freshness::of(
+            self.expires_at_ms,
+            || self.attributes.stale_seconds(),
+            now_ms,
+        ) == Freshness::Expired
     }
 
     /// The counter for an entry in this queue, with this frequency.
     pub(crate) fn counter_of(queue: Queue, frequency: u8) -> Option<u8> {
-        let counter = frequency + if queue == Queue::Main { COUNTER_MAIN } else { COUNTER_NEW };
+        let counter = frequency
+            + if queue == Queue::Main {
+                COUNTER_MAIN
+            } else {
+                COUNTER_NEW
+            };
         Some(counter).filter(|counter| *counter != COUNTER_NEW)
     }
 
@@ -124,7 +135,12 @@ impl RecordBuffer {
     }
 
     /// Appends a key. `encode` must append the type byte and the value, or its beginning.
-    pub fn push<R>(&mut self, meta: KeyMeta<'_>, key: &[u8], encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+    pub fn push<R>(
+        &mut self,
+        meta: KeyMeta<'_>,
+        key: &[u8],
+        encode: impl FnOnce(&mut Vec<u8>) -> R,
+    ) -> R {
         let out = &mut self.tail;
         self.keys += 1;
         put_attributes(out, meta.attributes);
@@ -155,7 +171,13 @@ impl RecordBuffer {
     }
 
     /// Appends a key with a long string.
-    pub(crate) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes, dialect: Dialect) {
+    pub(crate) fn push_shared(
+        &mut self,
+        meta: KeyMeta<'_>,
+        key: &[u8],
+        string: Bytes,
+        dialect: Dialect,
+    ) {
         self.push(meta, key, |out| out.push(kind::STRING));
         self.push_chunk(Chunk::String(string, dialect));
     }
@@ -164,7 +186,11 @@ impl RecordBuffer {
     pub(crate) fn append(&mut self, other: Self) {
         self.keys += other.keys;
         self.field_ttl_keys.merge(other.field_ttl_keys);
-        for chunk in other.chunks.into_iter().chain([Chunk::Encoded(other.tail.into())]) {
+        for chunk in other
+            .chunks
+            .into_iter()
+            .chain([Chunk::Encoded(other.tail.into())])
+        {
             self.push_chunk(chunk);
         }
     }
@@ -173,7 +199,8 @@ impl RecordBuffer {
         let (Chunk::Encoded(bytes) | Chunk::String(bytes, _)) = &chunk;
         if !bytes.is_empty() {
             self.chunk_bytes += self.tail.len() + bytes.len();
-            self.chunks.extend([Chunk::Encoded(Bytes::copy_from_slice(&self.tail)), chunk]);
+            self.chunks
+                .extend([Chunk::Encoded(Bytes::copy_from_slice(&self.tail)), chunk]);
             self.tail.clear();
         }
     }

@@ -1,8 +1,9 @@
 //! The steps of a snapshot over one slot of one database, and copy-before-write between them.
 //!
-//! A step encodes about [`STEP_BYTES`] or [`STEP_ENTRIES`], which takes 20 to 100 µs. A large collection takes several
-//! steps, in which it must not change. Commands that write it [wait](crate::db::Db::delays_write). A write that cannot wait, as
-//! in a script, encodes the rest itself.
+//! A step encodes about [`STEP_BYTES`] or [`STEP_ENTRIES`], which takes 20 to 100 µs. A large
+//! collection takes several steps, in which it must not change. Commands that write it
+//! [wait](crate::db::Db::delays_write). A write that cannot wait, as in a script, encodes the rest
+//! itself.
 
 use crate::capture::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
 use crate::capture::records::{KeyMeta, RecordBuffer};
@@ -29,21 +30,25 @@ pub(super) enum SlotProgress {
 }
 
 impl OpenSlot {
-    /// Saves the old state of a key that is about to change, if the snapshot still needs it. A new key has no `handle`.
+    /// Saves the old state of a key that is about to change, if the snapshot still needs it. A new
+    /// key has no `handle`.
     #[cold]
     pub(crate) fn preserve(&mut self, table: &EntryTable, hashed: KeyHash, handle: Option<Handle>) {
         if self.slot != hashed.slot || self.is_broken {
             return;
         }
         if handle.is_some_and(|handle| self.is_current(table.key(handle))) {
-            // The beginning of this record is written already, so its rest must come before all preserved keys.
+            // The beginning of this record is written already, so its rest must come before all
+            // preserved keys.
             let mut rest = RecordBuffer::default();
             while self.continue_record(table, &mut rest) {}
             self.rest = rest;
         } else if self.needs(hashed.hash) {
-            // The bound is checked before the value is added, so one value of any size can be saved.
+            // The bound is checked before the value is added, so one value of any size can be
+            // saved.
             self.is_broken = self.preserved.bytes() > self.preserved_max_bytes;
-            // A new key is listed, too: it did not exist when the slot was opened, so the walk must skip it.
+            // A new key is listed, too: it did not exist when the slot was opened, so the walk must
+            // skip it.
             self.handled.insert(hashed.hash);
             let Some(handle) = handle else { return };
             let mut preserved = std::mem::take(&mut self.preserved);
@@ -72,12 +77,15 @@ impl OpenSlot {
         if self.is_broken {
             return false;
         }
-        // A key whose record has begun counts as handled, but a write would have to encode all the rest.
+        // A key whose record has begun counts as handled, but a write would have to encode all the
+        // rest.
         if self.slot != key.hashed.slot || !self.needs(key.hashed.hash) {
             return self.is_current(key.bytes);
         }
-        let is_large =
-            table.peek(key).and_then(|handle| table.object_value(handle)).is_some_and(rdb::needs_parts);
+        let is_large = table
+            .peek(key)
+            .and_then(|handle| table.object_value(handle))
+            .is_some_and(rdb::needs_parts);
         // The walk takes this key next, so the writer does not wait for all keys before it.
         if is_large && self.wanted.is_none() {
             self.wanted = Some(key.bytes.into());
@@ -90,7 +98,8 @@ impl OpenSlot {
         debug_assert!(!self.is_broken);
         out.append(std::mem::take(&mut self.rest));
         if self.current.is_some() {
-            // The bytes of a record are contiguous in the file, so the preserved keys wait for its end.
+            // The bytes of a record are contiguous in the file, so the preserved keys wait for its
+            // end.
             self.continue_record(table, out);
         } else {
             out.append(std::mem::take(&mut self.preserved));
@@ -99,21 +108,31 @@ impl OpenSlot {
             }
         }
         match self {
-            OpenSlot { current: Some(_), .. } => SlotProgress::InRecord,
-            OpenSlot { next_hash: None, preserved, .. } if preserved.keys == 0 => SlotProgress::Done,
+            OpenSlot {
+                current: Some(_), ..
+            } => SlotProgress::InRecord,
+            OpenSlot {
+                next_hash: None,
+                preserved,
+                ..
+            } if preserved.keys == 0 => SlotProgress::Done,
             _ => SlotProgress::BetweenRecords,
         }
     }
 
     /// Begins the record of the collection for which a writer waits. Returns whether there is one.
     fn begin_wanted(&mut self, table: &EntryTable, out: &mut RecordBuffer) -> bool {
-        let Some(name) = self.wanted.take() else { return false };
+        let Some(name) = self.wanted.take() else {
+            return false;
+        };
         let key = table.shard_map.key(&name);
         // The walk or a write that could not wait may have saved the key since.
         if !self.needs(key.hashed.hash) {
             return false;
         }
-        let Some(handle) = table.peek(&key) else { return false };
+        let Some(handle) = table.peek(&key) else {
+            return false;
+        };
         self.handled.insert(key.hashed.hash);
         self.current = begin_record(self, table, handle, out).map(|next| (name.clone(), next));
         true
@@ -121,10 +140,14 @@ impl OpenSlot {
 
     /// Appends the next bytes of the incomplete record. Returns whether it is still incomplete.
     fn continue_record(&mut self, table: &EntryTable, out: &mut RecordBuffer) -> bool {
-        let Some((name, from)) = self.current.take() else { return false };
-        // Each change of the key completes its record first, so the key is gone only with its whole database.
-        let Some(value) =
-            table.peek(&table.shard_map.key(&name)).and_then(|handle| table.object_value(handle))
+        let Some((name, from)) = self.current.take() else {
+            return false;
+        };
+        // Each change of the key completes its record first, so the key is gone only with its whole
+        // database.
+        let Some(value) = table
+            .peek(&table.shard_map.key(&name))
+            .and_then(|handle| table.object_value(handle))
         else {
             self.is_broken = true;
             return false;
@@ -137,7 +160,12 @@ impl OpenSlot {
     fn capture_buckets(&mut self, table: &EntryTable, out: &mut RecordBuffer) {
         let hash_of = |handle: &Handle| table.shard_map.hash(table.key(*handle));
         // LZF takes longer for a byte, and its output is shorter.
-        let end_bytes = out.bytes() + if self.dialect.has_lzf() { LZF_STEP_BYTES } else { STEP_BYTES };
+        let end_bytes = out.bytes()
+            + if self.dialect.has_lzf() {
+                LZF_STEP_BYTES
+            } else {
+                STEP_BYTES
+            };
         let mut handles = Vec::new();
         let mut entries = 0;
         while entries < STEP_ENTRIES
@@ -173,8 +201,8 @@ impl OpenSlot {
     }
 }
 
-/// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
-/// large collection.
+/// Appends the record of an entry, unless it has expired. Returns the start of the next step if the
+/// value is a large collection.
 fn begin_record(
     open: &OpenSlot,
     table: &EntryTable,
@@ -182,12 +210,23 @@ fn begin_record(
     out: &mut RecordBuffer,
 ) -> Option<StepStart> {
     let cell = table.arena.cell(handle);
-    let OpenSlot { dialect, now_ms, .. } = *open;
-    let Metadata { expires_at_ms, attributes, raw } = table.metadata(handle);
+    let OpenSlot {
+        dialect, now_ms, ..
+    } = *open;
+    let Metadata {
+        expires_at_ms,
+        attributes,
+        raw,
+    } = table.metadata(handle);
     let idle_seconds = table.idle_seconds(handle, now_ms);
     let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
-    let meta =
-        KeyMeta { expires_at_ms, attributes, idle_seconds, counter, raw: raw && open.dictionaries.is_some() };
+    let meta = KeyMeta {
+        expires_at_ms,
+        attributes,
+        idle_seconds,
+        counter,
+        raw: raw && open.dictionaries.is_some(),
+    };
     if meta.has_expired(now_ms) {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Tests of the walk: each slot is saved as it was at its first step, whatever is written between the steps.
+//! Tests of the walk: each slot is saved as it was at its first step, whatever is written between
+//! the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,15 +33,24 @@ fn name(number: u64) -> Vec<u8> {
 
 fn set_string(db: &mut Db, name: &[u8], bytes: &[u8]) {
     let key = db.table.shard_map.key(name);
-    db.set_string(&key, db.peek(&key), NewString { bytes, raw: false }, ExpiryUpdate::Clear, 0)
-        .expect("room");
+    db.set_string(
+        &key,
+        db.peek(&key),
+        NewString { bytes, raw: false },
+        ExpiryUpdate::Clear,
+        0,
+    )
+    .expect("room");
 }
 
 fn add_members(db: &mut Db, name: &[u8], members: std::ops::Range<u64>) {
     let key = db.table.shard_map.key(name);
     let add = |set: &mut Set| {
         for member in members {
-            set.add(format!("member:{member}").as_bytes(), &Thresholds::default());
+            set.add(
+                format!("member:{member}").as_bytes(),
+                &Thresholds::default(),
+            );
         }
         EditOutcome::changed(())
     };
@@ -64,10 +74,15 @@ fn filled() -> Keyspace {
 
 fn contents(keyspace: &Keyspace) -> Contents {
     let shard = keyspace.lock(0);
-    let keys = shard.dbs().flat_map(|(number, db)| (0..2 * KEYS).map(move |key| (number, db, name(key))));
+    let keys = shard
+        .dbs()
+        .flat_map(|(number, db)| (0..2 * KEYS).map(move |key| (number, db, name(key))));
     let digest = |(number, db, name): (usize, &Db, Vec<u8>)| {
         let found = db.peek(&db.table.shard_map.key(&name))?;
-        Some(((number, name), of_value(db.plain_value(found, &mut ValueBuffer::default())?, 1, 0)))
+        Some((
+            (number, name),
+            of_value(db.plain_value(found, &mut ValueBuffer::default())?, 1, 0),
+        ))
     };
     keys.filter_map(digest).collect()
 }
@@ -96,7 +111,9 @@ fn decode(records: &mut RecordBuffer) -> Contents {
     let mut bytes = Vec::new();
     let mut found = Contents::new();
     let mut db = 0;
-    records.drain(|chunk| std::io::Write::write_all(&mut bytes, chunk)).expect("no error");
+    records
+        .drain(|chunk| std::io::Write::write_all(&mut bytes, chunk))
+        .expect("no error");
     let mut reader = RdbReader::new(&bytes);
     while let Ok(first) = reader.byte() {
         match first {
@@ -105,13 +122,23 @@ fn decode(records: &mut RecordBuffer) -> Contents {
             kind => {
                 let name = reader.string().expect("a key").into_owned();
                 let body = reader.rest();
-                let strings = if kind == kind::SET { reader.number().expect("a length") } else { 1 };
+                let strings = if kind == kind::SET {
+                    reader.number().expect("a length")
+                } else {
+                    1
+                };
                 for _ in 0..strings {
                     reader.skip_string().expect("a string");
                 }
-                let value =
-                    rdb::decode_body(kind, &body[..body.len() - reader.rest().len()], &Thresholds::default());
-                assert_eq!(found.insert((db, name), of_value(value.expect("a value").as_ref(), 1, 0)), None);
+                let value = rdb::decode_body(
+                    kind,
+                    &body[..body.len() - reader.rest().len()],
+                    &Thresholds::default(),
+                );
+                assert_eq!(
+                    found.insert((db, name), of_value(value.expect("a value").as_ref(), 1, 0)),
+                    None
+                );
             }
         }
     }
@@ -137,12 +164,16 @@ fn a_slot_is_saved_as_it_was_at_its_first_step() {
             for _ in 0..rng.below(10 << seed) {
                 write(&keyspace, &mut rng);
             }
-            walk.step(NOW_MS, |_| true, &mut records).expect("no interruption");
+            walk.step(NOW_MS, |_| true, &mut records)
+                .expect("no interruption");
         }
         assert!(decode(&mut records) == expected, "seed {seed}");
         assert!(contents(&keyspace) != expected);
         assert!(
-            keyspace.lock(0).dbs().all(|(_, db)| db.observers.get().is_none()),
+            keyspace
+                .lock(0)
+                .dbs()
+                .all(|(_, db)| db.observers.get().is_none()),
             "writes cost no more than before"
         );
     }
@@ -154,16 +185,24 @@ fn a_large_collection_is_saved_next_if_a_writer_waits_for_it() {
     let mut records = RecordBuffer::default();
     let mut walk = open(&keyspace, &mut records);
     let names = Vec::from_iter((0..=LARGE_SETS).map(name));
-    let delays =
-        |number: u64| keyspace.lock(0).db(0).delays_write(&keyspace.shard_map().key(&names[number as usize]));
+    let delays = |number: u64| {
+        keyspace
+            .lock(0)
+            .db(0)
+            .delays_write(&keyspace.shard_map().key(&names[number as usize]))
+    };
     assert!(!delays(LARGE_SETS), "a string is copied at once");
     assert!((0..LARGE_SETS).any(delays));
     while (0..LARGE_SETS).any(delays) {
         let before = records.bytes();
-        walk.step(NOW_MS, |_| true, &mut records).expect("no interruption");
+        walk.step(NOW_MS, |_| true, &mut records)
+            .expect("no interruption");
         assert!(records.bytes() - before < 100_000);
     }
-    assert!(records.keys < KEYS / 2, "the writers have not waited for the whole slot");
+    assert!(
+        records.keys < KEYS / 2,
+        "the writers have not waited for the whole slot"
+    );
 }
 
 #[test]
@@ -172,16 +211,29 @@ fn a_flush_interrupts_an_open_slot() {
     let mut records = RecordBuffer::default();
     let mut walk = open(&keyspace, &mut records);
     drop(keyspace.lock(0).take_db(0));
-    assert_eq!(walk.step(NOW_MS, |_| true, &mut records), Err(WalkInterrupted));
+    assert_eq!(
+        walk.step(NOW_MS, |_| true, &mut records),
+        Err(WalkInterrupted)
+    );
     drop(walk);
     assert!(
-        keyspace.open_slot().is_none() && keyspace.lock(0).dbs().all(|(_, db)| db.observers.get().is_none())
+        keyspace.open_slot().is_none()
+            && keyspace
+                .lock(0)
+                .dbs()
+                .all(|(_, db)| db.observers.get().is_none())
     );
 }
 
 /// A keyspace of a cluster node, and the shard of its database 3.
 fn with_databases() -> (Keyspace, usize) {
-    let keyspace = Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::NoEviction, 0, 1, 0);
+    let keyspace = Keyspace::new(
+        ShardMap::seeded(0, 1).with_databases(),
+        Policy::NoEviction,
+        0,
+        1,
+        0,
+    );
     let shard = keyspace.map_of(3).database_shards().start;
     (keyspace, shard)
 }
@@ -203,9 +255,20 @@ fn a_busy_database_is_saved_at_one_moment_in_bounded_memory() {
         let key = db.table.shard_map.key(&name);
         db.remove(key.hashed, db.peek(&key).expect("a job"));
     }
-    assert!(db.observers.open_slot_mut().expect("an open slot").handled.len() as u64 <= KEYS);
+    assert!(
+        db.observers
+            .open_slot_mut()
+            .expect("an open slot")
+            .handled
+            .len() as u64
+            <= KEYS
+    );
     drop(guard);
-    while walk.step(NOW_MS, |_| true, &mut records).expect("no interruption") != WalkStep::Done {}
+    while walk
+        .step(NOW_MS, |_| true, &mut records)
+        .expect("no interruption")
+        != WalkStep::Done
+    {}
     let expected: BTreeSet<_> = (0..KEYS).map(|number| (3, job(number))).collect();
     assert!(decode(&mut records).into_keys().eq(expected));
 }
@@ -215,7 +278,10 @@ fn a_changed_key_of_a_cluster_node_has_its_database() {
     let (keyspace, shard) = with_databases();
     let changed = ChangedKeys::begin(&keyspace, 16, 1_000);
     set_string(keyspace.lock(shard).db(3), b"key", b"value");
-    let keys = changed.take(shard).and_then(|mut keys| keys.read(Dialect::Redis, 0)).expect("no loss");
+    let keys = changed
+        .take(shard)
+        .and_then(|mut keys| keys.read(Dialect::Redis, 0))
+        .expect("no loss");
     assert_eq!(Vec::from_iter(keys.iter().map(|key| key.db)), [3]);
 }
 
@@ -228,7 +294,10 @@ fn a_changed_key_is_reported_once_and_within_the_bound() {
     }
     let read = || changed.take(0)?.read(Dialect::Redis, 0);
     let keys = read().expect("no loss");
-    assert_eq!(Vec::from_iter(keys.iter().map(|key| (key.db, &key.value[..]))), [(1, &b"\x00\x03new"[..])]);
+    assert_eq!(
+        Vec::from_iter(keys.iter().map(|key| (key.db, &key.value[..]))),
+        [(1, &b"\x00\x03new"[..])]
+    );
     assert_eq!(read(), Ok(Vec::new()));
     for number in 0..100 {
         set_string(keyspace.lock(0).db(0), &name(number), b"");

@@ -1,5 +1,5 @@
-//! The walk of a snapshot over all slots in ascending order, so on a cluster node the databases 1 to 15 come last. One
-//! walk runs at a time.
+//! The walk of a snapshot over all slots in ascending order, so on a cluster node the databases 1
+//! to 15 come last. One walk runs at a time.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub enum WalkStep {
     Done,
 }
 
-/// The walk cannot be completed: FLUSHDB or SWAPDB replaced the keys of a slot that was saved in part, or clients
-/// wrote them much faster than the snapshot.
+/// The walk cannot be completed: FLUSHDB or SWAPDB replaced the keys of a slot that was saved in
+/// part, or clients wrote them much faster than the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalkInterrupted;
 
@@ -47,7 +47,13 @@ pub struct SnapshotWalk<'a> {
 impl<'a> SnapshotWalk<'a> {
     /// Begins at slot 0.
     pub fn new(keyspace: &'a Keyspace, dialect: Dialect) -> Self {
-        Self { keyspace, dialect, dictionaries: None, next_slot: 0, open_dbs: 0 }
+        Self {
+            keyspace,
+            dialect,
+            dictionaries: None,
+            next_slot: 0,
+            open_dbs: 0,
+        }
     }
 
     /// Begins the walk for a restart file, which has these dictionaries.
@@ -62,8 +68,8 @@ impl<'a> SnapshotWalk<'a> {
         self.next_slot
     }
 
-    /// Appends the next records, under one hold of one shard's lock. `is_wanted` selects the slots, and is called once
-    /// for each, under this lock.
+    /// Appends the next records, under one hold of one shard's lock. `is_wanted` selects the slots,
+    /// and is called once for each, under this lock.
     ///
     /// # Errors
     /// See [`WalkInterrupted`].
@@ -77,12 +83,15 @@ impl<'a> SnapshotWalk<'a> {
         let shard_map = self.keyspace.shard_map();
         // Only a cluster node has shards for the database slots.
         let has_shard = |slot: &Slot| shard_map.shard_of(*slot) < keyspace.shards();
-        let Some(slot) = Slot::new(self.next_slot).filter(has_shard) else { return Ok(WalkStep::Done) };
+        let Some(slot) = Slot::new(self.next_slot).filter(has_shard) else {
+            return Ok(WalkStep::Done);
+        };
         let mut shard = keyspace.lock(shard_map.shard_of(slot));
         let progress = if self.open_dbs != 0 {
             self.continue_slot(&mut shard, out)?
         } else if keyspace.is_reserved(shard.number()) {
-            // The script has made only some of its writes. An open slot may go on, because it keeps its old state.
+            // The script has made only some of its writes. An open slot may go on, because it keeps
+            // its old state.
             return Ok(WalkStep::Reserved);
         } else if is_wanted(slot) {
             self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), now_ms, out)
@@ -94,10 +103,15 @@ impl<'a> SnapshotWalk<'a> {
             self.next_slot += 1;
             return Ok(WalkStep::AfterSlot);
         }
-        Ok(if progress == SlotProgress::InRecord { WalkStep::InRecord } else { WalkStep::InSlot })
+        Ok(if progress == SlotProgress::InRecord {
+            WalkStep::InRecord
+        } else {
+            WalkStep::InSlot
+        })
     }
 
-    /// Takes the first step in the first database that has keys of the slot, and opens the slot in the others.
+    /// Takes the first step in the first database that has keys of the slot, and opens the slot in
+    /// the others.
     fn begin_slot(
         &mut self,
         shard: &mut Shard,
@@ -119,7 +133,8 @@ impl<'a> SnapshotWalk<'a> {
                 out.select(number);
                 progress = open.step(&db.table, out);
             }
-            // All databases are opened under this one hold of the lock, so the slot has the same moment in each.
+            // All databases are opened under this one hold of the lock, so the slot has the same
+            // moment in each.
             if number != used[0] || progress != SlotProgress::Done {
                 db.observers_mut().set_open_slot(Some(open));
                 self.open_dbs |= 1 << number;
@@ -136,7 +151,11 @@ impl<'a> SnapshotWalk<'a> {
         let number = self.open_dbs.trailing_zeros() as usize;
         let db = shard.db(number);
         out.select(number);
-        let open = db.observers.open_slot_mut().filter(|open| !open.is_broken).ok_or(WalkInterrupted)?;
+        let open = db
+            .observers
+            .open_slot_mut()
+            .filter(|open| !open.is_broken)
+            .ok_or(WalkInterrupted)?;
         let progress = open.step(&db.table, out);
         if open.is_broken {
             return Err(WalkInterrupted);
@@ -154,7 +173,9 @@ impl Drop for SnapshotWalk<'_> {
         if self.open_dbs == 0 {
             return;
         }
-        let Some(slot) = Slot::new(self.next_slot) else { return };
+        let Some(slot) = Slot::new(self.next_slot) else {
+            return;
+        };
         let mut shard = self.keyspace.lock(self.keyspace.shard_map().shard_of(slot));
         for db in shard.dbs_mut() {
             db.observers_mut().set_open_slot(None);
@@ -163,15 +184,18 @@ impl Drop for SnapshotWalk<'_> {
     }
 }
 
-/// The hashes with field TTLs in all databases, without a walk. It includes slots that this node only replicates. The
-/// caller must hold no shard's lock.
+/// The hashes with field TTLs in all databases, without a walk. It includes slots that this node
+/// only replicates. The caller must hold no shard's lock.
 pub fn find_field_ttl_keys(keyspace: &Keyspace) -> FieldTtlKeys {
     let mut found = FieldTtlKeys::default();
     for shard in 0..keyspace.shards() {
         for (_, db) in keyspace.lock(shard).dbs() {
             found.add_all(
                 db.hashes_with_field_ttl(),
-                db.field_expiry.index.handles().map(|handle| db.table.key(handle)),
+                db.field_expiry
+                    .index
+                    .handles()
+                    .map(|handle| db.table.key(handle)),
             );
         }
     }

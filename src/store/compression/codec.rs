@@ -1,7 +1,8 @@
 //! Dictionaries, and the calls of Zstandard.
 //!
-//! A string of less than 128 KiB becomes a Zstandard frame with a single block (RFC 8878). An entry keeps only the content
-//! of that block. The headers would add ten bytes to frames of 70, and all of them follow from the two lengths.
+//! A string of less than 128 KiB becomes a Zstandard frame with a single block (RFC 8878). An entry
+//! keeps only the content of that block. The headers would add ten bytes to frames of 70, and all
+//! of them follow from the two lengths.
 //!
 //! Each thread has its own contexts and buffers, because the readers of a hot key share their lock.
 
@@ -26,12 +27,14 @@ pub(super) const LEVEL: i32 = 3;
 const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 /// The bit of a frame's descriptor which says that no window size follows.
 const SINGLE_SEGMENT: u8 = 1 << 5;
-/// The descriptor of a frame with four bytes of content size, and with neither dictionary ID nor checksum.
+/// The descriptor of a frame with four bytes of content size, and with neither dictionary ID nor
+/// checksum.
 const DESCRIPTOR: u8 = 2 << 6 | SINGLE_SEGMENT;
 const LAST_BLOCK: u32 = 1;
 const COMPRESSED_BLOCK: u32 = 2 << 1;
 const BLOCK_SIZE_SHIFT: u32 = 3;
-/// One in this many calls is timed. It is a prime, so that it meets all steps of a client's pattern.
+/// One in this many calls is timed. It is a prime, so that it meets all steps of a client's
+/// pattern.
 const TIMED_PERIOD: u64 = 251;
 
 /// The counters of all dictionaries of a keyspace.
@@ -44,16 +47,20 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Runs `work`, and adds the CPU time of some calls for all of them. `calls` counts those of this thread.
+    /// Runs `work`, and adds the CPU time of some calls for all of them. `calls` counts those of
+    /// this thread.
     #[inline(always)]
     fn time<R>(&self, calls: &mut u64, work: impl FnOnce() -> R) -> R {
         *calls += 1;
-        let readings_ns = calls.is_multiple_of(TIMED_PERIOD).then(|| [thread_cpu_ns(), thread_cpu_ns()]);
+        let readings_ns = calls
+            .is_multiple_of(TIMED_PERIOD)
+            .then(|| [thread_cpu_ns(), thread_cpu_ns()]);
         let result = work();
         if let Some([first_ns, began_ns]) = readings_ns {
             // A reading of this clock takes about as long as the expansion of a short value.
             let took_ns = (thread_cpu_ns() - began_ns).saturating_sub(began_ns - first_ns);
-            self.cpu_ns.fetch_add(took_ns * TIMED_PERIOD, Ordering::Relaxed);
+            self.cpu_ns
+                .fetch_add(took_ns * TIMED_PERIOD, Ordering::Relaxed);
         }
         result
     }
@@ -67,14 +74,21 @@ struct Charge {
 
 impl Charge {
     fn new(meter: &Arc<Meter>, bytes: usize) -> Self {
-        meter.dictionary_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        Self { meter: Arc::clone(meter), bytes: bytes as u64 }
+        meter
+            .dictionary_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        Self {
+            meter: Arc::clone(meter),
+            bytes: bytes as u64,
+        }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.meter.dictionary_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.meter
+            .dictionary_bytes
+            .fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -162,22 +176,43 @@ impl Drop for ZstdBlock {
     }
 }
 
-/// The header of the only block of a frame. Zstandard stores a string as it is unless that is longer.
+/// The header of the only block of a frame. Zstandard stores a string as it is unless that is
+/// longer.
 fn block_header(content_bytes: usize, plain_bytes: usize) -> [u8; BLOCK_HEADER_BYTES] {
-    let kind = if content_bytes == plain_bytes { 0 } else { COMPRESSED_BLOCK };
-    let [header @ .., _] = ((content_bytes as u32) << BLOCK_SIZE_SHIFT | kind | LAST_BLOCK).to_le_bytes();
+    let kind = if content_bytes == plain_bytes {
+        0
+    } else {
+        COMPRESSED_BLOCK
+    };
+    let [header @ .., _] =
+        ((content_bytes as u32) << BLOCK_SIZE_SHIFT | kind | LAST_BLOCK).to_le_bytes();
     header
 }
 
 impl Encoder {
     /// Loads a dictionary. `None` if it is invalid, or memory is lacking.
-    pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, context_bytes: usize) -> Option<Self> {
+    pub(super) fn new(
+        content: &[u8],
+        number: u8,
+        meter: &Arc<Meter>,
+        context_bytes: usize,
+    ) -> Option<Self> {
         let tables = DDict::try_create(content)?;
         let charge = Charge::new(meter, tables.sizeof() + content.len());
-        let dictionary = Arc::new(Dictionary { number, content: content.into(), tables, charge });
+        let dictionary = Arc::new(Dictionary {
+            number,
+            content: content.into(),
+            tables,
+            charge,
+        });
         let tables = CDict::try_create(content, LEVEL)?;
         let charge = Charge::new(meter, tables.sizeof() + context_bytes);
-        Some(Self { dictionary, context_bytes, tables, charge })
+        Some(Self {
+            dictionary,
+            context_bytes,
+            tables,
+            charge,
+        })
     }
 
     /// Memory in bytes, with that of the dictionary.
@@ -185,14 +220,19 @@ impl Encoder {
         self.charge.bytes + self.dictionary.charge.bytes
     }
 
-    /// Compresses up to [`PLAIN_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers of the frame could not be
-    /// restored.
+    /// Compresses up to [`PLAIN_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers
+    /// of the frame could not be restored.
     #[inline]
     pub(crate) fn compress(&self, plain: &[u8]) -> Option<ZstdBlock> {
         debug_assert!(plain.len() <= PLAIN_BYTES_MAX);
-        let mut block = ZstdBlock { frame: OUTPUT.take(), start: 0 };
+        let mut block = ZstdBlock {
+            frame: OUTPUT.take(),
+            start: 0,
+        };
         block.frame.clear();
-        block.frame.reserve_exact(zstd_safe::compress_bound(plain.len()));
+        block
+            .frame
+            .reserve_exact(zstd_safe::compress_bound(plain.len()));
         COMPRESSION.with_borrow_mut(|CompressionContext { zstd, calls }| {
             if zstd.is_none() {
                 *zstd = CCtx::try_create();
@@ -217,7 +257,8 @@ impl Dictionary {
         &self.charge.meter.hot
     }
 
-    /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing and returns false.
+    /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing
+    /// and returns false.
     #[inline]
     pub(super) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
         let start = out.len();
@@ -237,7 +278,12 @@ impl Dictionary {
             frame.extend_from_slice(content);
             let mut end = Cursor::new(&mut *out);
             end.set_position(start as u64);
-            self.charge.meter.time(calls, || zstd.decompress_using_ddict(&mut end, frame, &self.tables)).ok()
+            self.charge
+                .meter
+                .time(calls, || {
+                    zstd.decompress_using_ddict(&mut end, frame, &self.tables)
+                })
+                .ok()
         });
         if expanded == Some(plain_bytes) {
             return true;
@@ -249,7 +295,12 @@ impl Dictionary {
 
     #[cold]
     fn report_failure(&self) {
-        let failures = self.charge.meter.unreadable_values.fetch_add(1, Ordering::Relaxed) + 1;
+        let failures = self
+            .charge
+            .meter
+            .unreadable_values
+            .fetch_add(1, Ordering::Relaxed)
+            + 1;
         // A damaged dictionary would otherwise cause a line for each read.
         if failures.is_power_of_two() {
             tracing::error!(

@@ -1,7 +1,7 @@
 //! Decides for each value that is written to one database whether to compress it.
 //!
-//! Values that a client has compressed or encrypted do not shrink, and an attempt costs more than the whole write. So after some
-//! failures with similar values, more and more of them are skipped.
+//! Values that a client has compressed or encrypted do not shrink, and an attempt costs more than
+//! the whole write. So after some failures with similar values, more and more of them are skipped.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ const GAIN_SHARE: usize = 8;
 const FAILURES_TOLERATED: u8 = 8;
 /// Classes of similar values: text or binary, for each power of two of the length.
 const CLASSES: usize = 2 * (PLAIN_BYTES_MAX.ilog2() as usize + 1);
-/// Bytes in the middle of a value that show whether it is binary, and how many of them must not be ASCII.
+/// Bytes in the middle of a value that show whether it is binary, and how many of them must not be
+/// ASCII.
 const PROBED_BYTES: usize = 32;
 const BINARY_BYTES_MIN: u32 = 8;
 
@@ -67,7 +68,8 @@ pub(super) enum SweepScope {
     IdleHashes,
 }
 
-/// What a database's last sweep has left undone, and what has happened since its start. Sizes are estimates, in bytes.
+/// What a database's last sweep has left undone, and what has happened since its start. Sizes are
+/// estimates, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SweepBacklog {
     /// The hashes that are plain because of an edit.
@@ -97,7 +99,8 @@ pub(crate) struct SweepCursor {
 /// The state of one database in one shard; see the module.
 #[derive(Debug)]
 pub(crate) struct Compressor {
-    /// The shortest candidate; `usize::MAX` if there are none. It is all that a write reads while compression is off.
+    /// The shortest candidate; `usize::MAX` if there are none. It is all that a write reads while
+    /// compression is off.
     bytes_min: usize,
     setting: Setting,
     /// The prefix rules, if one of them has `COMPRESS no`.
@@ -133,11 +136,19 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// Takes over the keyspace's setting. A new dictionary may succeed where the old one has failed.
+    /// Takes over the keyspace's setting. A new dictionary may succeed where the old one has
+    /// failed.
     pub(crate) fn set(&mut self, setting: &Setting) {
         self.bytes_min = match setting {
-            Setting { is_watching: false, .. } | Setting { is_active: false, .. } => usize::MAX,
-            Setting { takes_all: true, .. } => 0,
+            Setting {
+                is_watching: false, ..
+            }
+            | Setting {
+                is_active: false, ..
+            } => usize::MAX,
+            Setting {
+                takes_all: true, ..
+            } => 0,
             _ => PLAIN_BYTES_MIN,
         };
         self.setting = setting.clone();
@@ -166,11 +177,20 @@ impl Compressor {
         length >= self.bytes_min
     }
 
-    /// Returns a value unless it must stay plain. An edited one (`is_raw`) would probably be edited again.
+    /// Returns a value unless it must stay plain. An edited one (`is_raw`) would probably be edited
+    /// again.
     #[inline]
-    pub(crate) fn candidate<'a>(&self, key: &[u8], plain: &'a [u8], is_raw: bool) -> Option<Candidate<'a>> {
+    pub(crate) fn candidate<'a>(
+        &self,
+        key: &[u8],
+        plain: &'a [u8],
+        is_raw: bool,
+    ) -> Option<Candidate<'a>> {
         let is_candidate = self.concerns(plain.len()) && self.allows(key, plain.len(), is_raw);
-        is_candidate.then(|| Candidate { plain, is_binary: is_binary(plain) })
+        is_candidate.then(|| Candidate {
+            plain,
+            is_binary: is_binary(plain),
+        })
     }
 
     /// Whether a value would be a candidate if compression were on.
@@ -186,10 +206,14 @@ impl Compressor {
     /// Whether a key has the rule `COMPRESS no`.
     #[inline]
     pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
-        self.rules.as_ref().and_then(|rules| rules.find(key)).is_some_and(|rule| rule.options.is_plain)
+        self.rules
+            .as_ref()
+            .and_then(|rules| rules.find(key))
+            .is_some_and(|rule| rule.options.is_plain)
     }
 
-    /// Whether a candidate stays plain without an attempt. That uses up one of the skips of its class.
+    /// Whether a candidate stays plain without an attempt. That uses up one of the skips of its
+    /// class.
     #[inline]
     pub(crate) fn skips(&mut self, candidate: Candidate<'_>) -> bool {
         let backoff = &mut self.backoffs[candidate.class()];
@@ -201,7 +225,9 @@ impl Compressor {
     /// Whether a new string stays plain without an attempt. If so, its write is counted.
     #[inline(never)]
     pub(crate) fn leaves_plain(&mut self, key: &[u8], plain: &[u8], is_raw: bool) -> bool {
-        let Some(candidate) = self.candidate(key, plain, is_raw) else { return true };
+        let Some(candidate) = self.candidate(key, plain, is_raw) else {
+            return true;
+        };
         let is_skipped = self.skips(candidate);
         if is_skipped {
             self.count(candidate, plain.len());
@@ -217,8 +243,13 @@ impl Compressor {
             is_worthwhile(compressed_bytes, candidate.plain.len()) || self.setting.takes_all
         });
         let backoff = &mut self.backoffs[candidate.class()];
-        backoff.failures = if block.is_some() { 0 } else { backoff.failures.saturating_add(1) };
-        // The skips grow slowly at first, so that a class with both kinds of values loses few of those that shrink.
+        backoff.failures = if block.is_some() {
+            0
+        } else {
+            backoff.failures.saturating_add(1)
+        };
+        // The skips grow slowly at first, so that a class with both kinds of values loses few of
+        // those that shrink.
         let excess = u16::from(backoff.failures.saturating_sub(FAILURES_TOLERATED));
         backoff.skips = u8::try_from(excess * excess / 4).unwrap_or(u8::MAX);
         block
@@ -252,11 +283,14 @@ pub(super) fn is_worthwhile(compressed_bytes: usize, plain_bytes: usize) -> bool
     compressed_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
 }
 
-/// Whether the middle of a value looks like binary data. Half of all random bytes have their highest bit set.
+/// Whether the middle of a value looks like binary data. Half of all random bytes have their
+/// highest bit set.
 #[inline]
 fn is_binary(value: &[u8]) -> bool {
     const HIGHEST_BITS: u64 = 0x8080_8080_8080_8080;
-    let Some(probed) = value[value.len() / 2..].first_chunk::<PROBED_BYTES>() else { return false };
+    let Some(probed) = value[value.len() / 2..].first_chunk::<PROBED_BYTES>() else {
+        return false;
+    };
     let mut bits = 0;
     for word in probed.as_chunks().0 {
         bits = bits >> 1 | u64::from_le_bytes(*word) & HIGHEST_BITS;

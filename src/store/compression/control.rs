@@ -23,13 +23,16 @@ use larder_base::text::human_memory;
 
 /// With less data, a dictionary takes more memory than it saves.
 const USED_BYTES_MIN: u64 = 1 << 20;
-/// The part of the values' memory that a new dictionary must save, because its sweep takes as long as their writes.
+/// The part of the values' memory that a new dictionary must save, because its sweep takes as long
+/// as their writes.
 const GAIN_MIN: f64 = 0.05;
-/// With this gain, a write must sweep only a few times its own size to make room, so even a full cache stops to evict.
+/// With this gain, a write must sweep only a few times its own size to make room, so even a full
+/// cache stops to evict.
 const LARGE_GAIN: f64 = 0.25;
 /// Longest wait of a training for a shard.
 const SAMPLE_LOCK_WAIT: Duration = Duration::from_millis(100);
-/// The contexts of one thread count for each this many shards. That is the default number of shards for a worker.
+/// The contexts of one thread count for each this many shards. That is the default number of shards
+/// for a worker.
 const SHARDS_PER_CONTEXT: usize = 8;
 /// Bytes of a dictionary in [`Mode::Always`].
 const TEST_DICTIONARY_BYTES: usize = 1024;
@@ -51,9 +54,16 @@ struct TrainerGuard(Arc<Keyspace>);
 impl Drop for TrainerGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.compression.state.lock().abandon_training(&"the thread has panicked");
+            self.0
+                .compression
+                .state
+                .lock()
+                .abandon_training(&"the thread has panicked");
         }
-        self.0.compression.has_trainer.store(false, Ordering::Release);
+        self.0
+            .compression
+            .has_trainer
+            .store(false, Ordering::Release);
     }
 }
 
@@ -79,8 +89,9 @@ impl Keyspace {
         }
     }
 
-    /// Drops the dictionaries at a flush of all keys, because they are made of pieces of these. Those of copies that stay
-    /// are dropped by the next sweep. The caller holds the locks of all shards, and calls [`Self::update_shard`] for each.
+    /// Drops the dictionaries at a flush of all keys, because they are made of pieces of these.
+    /// Those of copies that stay are dropped by the next sweep. The caller holds the locks of all
+    /// shards, and calls [`Self::update_shard`] for each.
     pub fn forget_dictionaries(&self) {
         let mut state = self.compression.state.lock();
         if state.mode != Mode::Always {
@@ -88,11 +99,15 @@ impl Keyspace {
         }
     }
 
-    /// Starts a training in the background if the schedule has one. Call it from one thread, a few times per second, with no lock held.
+    /// Starts a training in the background if the schedule has one. Call it from one thread, a few
+    /// times per second, with no lock held.
     pub fn tick_compression(self: &Arc<Self>, now_ms: u64) {
         let compression = &self.compression;
         self.publish_dictionary_bytes();
-        compression.meter.hot.set_bounds(self.ledger.budget(), self.context_count());
+        compression
+            .meter
+            .hot
+            .set_bounds(self.ledger.budget(), self.context_count());
         if !self.ledger.budget().is_nearly_full() {
             compression.is_evicting.store(false, Ordering::Relaxed);
         }
@@ -108,16 +123,18 @@ impl Keyspace {
         }
     }
 
-    /// Whether the schedule has a training now, which has not ended yet. This starts it. The caller must hold no lock.
+    /// Whether the schedule has a training now, which has not ended yet. This starts it. The caller
+    /// must hold no lock.
     pub fn awaits_scheduled_training(self: &Arc<Self>) -> bool {
         let state = self.compression.state.lock();
-        let is_due = self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), state.now_ms);
+        let is_due =
+            self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), state.now_ms);
         drop(state);
         is_due && self.start_training()
     }
 
-    /// Whether a write of `wanted_bytes` must be retried later, because it would evict keys that a new dictionary
-    /// may save. This starts the training. The caller must hold no lock.
+    /// Whether a write of `wanted_bytes` must be retried later, because it would evict keys that a
+    /// new dictionary may save. This starts the training. The caller must hold no lock.
     #[inline]
     pub fn awaits_training(self: &Arc<Self>, wanted_bytes: usize) -> bool {
         self.needs_training(wanted_bytes) && self.start_training()
@@ -135,16 +152,24 @@ impl Keyspace {
         }
     }
 
-    /// Whether a training should come before the first eviction, which `wanted_bytes` more would cause.
+    /// Whether a training should come before the first eviction, which `wanted_bytes` more would
+    /// cause.
     #[inline]
     pub(crate) fn needs_training(&self, wanted_bytes: usize) -> bool {
-        !self.compression.is_evicting.load(Ordering::Relaxed) && self.is_full_without_dictionary(wanted_bytes)
+        !self.compression.is_evicting.load(Ordering::Relaxed)
+            && self.is_full_without_dictionary(wanted_bytes)
     }
 
     #[inline(never)]
     fn is_full_without_dictionary(&self, wanted_bytes: usize) -> bool {
         let compression = &self.compression;
-        if self.ledger.budget().excess().saturating_add_unsigned(wanted_bytes as u64) <= 0 {
+        if self
+            .ledger
+            .budget()
+            .excess()
+            .saturating_add_unsigned(wanted_bytes as u64)
+            <= 0
+        {
             return false;
         }
         self.require_compression();
@@ -154,13 +179,17 @@ impl Keyspace {
             return false;
         }
         // The cache may have filled since the last maintenance of its shards.
-        if !compression.has_trainer.load(Ordering::Acquire) && compression.state.lock().setting.is_watching {
+        if !compression.has_trainer.load(Ordering::Acquire)
+            && compression.state.lock().setting.is_watching
+        {
             self.visit_all_shards();
         }
         let state = compression.state.lock();
         let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
         // A sweep may have begun since the first check.
-        compression.is_evicting.store(!is_needed && !compression.is_sweeping(), Ordering::Relaxed);
+        compression
+            .is_evicting
+            .store(!is_needed && !compression.is_sweeping(), Ordering::Relaxed);
         is_needed
     }
 
@@ -183,21 +212,24 @@ impl Keyspace {
         }
         let guard = TrainerGuard(Arc::clone(self));
         let trainings = self.compression.state.lock().trainings;
-        let spawned = std::thread::Builder::new().name("larder-train".into()).spawn(move || {
-            let keyspace = &guard.0;
-            let _turn = keyspace.compression.turn.lock();
-            // The thread of an import may have trained in between.
-            if keyspace.compression.state.lock().trainings == trainings {
-                keyspace.train();
-            }
-        });
+        let spawned = std::thread::Builder::new()
+            .name("larder-train".into())
+            .spawn(move || {
+                let keyspace = &guard.0;
+                let _turn = keyspace.compression.turn.lock();
+                // The thread of an import may have trained in between.
+                if keyspace.compression.state.lock().trainings == trainings {
+                    keyspace.train();
+                }
+            });
         if let Err(error) = &spawned {
             self.compression.state.lock().abandon_training(error);
         }
         spawned.is_ok()
     }
 
-    /// Trains a dictionary, and adopts it if it is better. The caller must have the turn, and no other lock.
+    /// Trains a dictionary, and adopts it if it is better. The caller must have the turn, and no
+    /// other lock.
     fn train(&self) {
         let compression = &self.compression;
         let state = compression.state.lock();
@@ -212,7 +244,10 @@ impl Keyspace {
         let sampled_bytes = self.counted_bytes().max(USED_BYTES_MIN);
         let began_ns = thread_cpu_ns();
         let trained = self.try_dictionary(present.as_deref(), seed);
-        compression.meter.cpu_ns.fetch_add(thread_cpu_ns() - began_ns, Ordering::Relaxed);
+        compression
+            .meter
+            .cpu_ns
+            .fetch_add(thread_cpu_ns() - began_ns, Ordering::Relaxed);
         drop(present);
 
         let mut state = compression.state.lock();
@@ -244,7 +279,8 @@ impl Keyspace {
             Ok(None) => outcome = Outcome::TooFewValues,
             Err(reason) => state.count_failure(reason),
         }
-        // All values may have become exempt. The sweep then needs a dictionary with nothing of them.
+        // All values may have become exempt. The sweep then needs a dictionary with nothing of
+        // them.
         if state.is_tainted {
             match compression.load(&mut state, &[], 0) {
                 Some(encoder) => self.adopt(&mut state, encoder),
@@ -266,17 +302,23 @@ impl Keyspace {
         }
     }
 
-    /// Makes a dictionary the current one. The sweep begins at once, so that no writer evicts before a busy shard has it.
+    /// Makes a dictionary the current one. The sweep begins at once, so that no writer evicts
+    /// before a busy shard has it.
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
-        self.compression.change_setting(state, true, Some(Arc::new(encoder)));
+        self.compression
+            .change_setting(state, true, Some(Arc::new(encoder)));
         self.expect_sweeps(state);
         self.publish_dictionary_bytes();
     }
 
     /// Gives the shards the setting anew, with the same dictionary. They then sweep.
     pub(super) fn renew_setting(&self, state: &mut SharedState) {
-        let Setting { is_watching, encoder, .. } = state.setting.clone();
+        let Setting {
+            is_watching,
+            encoder,
+            ..
+        } = state.setting.clone();
         self.compression.change_setting(state, is_watching, encoder);
         self.expect_sweeps(state);
     }
@@ -292,32 +334,48 @@ impl Keyspace {
         self.shard_map().hash_shards().div_ceil(SHARDS_PER_CONTEXT)
     }
 
-    /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few values.
-    fn try_dictionary(&self, present: Option<&Encoder>, seed: u64) -> Result<Option<Trained>, &'static str> {
+    /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there
+    /// are too few values.
+    fn try_dictionary(
+        &self,
+        present: Option<&Encoder>,
+        seed: u64,
+    ) -> Result<Option<Trained>, &'static str> {
         let bytes = training_bytes(self.limit_bytes());
         let sample = Sample::draw(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
         if sample.training.len() < VALUES_MIN {
             return Ok(None);
         }
         let content = training::train(&sample.training)?;
-        let encoder =
-            Encoder::new(&content, 0, &Arc::default(), 0).ok_or("the dictionary cannot be loaded")?;
+        let encoder = Encoder::new(&content, 0, &Arc::default(), 0)
+            .ok_or("the dictionary cannot be loaded")?;
         let gain = sample.gain(present, &encoder);
-        // This thread has just compressed a sample, so its contexts are about as large as those of a worker.
+        // This thread has just compressed a sample, so its contexts are about as large as those of
+        // a worker.
         let context_bytes = codec::context_bytes() * self.context_count();
         let bytes = encoder.bytes() + context_bytes as u64;
-        Ok(Some(Trained { content, gain, saved_bytes: gain * sample.value_bytes(), context_bytes, bytes }))
+        Ok(Some(Trained {
+            content,
+            gain,
+            saved_bytes: gain * sample.value_bytes(),
+            context_bytes,
+            bytes,
+        }))
     }
 
-    /// Predicts the effect of a new dictionary from a sample, whatever the mode. It changes nothing, and takes about 0.2 s.
-    /// `None` if there are too few values. The caller must hold no lock.
+    /// Predicts the effect of a new dictionary from a sample, whatever the mode. It changes
+    /// nothing, and takes about 0.2 s. `None` if there are too few values. The caller must hold no
+    /// lock.
     pub fn estimate_compression(&self) -> Option<Estimate> {
         let present = self.compression.state.lock().setting.encoder.clone();
         let trained = self.try_dictionary(present.as_deref(), 0).ok()??;
         let used_bytes = self.counted_bytes();
         // The draws are random, so the estimate of the values may exceed all memory.
         let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
-        Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
+        Some(Estimate {
+            used_bytes,
+            saved_bytes: saved_bytes.saturating_sub(trained.bytes),
+        })
     }
 
     /// Trains and sweeps on the calling thread, for a keyspace without workers. It removes no key.
@@ -333,14 +391,24 @@ impl Keyspace {
     /// Makes a dictionary of some values as they are, which takes no time.
     pub(crate) fn change_test_dictionary(&self) {
         let seed = self.compression.version.load(Ordering::Relaxed);
-        let sample = Sample::draw(self, TEST_DICTIONARY_BYTES, BACKGROUND_LOCK_WAIT, &mut Rng::seeded(seed));
+        let sample = Sample::draw(
+            self,
+            TEST_DICTIONARY_BYTES,
+            BACKGROUND_LOCK_WAIT,
+            &mut Rng::seeded(seed),
+        );
         let values = sample.training.bytes();
         // The first bytes differ from the magic number of a trained dictionary.
         let content = [&[0; 8], &values[..values.len().min(TEST_DICTIONARY_BYTES)]].concat();
         let mut state = self.compression.state.lock();
-        // The mode may have changed since the tick, and no other one may have a dictionary with whole values.
-        // The next process needs numbers for those of its restart file, beside its own.
-        let has_numbers = state.dictionaries.iter().filter(|known| known.strong_count() > 0).count()
+        // The mode may have changed since the tick, and no other one may have a dictionary with
+        // whole values. The next process needs numbers for those of its restart file, beside its
+        // own.
+        let has_numbers = state
+            .dictionaries
+            .iter()
+            .filter(|known| known.strong_count() > 0)
+            .count()
             < DICTIONARIES_MAX / 2
             || state.setting.encoder.is_none();
         if state.mode == Mode::Always
@@ -353,7 +421,8 @@ impl Keyspace {
         self.visit_all_shards();
     }
 
-    /// Brings all shards up to date, except those that a long command holds. These follow with their next maintenance.
+    /// Brings all shards up to date, except those that a long command holds. These follow with
+    /// their next maintenance.
     pub(super) fn visit_all_shards(&self) {
         for number in 0..self.shards() {
             if let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) {
@@ -373,7 +442,8 @@ impl Keyspace {
             totals.add(db.table.compressed_values.totals);
             written = written + std::mem::take(&mut db.compressor.written);
         }
-        let is_outdated = shard.compression.setting.version != compression.version.load(Ordering::Acquire);
+        let is_outdated =
+            shard.compression.setting.version != compression.version.load(Ordering::Acquire);
         let is_published = totals == shard.compression.published
             && lacking_bytes == shard.compression.published_lacking_bytes;
         if !is_outdated && written.values == 0 && is_published {
@@ -381,10 +451,14 @@ impl Keyspace {
         }
         let mut state = compression.state.lock();
         state.lacking_bytes += lacking_bytes;
-        state.lacking_bytes -=
-            std::mem::replace(&mut shard.compression.published_lacking_bytes, lacking_bytes);
+        state.lacking_bytes -= std::mem::replace(
+            &mut shard.compression.published_lacking_bytes,
+            lacking_bytes,
+        );
         state.totals.add(totals);
-        state.totals.subtract(std::mem::replace(&mut shard.compression.published, totals));
+        state
+            .totals
+            .subtract(std::mem::replace(&mut shard.compression.published, totals));
         if !is_outdated {
             // A shard has only a part of the writes, but that is a random sample of them.
             state.schedule.add(written, self.counted_bytes());
@@ -405,16 +479,25 @@ impl Keyspace {
         shard.compression.setting = setting;
     }
 
-    /// The memory of the plain copies that the threads keep of often read values. It is no part of the data.
+    /// The memory of the plain copies that the threads keep of often read values. It is no part of
+    /// the data.
     pub fn hot_values_bytes(&self) -> u64 {
         self.compression.meter.hot.bytes() as u64
     }
 
     fn publish_dictionary_bytes(&self) {
-        let bytes = self.compression.meter.dictionary_bytes.load(Ordering::Relaxed);
-        let before = self.compression.published_bytes.swap(bytes, Ordering::Relaxed);
+        let bytes = self
+            .compression
+            .meter
+            .dictionary_bytes
+            .load(Ordering::Relaxed);
+        let before = self
+            .compression
+            .published_bytes
+            .swap(bytes, Ordering::Relaxed);
         if bytes != before {
-            self.ledger.add_data(bytes.cast_signed() - before.cast_signed());
+            self.ledger
+                .add_data(bytes.cast_signed() - before.cast_signed());
         }
     }
 
@@ -430,7 +513,10 @@ impl Keyspace {
             _ if !shared.setting.is_active => State::Ready,
             _ => State::On,
         };
-        let dictionaries = shared.dictionaries.iter().filter(|dictionary| dictionary.strong_count() > 0);
+        let dictionaries = shared
+            .dictionaries
+            .iter()
+            .filter(|dictionary| dictionary.strong_count() > 0);
         CompressionStats {
             state,
             values: shared.totals.values,
@@ -446,23 +532,35 @@ impl Keyspace {
         }
     }
 
-    /// The memory that the keys would take without compression. An RDB file has at most about this size.
+    /// The memory that the keys would take without compression. An RDB file has at most about this
+    /// size.
     pub fn plain_bytes(&self) -> u64 {
         self.used_bytes() + self.compression_stats().saved_bytes()
     }
 }
 
 /// Logs a training. One that changes nothing is routine, unless it is the first of the process.
-fn log_result(trained: &Trained, is_first_dictionary: bool, is_adopted: bool, is_first_training: bool) {
+fn log_result(
+    trained: &Trained,
+    is_first_dictionary: bool,
+    is_adopted: bool,
+    is_first_training: bool,
+) {
     let percent = (trained.gain * 100.0).max(0.0).round();
     let saved = human_memory(trained.saved_bytes as u64);
     match (is_adopted, is_first_dictionary) {
         (true, true) => {
-            info!("compression has a dictionary: values shrink by {percent} %, which can free about {saved}")
+            info!(
+                "compression has a dictionary: values shrink by {percent} %, which can free about {saved}"
+            )
         }
-        (true, false) => info!("compression has a new dictionary: values shrink by a further {percent} %"),
+        (true, false) => {
+            info!("compression has a new dictionary: values shrink by a further {percent} %")
+        }
         (false, true) if is_first_training => {
-            info!("values stay plain: compression would save only {percent} % of the values, about {saved}");
+            info!(
+                "values stay plain: compression would save only {percent} % of the values, about {saved}"
+            );
         }
         (false, _) => {}
     }

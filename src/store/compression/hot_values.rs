@@ -1,8 +1,9 @@
 //! Each thread keeps the plain form of the compressed values that its clients read again and again.
 //!
-//! A value is looked up by its address, and counts as found only if its dictionary and all its compressed bytes are the same. So
-//! no write has to invalidate anything, and readers share no state. A value enters at its second read within a short time, so that
-//! a scan allocates nothing. The oldest one leaves first.
+//! A value is looked up by its address, and counts as found only if its dictionary and all its
+//! compressed bytes are the same. So no write has to invalidate anything, and readers share no
+//! state. A value enters at its second read within a short time, so that a scan allocates nothing.
+//! The oldest one leaves first.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -25,7 +26,8 @@ const MARGIN_DIVISOR: usize = 8;
 const THREAD_BYTES_MAX: usize = 4 << 20;
 /// The memory of a value beyond its two forms.
 const OVERHEAD_BYTES: usize = 192;
-/// The bits of the doorkeeper, and the reads after which it is cleared. About 1 % of the first reads pass for second ones.
+/// The bits of the doorkeeper, and the reads after which it is cleared. About 1 % of the first
+/// reads pass for second ones.
 const DOORKEEPER_BITS: usize = 1 << 16;
 const DOORKEEPER_READS_MAX: usize = 1024;
 
@@ -42,11 +44,13 @@ impl HotAccount {
         self.bytes.load(Relaxed)
     }
 
-    /// Derives the bounds from the limit. A thread follows lower ones when it admits its next value.
+    /// Derives the bounds from the limit. A thread follows lower ones when it admits its next
+    /// value.
     pub(super) fn set_bounds(&self, budget: Budget, threads: usize) {
         let max_bytes = budget.margin() as usize / MARGIN_DIVISOR;
         self.max_bytes.store(max_bytes, Relaxed);
-        self.thread_max_bytes.store((max_bytes / threads).min(THREAD_BYTES_MAX), Relaxed);
+        self.thread_max_bytes
+            .store((max_bytes / threads).min(THREAD_BYTES_MAX), Relaxed);
     }
 }
 
@@ -57,7 +61,8 @@ enum Plain {
 }
 
 struct HotValue {
-    /// Identifies the dictionary by its address. A weak reference lets it be freed, and no other one can get that address.
+    /// Identifies the dictionary by its address. A weak reference lets it be freed, and no other
+    /// one can get that address.
     dictionary: Weak<Dictionary>,
     content: Box<[u8]>,
     plain_bytes: usize,
@@ -83,7 +88,8 @@ struct Doorkeeper {
 impl Doorkeeper {
     /// Records the read of a value with this hash and size. Returns whether it had one before.
     fn knows(&mut self, hash: u64, bytes: usize, max_bytes: usize) -> bool {
-        // A value whose reads are further apart than the size of the cache would leave before its next one.
+        // A value whose reads are further apart than the size of the cache would leave before its
+        // next one.
         if self.words.is_empty() || self.reads >= DOORKEEPER_READS_MAX || self.bytes > max_bytes {
             self.words.clear();
             self.words.resize(DOORKEEPER_BITS / u64::BITS as usize, 0);
@@ -101,7 +107,8 @@ impl Doorkeeper {
 #[derive(Default)]
 struct HotValues {
     by_address: HashMap<usize, HotValue, RandomState>,
-    /// The address and size of each admission, oldest first. A replaced value keeps its place here, and its part of `bytes`.
+    /// The address and size of each admission, oldest first. A replaced value keeps its place here,
+    /// and its part of `bytes`.
     admitted: VecDeque<(usize, usize)>,
     bytes: usize,
     doorkeeper: Doorkeeper,
@@ -124,7 +131,11 @@ impl HotValues {
             return Some(hot.plain.clone());
         }
         let bytes = content.len() + value.plain_bytes() + OVERHEAD_BYTES;
-        let max_bytes = value.dictionary().hot_account().thread_max_bytes.load(Relaxed);
+        let max_bytes = value
+            .dictionary()
+            .hot_account()
+            .thread_max_bytes
+            .load(Relaxed);
         let hash = self.by_address.hasher().hash_one(address);
         if bytes > max_bytes || !self.doorkeeper.knows(hash, bytes, max_bytes) {
             return None;
@@ -133,7 +144,12 @@ impl HotValues {
     }
 
     #[cold]
-    fn admit(&mut self, value: CompressedValue<'_>, mut bytes: usize, max_bytes: usize) -> Option<Plain> {
+    fn admit(
+        &mut self,
+        value: CompressedValue<'_>,
+        mut bytes: usize,
+        max_bytes: usize,
+    ) -> Option<Plain> {
         let plain = if value.is_hash {
             let hash = value.expand_hash()?;
             bytes += hash.heap_bytes().saturating_sub(value.plain_bytes());
@@ -144,8 +160,12 @@ impl HotValues {
         };
         let account = value.dictionary().hot_account();
         // There may be more threads than the bounds assume.
-        while self.bytes + bytes > max_bytes || account.bytes() + bytes > account.max_bytes.load(Relaxed) {
-            let Some((address, bytes)) = self.admitted.pop_front() else { return Some(plain) };
+        while self.bytes + bytes > max_bytes
+            || account.bytes() + bytes > account.max_bytes.load(Relaxed)
+        {
+            let Some((address, bytes)) = self.admitted.pop_front() else {
+                return Some(plain);
+            };
             self.bytes -= bytes;
             self.by_address.remove(&address);
         }
@@ -167,7 +187,8 @@ impl HotValues {
 }
 
 impl CompressedValue<'_> {
-    /// Records a client's read, and returns the string if this thread reads it often. Otherwise the caller must expand it.
+    /// Records a client's read, and returns the string if this thread reads it often. Otherwise the
+    /// caller must expand it.
     pub fn read_if_hot(self) -> Option<Rc<[u8]>> {
         match HOT_VALUES.with_borrow_mut(|values| values.read(self))? {
             Plain::String(string) => Some(string),

@@ -1,12 +1,15 @@
-//! Compression of strings and small hashes, by Zstandard with a dictionary that the node trains on its own values.
+//! Compression of strings and small hashes, by Zstandard with a dictionary that the node trains on
+//! its own values.
 //!
-//! While the room is needed, a value is compressed when it is written. A read expands it without a change. Compressed values never leave
-//! the node: replies, RDB files, records and digests have plain bytes, and only its own restart file has the stored ones. So no
-//! compressed data from a client or a peer reaches the decoder.
+//! While the room is needed, a value is compressed when it is written. A read expands it without a
+//! change. Compressed values never leave the node: replies, RDB files, records and digests have
+//! plain bytes, and only its own restart file has the stored ones. So no compressed data from a
+//! client or a peer reaches the decoder.
 //!
-//! One dictionary is current. When it is replaced, a *sweep* converts the older values, and each old dictionary is
-//! freed with its last compressed value. The sweep goes before eviction, and a cache that becomes full waits for a needed
-//! training. So all that fitted into one node also fits into another, if its dictionary is as good.
+//! One dictionary is current. When it is replaced, a *sweep* converts the older values, and each
+//! old dictionary is freed with its last compressed value. The sweep goes before eviction, and a
+//! cache that becomes full waits for a needed training. So all that fitted into one node also fits
+//! into another, if its dictionary is as good.
 //!
 //! ```text
 //! codec       dictionaries, and the calls of Zstandard

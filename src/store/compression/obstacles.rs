@@ -8,7 +8,8 @@ use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::memory::arena::Handle;
 use larder_base::rng::Rng;
 
-/// The steps for all shards together. Each draws entries of about these bytes under one hold of a lock, within these bounds.
+/// The steps for all shards together. Each draws entries of about these bytes under one hold of a
+/// lock, within these bounds.
 const STEPS: usize = 512;
 const STEP_BYTES: usize = 64 * 1024;
 const DRAWS_MIN: usize = 8;
@@ -17,7 +18,8 @@ const DRAWS_MAX: usize = 512;
 /// The memory that compression cannot reduce, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Obstacles {
-    /// Lists, sets, sorted sets, streams, hashes with field TTLs or many fields, and values of more than 128 KB.
+    /// Lists, sets, sorted sets, streams, hashes with field TTLs or many fields, and values of more
+    /// than 128 KB.
     pub large_bytes: u64,
     /// Plain values that look like random bytes.
     pub random_bytes: u64,
@@ -25,8 +27,8 @@ pub struct Obstacles {
     pub exempt_bytes: u64,
 }
 
-/// Whether the middle of a value has about as many different bytes as random data. Of 64 random bytes, 57 differ on average. Text
-/// and serialized objects have up to about 40.
+/// Whether the middle of a value has about as many different bytes as random data. Of 64 random
+/// bytes, 57 differ on average. Text and serialized objects have up to about 40.
 fn looks_random(value: &[u8]) -> bool {
     const DIFFERENT_MIN: usize = 48;
     let mut is_seen = [false; 256];
@@ -37,7 +39,8 @@ fn looks_random(value: &[u8]) -> bool {
 }
 
 impl Obstacles {
-    /// Adds a drawn entry, which stands for `weight` entries. Returns their memory, or 0 if they are large.
+    /// Adds a drawn entry, which stands for `weight` entries. Returns their memory, or 0 if they
+    /// are large.
     fn add(&mut self, db: &Db, handle: Handle, weight: f64) -> u64 {
         let table = &db.table;
         let bytes = (table.footprint(handle) as f64 * weight) as u64;
@@ -67,14 +70,20 @@ impl Keyspace {
         let mut all_bytes = 0;
         let mut small_bytes = 0;
         for number in (0..self.shards()).cycle().take(steps * self.shards()) {
-            let Some(shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
+            let Some(shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
+                continue;
+            };
             for (_, db) in shard.dbs() {
                 let draws = (STEP_BYTES / db.mean_entry_bytes().max(1)).clamp(DRAWS_MIN, DRAWS_MAX);
-                let drawn: Vec<Handle> = (0..draws).filter_map(|_| db.table.arena.sample(&mut rng)).collect();
+                let drawn: Vec<Handle> = (0..draws)
+                    .filter_map(|_| db.table.arena.sample(&mut rng))
+                    .collect();
                 let weight = db.table.index.entries() as f64 / (steps * drawn.len().max(1)) as f64;
                 if !drawn.is_empty() {
-                    all_bytes +=
-                        db.used_bytes().saturating_sub(db.reusable_bytes() + db.overhead_bytes()) / steps;
+                    all_bytes += db
+                        .used_bytes()
+                        .saturating_sub(db.reusable_bytes() + db.overhead_bytes())
+                        / steps;
                 }
                 for handle in drawn {
                     small_bytes += obstacles.add(db, handle, weight);

@@ -1,7 +1,8 @@
-//! Compression as the first way to make room: when it begins, and the sweep in place of an eviction or a refusal.
+//! Compression as the first way to make room: when it begins, and the sweep in place of an eviction
+//! or a refusal.
 //!
-//! With [`Mode::Auto`](super::Mode::Auto), it begins in the last eighth of the limit, or at any other shortage. It ends when the data would
-//! fit into four fifths without it.
+//! With [`Mode::Auto`](super::Mode::Auto), it begins in the last eighth of the limit, or at any
+//! other shortage. It ends when the data would fit into four fifths without it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -48,7 +49,8 @@ impl Keyspace {
         budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize)
     }
 
-    /// Begins compression in a shard that a transaction or script keeps locked, if its writes have made the room short.
+    /// Begins compression in a shard that a transaction or script keeps locked, if its writes have
+    /// made the room short.
     pub fn compress_if_short(&self, number: usize, shard: &mut Shard) {
         if !shard.compression.setting.is_active && self.is_short_of_room() {
             self.require_compression();
@@ -77,14 +79,20 @@ impl Keyspace {
         }
         let mut state = self.compression.state.lock();
         let now_ms = state.now_ms;
-        if state.needed_since_ms.take_if(|since_ms| now_ms.abs_diff(*since_ms) >= ACTIVE_MIN_MS).is_some() {
+        if state
+            .needed_since_ms
+            .take_if(|since_ms| now_ms.abs_diff(*since_ms) >= ACTIVE_MIN_MS)
+            .is_some()
+        {
             self.renew_setting(&mut state);
         }
     }
 
     /// Lets compression go before eviction once more, before the limit changes to `limit`.
     pub(crate) fn prepare_for_limit(&self, limit: i64) {
-        self.compression.sudden_bytes.store((self.ledger.data_bytes() - limit).max(0), Relaxed);
+        self.compression
+            .sudden_bytes
+            .store((self.ledger.data_bytes() - limit).max(0), Relaxed);
         self.compression.is_evicting.store(false, Relaxed);
     }
 
@@ -101,8 +109,8 @@ impl Keyspace {
         }
     }
 
-    /// Begins to compress the edited hashes, too, because a write would be refused otherwise. Returns whether a sweep has work.
-    /// The caller must hold no lock.
+    /// Begins to compress the edited hashes, too, because a write would be refused otherwise.
+    /// Returns whether a sweep has work. The caller must hold no lock.
     pub fn hurry_sweep(&self) -> bool {
         let compression = &self.compression;
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
@@ -113,10 +121,13 @@ impl Keyspace {
         has_work
     }
 
-    /// Begins to compress the edited hashes where they take more than one part in `share` of a database. Returns whether a sweep has work.
+    /// Begins to compress the edited hashes where they take more than one part in `share` of a
+    /// database. Returns whether a sweep has work.
     pub(super) fn sweep_edited_hashes(&self, share: usize) -> bool {
         for number in 0..self.shards() {
-            let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
+            let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
+                continue;
+            };
             for db in shard.dbs_mut() {
                 if Sweeper::new(db).hurry(share) {
                     self.compression.sweeping.insert(number);
@@ -126,7 +137,8 @@ impl Keyspace {
         self.compression.is_sweeping()
     }
 
-    /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep. Returns whether work remains.
+    /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep.
+    /// Returns whether work remains.
     pub(crate) fn sweep_slice(&self, shard: &mut ShardGuard<'_>) -> bool {
         let number = shard.number();
         self.update_shard(number, shard);
@@ -153,8 +165,8 @@ impl Keyspace {
         has_work || sweeping.contains(number)
     }
 
-    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. Returns
-    /// whether the write may go on without an eviction.
+    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer
+    /// positive. Returns whether the write may go on without an eviction.
     #[inline(never)]
     pub(crate) fn sweep_for<'a>(
         &'a self,
@@ -167,15 +179,26 @@ impl Keyspace {
         for _ in 0..slices {
             let budget = self.ledger.budget();
             let excess = budget.excess().max(0);
-            let sudden_bytes = self.compression.sudden_bytes.fetch_min(excess, Relaxed).min(excess);
-            let tolerated_bytes = self.compression.bytes().cast_signed() + budget.allowance() + sudden_bytes;
+            let sudden_bytes = self
+                .compression
+                .sudden_bytes
+                .fetch_min(excess, Relaxed)
+                .min(excess);
+            let tolerated_bytes =
+                self.compression.bytes().cast_signed() + budget.allowance() + sudden_bytes;
             // The sweep does not keep up with the writes, or the data could not fit at any ratio.
             if budget.excess() > budget.overdraft() + tolerated_bytes
                 || budget.data / RATIO_MAX as i64 > budget.limit
             {
                 return false;
             }
-            let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
+            let Some(number) = self
+                .compression
+                .sweeping
+                .load()
+                .without(busy)
+                .next_from(own)
+            else {
                 // A training, or the sweep of a busy shard, will free the memory a little later.
                 return self.compression.spares_keys() && !self.lacks_room_for_clients();
             };

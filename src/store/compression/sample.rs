@@ -27,8 +27,8 @@ const DRAWS_PER_STEP: usize = 16;
 const BYTES_PER_STEP: usize = 16 * 1024;
 /// Steps after which the sample ends, because the store has few values.
 const STEPS_MAX: usize = 4096;
-/// Waits for a lock that one sample repeats. On a busy machine the holder may only lack a CPU, and a sample that ends for
-/// that reason leaves a full cache with a poor dictionary, or with none.
+/// Waits for a lock that one sample repeats. On a busy machine the holder may only lack a CPU, and
+/// a sample that ends for that reason leaves a full cache with a poor dictionary, or with none.
 const REPEATED_WAITS_MAX: usize = 10;
 
 /// Values of different keys, which were drawn at random.
@@ -38,7 +38,8 @@ pub(super) struct Sample {
     tested: Values,
     /// The whole length of each tested value.
     tested_lengths: Vec<usize>,
-    /// The database and the hash of each key. A value that came up four times would look like a common one.
+    /// The database and the hash of each key. A value that came up four times would look like a
+    /// common one.
     keys: HashSet<(usize, u64)>,
     /// Entries of the store, and the number of draws from them.
     entries: u64,
@@ -58,14 +59,20 @@ struct Part {
 pub(super) fn training_bytes(limit_bytes: u64) -> usize {
     match limit_bytes {
         0 => TRAINING_BYTES,
-        _ => (limit_bytes / TRAINING_SHARE).clamp(TRAINING_BYTES_MIN as u64, TRAINING_BYTES as u64) as usize,
+        _ => (limit_bytes / TRAINING_SHARE).clamp(TRAINING_BYTES_MIN as u64, TRAINING_BYTES as u64)
+            as usize,
     }
 }
 
 impl Sample {
-    /// Draws about `training_bytes` to train on, and a quarter of that to test. Skips shards that stay locked for
-    /// several times `wait`. The caller must hold no lock.
-    pub(super) fn draw(keyspace: &Keyspace, training_bytes: usize, wait: Duration, rng: &mut Rng) -> Self {
+    /// Draws about `training_bytes` to train on, and a quarter of that to test. Skips shards that
+    /// stay locked for several times `wait`. The caller must hold no lock.
+    pub(super) fn draw(
+        keyspace: &Keyspace,
+        training_bytes: usize,
+        wait: Duration,
+        rng: &mut Rng,
+    ) -> Self {
         let mut repeated_waits = 0;
         let mut lock = |shard: usize| loop {
             let guard = keyspace.try_lock_for(shard, wait);
@@ -78,7 +85,11 @@ impl Sample {
         for shard in 0..keyspace.shards() {
             let Some(guard) = lock(shard) else { continue };
             for (number, db) in guard.dbs() {
-                parts.push(Part { shard, db: number, entries: db.table.index.entries() as u64 });
+                parts.push(Part {
+                    shard,
+                    db: number,
+                    entries: db.table.index.entries() as u64,
+                });
             }
         }
         let mut sample = Self {
@@ -109,7 +120,9 @@ impl Sample {
             if bytes >= BYTES_PER_STEP {
                 break;
             }
-            let Some(handle) = table.arena.sample(rng) else { continue };
+            let Some(handle) = table.arena.sample(rng) else {
+                continue;
+            };
             self.draws += 1;
             let mut buffer = Vec::new();
             let Some(plain) = plain_bytes(table, handle, &mut buffer) else {
@@ -117,7 +130,10 @@ impl Sample {
                 continue;
             };
             let is_raw = entry::is_raw(table.arena.cell(handle)) && table.string(handle).is_some();
-            if !db.compressor.may_sample(table.key(handle), plain.len(), is_raw) {
+            if !db
+                .compressor
+                .may_sample(table.key(handle), plain.len(), is_raw)
+            {
                 continue;
             }
             self.drawn_bytes += plain.len().saturating_sub(table.saved_bytes(handle)) as u64;
@@ -138,12 +154,14 @@ impl Sample {
         }
     }
 
-    /// The estimated bytes of all values in the store that may be compressed, as they are stored now.
+    /// The estimated bytes of all values in the store that may be compressed, as they are stored
+    /// now.
     pub(super) fn value_bytes(&self) -> f64 {
         self.drawn_bytes as f64 * self.entries as f64 / self.draws.max(1) as f64
     }
 
-    /// The part of [`Self::value_bytes`] that `new` would save, if it replaced `present`. It is negative for a loss.
+    /// The part of [`Self::value_bytes`] that `new` would save, if it replaced `present`. It is
+    /// negative for a loss.
     pub(super) fn gain(&self, present: Option<&Encoder>, new: &Encoder) -> f64 {
         1.0 - self.tested_bytes(Some(new)) / self.tested_bytes(present).max(1.0)
     }
@@ -154,8 +172,9 @@ impl Sample {
         for (start, &length) in self.tested.iter().zip(&self.tested_lengths) {
             let block = encoder.and_then(|encoder| encoder.compress(start));
             let compressed_bytes = block.map(|block| BLOCK_HEADER_BYTES + block.content().len());
-            let bytes =
-                compressed_bytes.filter(|&bytes| is_worthwhile(bytes, start.len())).unwrap_or(start.len());
+            let bytes = compressed_bytes
+                .filter(|&bytes| is_worthwhile(bytes, start.len()))
+                .unwrap_or(start.len());
             sum += bytes as f64 * length as f64 / start.len() as f64;
         }
         sum

@@ -1,7 +1,8 @@
 //! Decides when to train, from the values that were written since the last training.
 //!
-//! Amounts are measured in *fillings*: writes whose stored bytes add up to the used memory. The writes are divided into
-//! *windows* of an eighth of a filling. If a window differs much from the one before, the values have *drifted*.
+//! Amounts are measured in *fillings*: writes whose stored bytes add up to the used memory. The
+//! writes are divided into *windows* of an eighth of a filling. If a window differs much from the
+//! one before, the values have *drifted*.
 
 use std::ops::{Add, Sub};
 
@@ -11,7 +12,8 @@ const WINDOWS: u64 = 8;
 const DRIFT_FACTOR: f64 = 1.125;
 /// Least time before a training that has no particular reason.
 const ROUTINE_PAUSE_MS: u64 = 60_000;
-/// Least time before a training for other values. It doubles with each drift that brings no better dictionary, up to the routine pause.
+/// Least time before a training for other values. It doubles with each drift that brings no better
+/// dictionary, up to the routine pause.
 const PAUSE_MIN_MS: u64 = 250;
 
 /// Sums over the written values that may be compressed.
@@ -25,7 +27,8 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// The ratio, the mean length, and 1 plus the share of binary values. A change of the application changes one of them.
+    /// The ratio, the mean length, and 1 plus the share of binary values. A change of the
+    /// application changes one of them.
     fn measures(self) -> [f64; 3] {
         let quotient = |dividend: u64, divisor: u64| dividend as f64 / divisor.max(1) as f64;
         [
@@ -84,7 +87,8 @@ pub(super) struct Schedule {
     /// The last window with the present dictionary.
     last_window: Option<Written>,
     has_drifted: bool,
-    /// The last sample may have had few of the newest kind of values, so another training follows after half a filling.
+    /// The last sample may have had few of the newest kind of values, so another training follows
+    /// after half a filling.
     has_follow_up: bool,
     /// Drifts in a row that brought no better dictionary.
     false_drifts: u32,
@@ -99,8 +103,10 @@ impl Schedule {
         let window = self.written - self.before_window;
         if window.stored_bytes > used_bytes / WINDOWS {
             self.before_window = self.written;
-            self.has_drifted |=
-                self.last_window.replace(window).is_some_and(|last| last.differs_from(window));
+            self.has_drifted |= self
+                .last_window
+                .replace(window)
+                .is_some_and(|last| last.differs_from(window));
         }
     }
 
@@ -118,14 +124,17 @@ impl Schedule {
 
     /// Whether a training should begin in the background.
     pub(super) fn is_due(&self, used_bytes: u64, now_ms: u64) -> bool {
-        let Some(trained_ms) = self.trained_ms else { return true };
+        let Some(trained_ms) = self.trained_ms else {
+            return true;
+        };
         // This needs no pause, because the memory can grow by a window only a few dozen times.
         if self.has_grown(used_bytes) {
             return true;
         }
         let passed_ms = now_ms.abs_diff(trained_ms);
         if passed_ms >= ROUTINE_PAUSE_MS {
-            // Values can become fit for compression without a write, as when the last field TTL of a hash ends.
+            // Values can become fit for compression without a write, as when the last field TTL of
+            // a hash ends.
             return self.is_needed(used_bytes)
                 || self.retry_bytes.is_some()
                 || self.written.stored_bytes > used_bytes;
@@ -133,8 +142,8 @@ impl Schedule {
         self.is_needed(used_bytes) && passed_ms >= PAUSE_MIN_MS << self.false_drifts.min(u8::BITS)
     }
 
-    /// Asks for another training when the memory has grown by a window from `used_bytes`. The last one found too few
-    /// values, but clients may have written enough while it ran.
+    /// Asks for another training when the memory has grown by a window from `used_bytes`. The last
+    /// one found too few values, but clients may have written enough while it ran.
     pub(super) fn retry_after_growth(&mut self, used_bytes: u64) {
         self.retry_bytes = Some(used_bytes + used_bytes / WINDOWS);
     }
@@ -144,9 +153,13 @@ impl Schedule {
         self.has_drifted = true;
     }
 
-    /// Begins with the dictionary of an earlier process, so that only later changes of the values cause a training.
+    /// Begins with the dictionary of an earlier process, so that only later changes of the values
+    /// cause a training.
     pub(super) fn resume(&mut self, now_ms: u64) {
-        *self = Self { trained_ms: Some(now_ms), ..Self::default() };
+        *self = Self {
+            trained_ms: Some(now_ms),
+            ..Self::default()
+        };
     }
 
     /// Notes the end of a training that began at about `now_ms`.
@@ -177,7 +190,8 @@ mod tests {
 
     const USED_BYTES: u64 = 8000;
 
-    /// Writes one window in each second, trains when the schedule says so, and returns the seconds of the trainings.
+    /// Writes one window in each second, trains when the schedule says so, and returns the seconds
+    /// of the trainings.
     fn trainings(
         seconds: u64,
         plain_bytes: impl Fn(u64) -> u64,
@@ -187,11 +201,19 @@ mod tests {
         let mut due = Vec::new();
         for second in 0..seconds {
             let stored_bytes = USED_BYTES / WINDOWS + 1;
-            let written =
-                Written { values: 10, binary_values: 0, plain_bytes: plain_bytes(second), stored_bytes };
+            let written = Written {
+                values: 10,
+                binary_values: 0,
+                plain_bytes: plain_bytes(second),
+                stored_bytes,
+            };
             schedule.add(written, USED_BYTES);
             if schedule.is_due(USED_BYTES, second * 1000) {
-                let outcome = if is_adopted(second) { Outcome::Adopted } else { Outcome::Rejected };
+                let outcome = if is_adopted(second) {
+                    Outcome::Adopted
+                } else {
+                    Outcome::Rejected
+                };
                 schedule.finish(outcome, second * 1000);
                 due.push(second);
             }
@@ -202,13 +224,19 @@ mod tests {
     #[test]
     fn steady_writes_cause_one_training_a_minute() {
         let minute = ROUTINE_PAUSE_MS / 1000;
-        assert_eq!(trainings(150, |_| 4000, |second| second == 0), [0, 4, 4 + minute, 4 + 2 * minute]);
+        assert_eq!(
+            trainings(150, |_| 4000, |second| second == 0),
+            [0, 4, 4 + minute, 4 + 2 * minute]
+        );
     }
 
     #[test]
     fn a_drift_causes_a_training_at_once_and_another_after_half_a_filling() {
         let plain_bytes = |second| if second < 20 { 4000 } else { 1300 };
-        assert_eq!(trainings(50, plain_bytes, |second| second % 20 == 0), [0, 4, 20, 24]);
+        assert_eq!(
+            trainings(50, plain_bytes, |second| second % 20 == 0),
+            [0, 4, 20, 24]
+        );
     }
 
     #[test]

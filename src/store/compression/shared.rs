@@ -1,7 +1,7 @@
 //! The mode and the current dictionary of a keyspace.
 //!
-//! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the state comes after those of the
-//! shards, and the turn to train before them.
+//! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the
+//! state comes after those of the shards, and the turn to train before them.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -23,16 +23,18 @@ use larder_base::rules::lookup::RuleSet;
 pub(crate) struct Compression {
     /// That of the state's setting.
     pub(super) version: AtomicU64,
-    /// The shards whose sweep has work. All enter with a new dictionary, and each leaves only under its lock.
+    /// The shards whose sweep has work. All enter with a new dictionary, and each leaves only under
+    /// its lock.
     pub(super) sweeping: AtomicShardSet,
-    /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
-    /// and no sweep.
+    /// Whether the cache has become full, and has not had much free memory since. Writers then wait
+    /// for no training and no sweep.
     pub(super) is_evicting: AtomicBool,
     /// Whether the mode is [`Mode::Auto`], and the room is not needed.
     pub(super) is_dormant: AtomicBool,
     /// Whether the edited hashes were too few to avoid a refusal. Each tick clears it.
     pub(super) is_exhausted: AtomicBool,
-    /// What is left of the excess that a lower limit or one request has caused. The sweep has time for it, because it does not grow.
+    /// What is left of the excess that a lower limit or one request has caused. The sweep has time
+    /// for it, because it does not grow.
     pub(super) sudden_bytes: AtomicI64,
     /// Whether the thread "larder-train" runs.
     pub(super) has_trainer: AtomicBool,
@@ -51,7 +53,8 @@ pub(super) struct SharedState {
     pub(super) schedule: Schedule,
     /// The dictionaries by their numbers.
     pub(super) dictionaries: [Weak<Dictionary>; DICTIONARIES_MAX],
-    /// Grows when a sample that is being drawn may have values which must not get into a dictionary.
+    /// Grows when a sample that is being drawn may have values which must not get into a
+    /// dictionary.
     pub(super) epoch: u64,
     /// The current dictionary may have such values, so the next one replaces it whatever its gain.
     pub(super) is_tainted: bool,
@@ -72,7 +75,8 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
-    /// Asks for another dictionary, because the present one and its sample may have pieces of exempt values.
+    /// Asks for another dictionary, because the present one and its sample may have pieces of
+    /// exempt values.
     pub(super) fn taint(&mut self) {
         self.epoch += 1;
         self.is_tainted = self.setting.encoder.is_some();
@@ -81,8 +85,14 @@ impl SharedState {
 
     pub(super) fn count_failure(&mut self, reason: &dyn std::fmt::Display) {
         self.failed_trainings += 1;
-        let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
-        warn!("cannot train a dictionary for compression: {reason}; values {effect} until a later attempt");
+        let effect = if self.setting.encoder.is_some() {
+            "keep their dictionary"
+        } else {
+            "stay plain"
+        };
+        warn!(
+            "cannot train a dictionary for compression: {reason}; values {effect} until a later attempt"
+        );
     }
 
     /// Ends a training that cannot run to its end, so that writers do not wait for it.
@@ -126,7 +136,8 @@ impl Compression {
         !self.is_evicting.load(Ordering::Relaxed) && self.has_work()
     }
 
-    /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
+    /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of
+    /// entries change in between.
     pub(crate) fn generation(&self) -> u64 {
         let setting = &self.state.lock().setting;
         if setting.is_active && setting.is_watching {
@@ -166,26 +177,38 @@ impl Compression {
         self.change_setting(state, false, None);
     }
 
-    /// Loads a dictionary under a free number. `None` if it is invalid, or the keyspace already has the maximum number of them.
+    /// Loads a dictionary under a free number. `None` if it is invalid, or the keyspace already has
+    /// the maximum number of them.
     pub(super) fn load(
         &self,
         state: &mut SharedState,
         content: &[u8],
         context_bytes: usize,
     ) -> Option<Encoder> {
-        let number = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0)?;
+        let number = state
+            .dictionaries
+            .iter()
+            .position(|dictionary| dictionary.strong_count() == 0)?;
         let encoder = Encoder::new(content, number as u8, &self.meter, context_bytes)?;
         state.dictionaries[number] = Arc::downgrade(&encoder.dictionary);
         Some(encoder)
     }
 
-    /// Follows a change of the rules, which the databases have already. Keys with a new `COMPRESS no` may be in the dictionary.
+    /// Follows a change of the rules, which the databases have already. Keys with a new
+    /// `COMPRESS no` may be in the dictionary.
     pub(crate) fn follow_rules(&self, rules: &RuleSet) {
-        let exempt: Vec<_> = rules.all().iter().filter(|rule| rule.options.is_plain).collect();
+        let exempt: Vec<_> = rules
+            .all()
+            .iter()
+            .filter(|rule| rule.options.is_plain)
+            .collect();
         let mut checksum = 0;
         for rule in rules.all() {
             // Only a rule below one with `COMPRESS no` takes keys away from it.
-            if exempt.iter().any(|outer| rule.scope.prefix.starts_with(&outer.scope.prefix)) {
+            if exempt
+                .iter()
+                .any(|outer| rule.scope.prefix.starts_with(&outer.scope.prefix))
+            {
                 let line = format!("{} {}\n", rule.scope, rule.options.is_plain);
                 checksum = continue_crc64(checksum, line.as_bytes());
             }

@@ -1,6 +1,8 @@
-//! Carries dictionaries and compressed values over a restart, in the restart file. The load copies the stored bytes, so the same keys fit again.
+//! Carries dictionaries and compressed values over a restart, in the restart file. The load copies
+//! the stored bytes, so the same keys fit again.
 //!
-//! A value is the payload of its entry (`values.rs`), always with its content. Each dictionary is an auxiliary field:
+//! A value is the payload of its entry (`values.rs`), always with its content. Each dictionary is
+//! an auxiliary field:
 //!
 //! ```text
 //! 0      the number of the dictionary
@@ -64,22 +66,35 @@ impl<'a> Field<'a> {
 }
 
 impl Dictionaries {
-    /// The value for which the file has this payload; `None` if that is invalid, or its dictionary is missing.
+    /// The value for which the file has this payload; `None` if that is invalid, or its dictionary
+    /// is missing.
     pub fn value<'a>(&'a self, payload: &'a [u8]) -> Option<DetachedValue<'a>> {
         if payload.len() < BLOCK_HEADER_BYTES {
             return None;
         }
         let (head, content) = Head::decode(payload);
-        let dictionary =
-            self.get(head.dictionary).filter(|_| !head.is_object && content.len() <= head.plain_bytes)?;
-        Some(DetachedValue { head: Head { dictionary: dictionary.number, ..head }, content, dictionary })
+        let dictionary = self
+            .get(head.dictionary)
+            .filter(|_| !head.is_object && content.len() <= head.plain_bytes)?;
+        Some(DetachedValue {
+            head: Head {
+                dictionary: dictionary.number,
+                ..head
+            },
+            content,
+            dictionary,
+        })
     }
 
-    /// Loads the value of a [`DICTIONARY_FIELD`], unless it is known. Without a `keyspace`, its values can only be expanded. The caller
-    /// must hold no lock.
+    /// Loads the value of a [`DICTIONARY_FIELD`], unless it is known. Without a `keyspace`, its
+    /// values can only be expanded. The caller must hold no lock.
     pub fn add(&mut self, value: &[u8], keyspace: Option<&Keyspace>) {
-        let Some(field) = Field::decode(value) else { return };
-        let Some(place @ None) = self.0.get_mut(usize::from(field.number)) else { return };
+        let Some(field) = Field::decode(value) else {
+            return;
+        };
+        let Some(place @ None) = self.0.get_mut(usize::from(field.number)) else {
+            return;
+        };
         *place = match keyspace {
             Some(keyspace) => keyspace.restore_dictionary(field),
             None => Encoder::new(field.content, field.number, &Arc::default(), 0)
@@ -89,20 +104,31 @@ impl Dictionaries {
 }
 
 impl Keyspace {
-    /// All dictionaries, and the value of a [`DICTIONARY_FIELD`] for each. They have pieces of deleted values, so they are only for this
-    /// server's next process. The caller must hold no lock.
+    /// All dictionaries, and the value of a [`DICTIONARY_FIELD`] for each. They have pieces of
+    /// deleted values, so they are only for this server's next process. The caller must hold no
+    /// lock.
     pub fn saved_dictionaries(&self) -> (Dictionaries, Vec<Vec<u8>>) {
-        // The values of a later dictionary would be saved plain, so a training that is under way ends first.
+        // The values of a later dictionary would be saved plain, so a training that is under way
+        // ends first.
         let _turn = self.compression.turn.lock();
         let plain_bytes = self.plain_bytes();
         let state = self.compression.state.lock();
         let dictionaries = Dictionaries(state.dictionaries.each_ref().map(Weak::upgrade));
-        let current = state.setting.encoder.as_deref().filter(|_| state.mode != Mode::Always);
+        let current = state
+            .setting
+            .encoder
+            .as_deref()
+            .filter(|_| state.mode != Mode::Always);
         let mut fields = Vec::new();
         for dictionary in dictionaries.0.iter().flatten() {
-            let mut field =
-                Field { number: dictionary.number, content: &dictionary.content, ..Field::default() };
-            if let Some(encoder) = current.filter(|encoder| encoder.dictionary.number == field.number) {
+            let mut field = Field {
+                number: dictionary.number,
+                content: &dictionary.content,
+                ..Field::default()
+            };
+            if let Some(encoder) =
+                current.filter(|encoder| encoder.dictionary.number == field.number)
+            {
                 field.plain_bytes = plain_bytes;
                 field.rules_checksum = state.rules_checksum ^ u64::from(state.is_tainted);
                 field.context_bytes = encoder.context_bytes as u64;
@@ -112,12 +138,16 @@ impl Keyspace {
         (dictionaries, fields)
     }
 
-    /// Loads a dictionary, which becomes the current one if it was that before. `None` if it is invalid, or the keyspace already has
-    /// the maximum number of dictionaries.
+    /// Loads a dictionary, which becomes the current one if it was that before. `None` if it is
+    /// invalid, or the keyspace already has the maximum number of dictionaries.
     fn restore_dictionary(&self, field: Field<'_>) -> Option<Arc<Dictionary>> {
         let mut state = self.compression.state.lock();
-        let context_bytes = field.context_bytes.min((CONTEXT_BYTES_MAX * self.context_count()) as u64);
-        let encoder = self.compression.load(&mut state, field.content, context_bytes as usize)?;
+        let context_bytes = field
+            .context_bytes
+            .min((CONTEXT_BYTES_MAX * self.context_count()) as u64);
+        let encoder = self
+            .compression
+            .load(&mut state, field.content, context_bytes as usize)?;
         let dictionary = Arc::clone(&encoder.dictionary);
         if field.plain_bytes > 0
             && state.setting.encoder.is_none()
@@ -135,10 +165,13 @@ impl Keyspace {
         Some(dictionary)
     }
 
-    /// Ends the load of a restart file. A sweep converts the values of older dictionaries, and other rules cause a training.
+    /// Ends the load of a restart file. A sweep converts the values of older dictionaries, and
+    /// other rules cause a training.
     pub fn end_restore(&self) {
         let mut state = self.compression.state.lock();
-        let Some(checksum) = state.restored_checksum.take() else { return };
+        let Some(checksum) = state.restored_checksum.take() else {
+            return;
+        };
         if checksum != state.rules_checksum {
             state.taint();
         }

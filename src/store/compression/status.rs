@@ -10,7 +10,8 @@ pub enum Mode {
     Auto,
     /// From the time at which there are enough values for a dictionary.
     Yes,
-    /// For tests: every string and hash is compressed, even if it grows, and each tick makes another dictionary.
+    /// For tests: every string and hash is compressed, even if it grows, and each tick makes
+    /// another dictionary.
     Always,
 }
 
@@ -52,7 +53,8 @@ pub struct CompressionStats {
     pub plain_bytes: u64,
     /// Their compressed length.
     pub stored_bytes: u64,
-    /// The memory for which the sweep waits, to expand exempt values and to convert those of an older dictionary.
+    /// The memory for which the sweep waits, to expand exempt values and to convert those of an
+    /// older dictionary.
     pub lacking_bytes: u64,
     pub dictionaries: u64,
     /// Memory of the dictionaries and of the threads' contexts. It is a part of the used memory.

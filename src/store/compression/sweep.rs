@@ -1,10 +1,13 @@
-//! The sweep: converts the values of a database that are plain or have an older dictionary, in bounded slices.
+//! The sweep: converts the values of a database that are plain or have an older dictionary, in
+//! bounded slices.
 //!
-//! It goes through the slabs of the arena in order, so that these become free one after the other. A conversion changes
-//! only the form of an entry. Observers do not see it, and the entry keeps its place in the eviction queue.
+//! It goes through the slabs of the arena in order, so that these become free one after the other.
+//! A conversion changes only the form of an entry. Observers do not see it, and the entry keeps its
+//! place in the eviction queue.
 //!
-//! Edited hashes are plain. While there are some and memory is short, a sweep begins whenever a part of the memory has been written. As in the CLOCK
-//! algorithm, it spares a hash that was edited since the last one, and compresses the others. Edits that add memory run its slices.
+//! Edited hashes are plain. While there are some and memory is short, a sweep begins whenever a
+//! part of the memory has been written. As in the CLOCK algorithm, it spares a hash that was edited
+//! since the last one, and compresses the others. Edits that add memory run its slices.
 //!
 //! A sweep also evicts damaged compressed values, after a reader has found one.
 
@@ -25,12 +28,14 @@ use crate::value::hash::{Hash, HashRef};
 const SLICE_BYTES: usize = 4096;
 /// An entry that needs no conversion counts as this many bytes.
 const VISIT_BYTES: usize = 16;
-/// The part of a database's memory that is written between two sweeps of its hashes. Up to twice as much is in edited hashes.
+/// The part of a database's memory that is written between two sweeps of its hashes. Up to twice as
+/// much is in edited hashes.
 pub(super) const TURNOVER_SHARE: usize = 16;
 /// The bytes that are swept for each byte of growth.
 const PACE: usize = 4;
 
-/// The plain bytes of an entry's string or hash. `None` if it has another type, is too long or is damaged.
+/// The plain bytes of an entry's string or hash. `None` if it has another type, is too long or is
+/// damaged.
 pub(super) fn plain_bytes<'a>(
     table: &'a EntryTable,
     handle: Handle,
@@ -54,13 +59,15 @@ impl Db {
         }
     }
 
-    /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its entry may move. Returns
-    /// false if it stays plain.
+    /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its
+    /// entry may move. Returns false if it stays plain.
     pub fn compress_edited(&mut self, key: &Key<'_>) -> bool {
         if let Some(handle) = self.table.peek(key) {
             Sweeper::new(self).convert(handle, SweepCursor::default());
         }
-        self.table.peek(key).is_none_or(|handle| self.table.compressed(handle).is_some())
+        self.table
+            .peek(key)
+            .is_none_or(|handle| self.table.compressed(handle).is_some())
     }
 }
 
@@ -76,23 +83,39 @@ impl<'a> Sweeper<'a> {
 
     /// Begins a sweep, in place of one that is under way.
     pub(super) fn restart(&mut self) {
-        let verifies = self.db.compressor.sweep.is_some_and(|cursor| cursor.verifies);
-        self.begin(SweepCursor { verifies, ..SweepCursor::default() });
+        let verifies = self
+            .db
+            .compressor
+            .sweep
+            .is_some_and(|cursor| cursor.verifies);
+        self.begin(SweepCursor {
+            verifies,
+            ..SweepCursor::default()
+        });
     }
 
     fn begin(&mut self, cursor: SweepCursor) {
         let compressor = &mut self.db.compressor;
-        let lacking_bytes =
-            if cursor.scope == SweepScope::All { 0 } else { compressor.backlog.lacking_bytes };
-        compressor.backlog = SweepBacklog { lacking_bytes, ..SweepBacklog::default() };
+        let lacking_bytes = if cursor.scope == SweepScope::All {
+            0
+        } else {
+            compressor.backlog.lacking_bytes
+        };
+        compressor.backlog = SweepBacklog {
+            lacking_bytes,
+            ..SweepBacklog::default()
+        };
         compressor.sweep = Some(cursor);
     }
 
-    /// Begins a sweep that spares no hash, if the edited ones take more than one part in `share`. Returns whether it has.
+    /// Begins a sweep that spares no hash, if the edited ones take more than one part in `share`.
+    /// Returns whether it has.
     pub(super) fn hurry(&mut self, share: usize) -> bool {
         let compressor = &self.db.compressor;
-        let edited_bytes =
-            compressor.backlog.edited_bytes.max(compressor.sweep.map_or(0, |cursor| cursor.edited_bytes));
+        let edited_bytes = compressor
+            .backlog
+            .edited_bytes
+            .max(compressor.sweep.map_or(0, |cursor| cursor.edited_bytes));
         let has_work = edited_bytes > self.db.used_bytes() / share;
         let is_worthwhile = has_work && compressor.is_on();
         if is_worthwhile {
@@ -110,20 +133,32 @@ impl<'a> Sweeper<'a> {
     }
 
     fn begin_if_due(&mut self) {
-        let SweepBacklog { edited_bytes, added_bytes, futile_bytes, .. } = self.db.compressor.backlog;
+        let SweepBacklog {
+            edited_bytes,
+            added_bytes,
+            futile_bytes,
+            ..
+        } = self.db.compressor.backlog;
         if std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut()) {
-            self.begin(SweepCursor { verifies: true, ..SweepCursor::default() });
+            self.begin(SweepCursor {
+                verifies: true,
+                ..SweepCursor::default()
+            });
         } else if edited_bytes > 0
             && !self.db.compressor.has_room
             && added_bytes > self.db.used_bytes() / TURNOVER_SHARE + futile_bytes / PACE
             && self.db.compressor.is_on()
         {
-            self.begin(SweepCursor { scope: SweepScope::IdleHashes, edited_bytes, ..SweepCursor::default() });
+            self.begin(SweepCursor {
+                scope: SweepScope::IdleHashes,
+                edited_bytes,
+                ..SweepCursor::default()
+            });
         }
     }
 
-    /// Runs one slice, if there is work. Compressed values are kept unless `may_grow` or they become shorter.
-    /// Returns whether work remains.
+    /// Runs one slice, if there is work. Compressed values are kept unless `may_grow` or they
+    /// become shorter. Returns whether work remains.
     pub(super) fn slice(&mut self, may_grow: bool) -> bool {
         self.slice_counting(may_grow, &mut 0)
     }
@@ -133,40 +168,62 @@ impl<'a> Sweeper<'a> {
         if self.db.compressor.sweep.is_none() {
             self.begin_if_due();
         }
-        let Some(mut cursor) = self.db.compressor.sweep.take() else { return false };
+        let Some(mut cursor) = self.db.compressor.sweep.take() else {
+            return false;
+        };
         cursor.may_grow = may_grow;
         let end_bytes = *bytes + SLICE_BYTES;
         while *bytes < end_bytes {
             if cursor.slab >= self.db.table.arena.slab_count() {
-                return self.db.table.compressed_values.has_unreadable.load(Ordering::Relaxed);
+                return self
+                    .db
+                    .table
+                    .compressed_values
+                    .has_unreadable
+                    .load(Ordering::Relaxed);
             }
-            let next = self.db.table.arena.used_cells(cursor.slab, cursor.cell).next();
+            let next = self
+                .db
+                .table
+                .arena
+                .used_cells(cursor.slab, cursor.cell)
+                .next();
             *bytes += VISIT_BYTES;
             if let Some(handle) = next {
                 cursor.cell = handle.cell() + 1;
                 *bytes += self.convert(handle, cursor);
             } else {
-                cursor = SweepCursor { slab: cursor.slab + 1, cell: 0, ..cursor };
+                cursor = SweepCursor {
+                    slab: cursor.slab + 1,
+                    cell: 0,
+                    ..cursor
+                };
             }
         }
         self.db.compressor.sweep = Some(cursor);
         true
     }
 
-    /// Converts an entry that defragmentation has moved, because the sweep may have passed its new slab. Returns the plain
-    /// bytes that this has processed.
+    /// Converts an entry that defragmentation has moved, because the sweep may have passed its new
+    /// slab. Returns the plain bytes that this has processed.
     pub(crate) fn follow_move(&mut self, handle: Handle) -> usize {
-        let cursor = self.db.compressor.sweep.filter(|cursor| cursor.scope == SweepScope::All);
+        let cursor = self
+            .db
+            .compressor
+            .sweep
+            .filter(|cursor| cursor.scope == SweepScope::All);
         cursor.map_or(0, |cursor| self.convert(handle, cursor))
     }
 
-    /// Gives an entry the form that a write would give it now. Returns the plain bytes that this has processed.
+    /// Gives an entry the form that a write would give it now. Returns the plain bytes that this
+    /// has processed.
     fn convert(&mut self, handle: Handle, cursor: SweepCursor) -> usize {
         let table = &self.db.table;
         match table.collection(handle) {
             Some(ValueRef::Hash(hash)) => {
                 // The changes that a replica has yet to get are recorded in the table.
-                let is_in_use = matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked());
+                let is_in_use =
+                    matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked());
                 let is_edited = entry::is_raw(table.arena.cell(handle));
                 if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
                     if hash.may_flatten() {
@@ -187,7 +244,9 @@ impl<'a> Sweeper<'a> {
 
     /// Compresses a plain entry, if it shrinks.
     fn compress(&mut self, handle: Handle, is_hash: bool) -> usize {
-        let Db { table, compressor, .. } = &mut *self.db;
+        let Db {
+            table, compressor, ..
+        } = &mut *self.db;
         let cell = table.arena.cell(handle);
         // A stale entry ends soon, and a write would make it fresh.
         if !compressor.is_on() || entry::is_marked_stale(cell) {
@@ -196,13 +255,22 @@ impl<'a> Sweeper<'a> {
         let mut buffer = Vec::new();
         let plain = plain_bytes(table, handle, &mut buffer);
         let candidate = plain
-            .and_then(|plain| compressor.candidate(table.key(handle), plain, !is_hash && entry::is_raw(cell)))
+            .and_then(|plain| {
+                compressor.candidate(table.key(handle), plain, !is_hash && entry::is_raw(cell))
+            })
             .filter(|candidate| !compressor.skips(*candidate));
         let plain_bytes = candidate.and(plain).map_or(0, <[u8]>::len);
         match candidate.and_then(|candidate| compressor.compress(candidate)) {
             // If the arena is full, the entry stays as it is.
             Some(block) => {
-                _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes, is_hash })
+                _ = self.db.convert_to_compressed(
+                    handle,
+                    NewCompressedValue {
+                        block,
+                        plain_bytes,
+                        is_hash,
+                    },
+                )
             }
             None => compressor.backlog.futile_bytes += buffer.len(),
         }
@@ -211,8 +279,12 @@ impl<'a> Sweeper<'a> {
 
     /// Converts a compressed entry if it has an older dictionary, or has become exempt.
     fn renew(&mut self, handle: Handle, cursor: SweepCursor) -> usize {
-        let Db { table, compressor, .. } = &mut *self.db;
-        let Some(compressed) = table.compressed(handle) else { return 0 };
+        let Db {
+            table, compressor, ..
+        } = &mut *self.db;
+        let Some(compressed) = table.compressed(handle) else {
+            return 0;
+        };
         let key = table.key(handle);
         let is_hash = compressed.is_hash;
         let is_exempt = compressor.is_exempt(key);
@@ -234,15 +306,25 @@ impl<'a> Sweeper<'a> {
         if !is_outdated {
             return plain_bytes;
         }
-        let block =
-            compressor.candidate(key, &plain, false).and_then(|candidate| compressor.compress(candidate));
-        let new_bytes = block.as_ref().map_or(plain_bytes, |block| block.content().len());
+        let block = compressor
+            .candidate(key, &plain, false)
+            .and_then(|candidate| compressor.compress(candidate));
+        let new_bytes = block
+            .as_ref()
+            .map_or(plain_bytes, |block| block.content().len());
         let growth_bytes = new_bytes.saturating_sub(compressed.content().len());
         // If the arena is full, the entry stays as it is.
         if growth_bytes > 0 && !cursor.may_grow {
             compressor.backlog.lacking_bytes += growth_bytes;
         } else if let Some(block) = block {
-            _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes, is_hash });
+            _ = self.db.convert_to_compressed(
+                handle,
+                NewCompressedValue {
+                    block,
+                    plain_bytes,
+                    is_hash,
+                },
+            );
         } else if !is_hash {
             _ = self.db.convert_to_plain(handle, &plain, false);
         } else if let Some(hash) = Hash::from_flat(&plain) {

@@ -1,7 +1,8 @@
 //! Makes a dictionary from a sample of values, with Zstandard's fastCover.
 //!
-//! A dictionary consists of pieces of the sample. A client that can measure the size of its own values could therefore test guesses
-//! at the secrets of others. So only *stretches* of bytes stay that several values of the sample have as a whole.
+//! A dictionary consists of pieces of the sample. A client that can measure the size of its own
+//! values could therefore test guesses at the secrets of others. So only *stretches* of bytes stay
+//! that several values of the sample have as a whole.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -18,12 +19,13 @@ pub(super) const DICTIONARY_BYTES: usize = 64 * 1024;
 const RUN_BYTES: usize = 8;
 /// A stretch stays in the dictionary if this many values have it.
 const SHARING_VALUES_MIN: usize = 4;
-/// The work of one search for a stretch, in compared bytes. With very repetitive values, it may then find a shorter one.
+/// The work of one search for a stretch, in compared bytes. With very repetitive values, it may
+/// then find a shorter one.
 const COMPARED_BYTES_MAX: usize = 64 * 1024;
 /// With fewer values, few runs would stay.
 pub(super) const VALUES_MIN: usize = 16;
-/// The hash by which fastCover counts runs has a value for each this many bytes of the sample. Each takes ten bytes, and
-/// twice as many would gain only 0.3 %.
+/// The hash by which fastCover counts runs has a value for each this many bytes of the sample. Each
+/// takes ten bytes, and twice as many would gain only 0.3 %.
 const BYTES_PER_HASH: usize = 16;
 const HASH_BITS_MIN: u32 = 15;
 /// fastCover tries one length of pieces more than this, from 50 to 2,000 bytes.
@@ -41,7 +43,10 @@ pub(super) struct Values {
 
 impl Values {
     pub(super) fn with_capacity(bytes: usize) -> Self {
-        Self { bytes: Vec::with_capacity(bytes), lengths: Vec::new() }
+        Self {
+            bytes: Vec::with_capacity(bytes),
+            lengths: Vec::new(),
+        }
     }
 
     pub(super) fn push(&mut self, value: &[u8]) {
@@ -60,7 +65,9 @@ impl Values {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.bytes[..];
-        self.lengths.iter().map_while(move |&length| rest.split_off(..length))
+        self.lengths
+            .iter()
+            .map_while(move |&length| rest.split_off(..length))
     }
 }
 
@@ -77,25 +84,36 @@ pub(super) fn train(values: &Values) -> Result<Vec<u8>, &'static str> {
 
 /// Returns a dictionary, and the length of the tables before its content.
 ///
-/// The safe wrapper has no parameters. Its defaults take 12 MB, more than a small cache may add to its resident memory.
+/// The safe wrapper has no parameters. Its defaults take 12 MB, more than a small cache may add to
+/// its resident memory.
 #[expect(unsafe_code, reason = "zstd-safe does not wrap these functions")]
 fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
-    // fastCover reads a whole run even if the values that it trains on are shorter than that together.
-    if values.len() < VALUES_MIN || values.lengths[..values.len() / 2].iter().sum::<usize>() < RUN_BYTES {
+    // fastCover reads a whole run even if the values that it trains on are shorter than that
+    // together.
+    if values.len() < VALUES_MIN
+        || values.lengths[..values.len() / 2].iter().sum::<usize>() < RUN_BYTES
+    {
         return Err("the sample is too small");
     }
     let count = u32::try_from(values.len()).map_err(|_| "the sample is too large")?;
     let mut parameters = ZDICT_fastCover_params_t {
         k: 0,
         d: RUN_BYTES as u32,
-        f: (values.bytes.len() / BYTES_PER_HASH).max(1).ilog2().max(HASH_BITS_MIN),
+        f: (values.bytes.len() / BYTES_PER_HASH)
+            .max(1)
+            .ilog2()
+            .max(HASH_BITS_MIN),
         steps: LENGTH_STEPS,
         nbThreads: 1,
         splitPoint: 0.75,
         accel: 1,
         shrinkDict: 0,
         shrinkDictMaxRegression: 0,
-        zParams: ZDICT_params_t { compressionLevel: LEVEL, notificationLevel: 0, dictID: 0 },
+        zParams: ZDICT_params_t {
+            compressionLevel: LEVEL,
+            notificationLevel: 0,
+            dictID: 0,
+        },
     };
     // An error is a small negative number.
     let checked = |result: usize| match result {
@@ -103,8 +121,9 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
         code => Err(zstd_safe::get_error_name(code)),
     };
     let mut dictionary = vec![0_u8; DICTIONARY_BYTES];
-    // SAFETY: The function writes at most the given length of `dictionary`. It reads `count` lengths and as many bytes as
-    // these add up to, which `Values::push` guarantees. It keeps no pointer. The fuzz target `training` runs it.
+    // SAFETY: The function writes at most the given length of `dictionary`. It reads `count`
+    // lengths and as many bytes as these add up to, which `Values::push` guarantees. It keeps no
+    // pointer. The fuzz target `training` runs it.
     let length = checked(unsafe {
         zstd_sys::ZDICT_optimizeTrainFromBuffer_fastCover(
             dictionary.as_mut_ptr().cast(),
@@ -117,8 +136,9 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
     })?;
     dictionary.truncate(length);
     // SAFETY: The function only reads the given length of `dictionary`.
-    let header_bytes =
-        checked(unsafe { zstd_sys::ZDICT_getDictHeaderSize(dictionary.as_ptr().cast(), dictionary.len()) })?;
+    let header_bytes = checked(unsafe {
+        zstd_sys::ZDICT_getDictHeaderSize(dictionary.as_ptr().cast(), dictionary.len())
+    })?;
     Ok((dictionary, header_bytes))
 }
 
@@ -127,7 +147,8 @@ struct RunIndex<'a> {
     sample: &'a [u8],
     /// The end of each value in the sample.
     ends: Vec<usize>,
-    /// The last place of each run, and for each place the previous one with the same run. Places count from 1, and 0 is none.
+    /// The last place of each run, and for each place the previous one with the same run. Places
+    /// count from 1, and 0 is none.
     last: HashMap<[u8; RUN_BYTES], u32, RandomState>,
     previous: Vec<u32>,
 }
@@ -146,13 +167,21 @@ impl<'a> RunIndex<'a> {
         for at in 1..ends.len() {
             ends[at] += ends[at - 1];
         }
-        Self { sample: &values.bytes, ends, last, previous }
+        Self {
+            sample: &values.bytes,
+            ends,
+            last,
+            previous,
+        }
     }
 
     /// The length of the longest start of `text` that [`SHARING_VALUES_MIN`] values have.
     fn shared_bytes(&self, text: &[u8]) -> usize {
-        let mut place =
-            text.first_chunk::<RUN_BYTES>().and_then(|run| self.last.get(run)).copied().unwrap_or(0);
+        let mut place = text
+            .first_chunk::<RUN_BYTES>()
+            .and_then(|run| self.last.get(run))
+            .copied()
+            .unwrap_or(0);
         // The longest matches in ascending order, each with the number of its value.
         let mut longest = [(0, usize::MAX); SHARING_VALUES_MIN];
         let mut compared_bytes = 0;
@@ -171,7 +200,10 @@ impl<'a> RunIndex<'a> {
                 .take_while(|(own, other)| own == other)
                 .count();
             compared_bytes += length;
-            let replaced = longest.iter().position(|(_, other)| *other == value).unwrap_or(0);
+            let replaced = longest
+                .iter()
+                .position(|(_, other)| *other == value)
+                .unwrap_or(0);
             longest[replaced] = longest[replaced].max((length, value));
             longest.sort_unstable();
         }
@@ -179,7 +211,8 @@ impl<'a> RunIndex<'a> {
     }
 }
 
-/// Overwrites all bytes with 0, except for stretches that [`SHARING_VALUES_MIN`] values have. A 0 lies between any two of them.
+/// Overwrites all bytes with 0, except for stretches that [`SHARING_VALUES_MIN`] values have. A 0
+/// lies between any two of them.
 fn keep_shared_stretches(content: &mut [u8], values: &Values) {
     let original = content.to_vec();
     let index = RunIndex::new(&original, values);
@@ -188,17 +221,25 @@ fn keep_shared_stretches(content: &mut [u8], values: &Values) {
     while at < original.len() {
         let length = index.shared_bytes(&original[at..]);
         if length >= RUN_BYTES {
-            let shape =
-                original[at..at + length].iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
-            by_shape.entry(shape.collect()).or_default().push(at..at + length);
+            let shape = original[at..at + length]
+                .iter()
+                .map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
+            by_shape
+                .entry(shape.collect())
+                .or_default()
+                .push(at..at + length);
             at += length;
         }
         at += 1;
     }
     content.fill(0);
-    // Neighbours come from one value, and would show most digits of its numbers. So those that differ only in digits trade places.
+    // Neighbours come from one value, and would show most digits of its numbers. So those that
+    // differ only in digits trade places.
     for places in by_shape.into_values() {
-        let mut stretches: Vec<&[u8]> = places.iter().map(|place| &original[place.clone()]).collect();
+        let mut stretches: Vec<&[u8]> = places
+            .iter()
+            .map(|place| &original[place.clone()])
+            .collect();
         stretches.sort_unstable();
         for (place, stretch) in places.into_iter().zip(stretches) {
             content[place].copy_from_slice(stretch);
@@ -216,11 +257,18 @@ pub fn train_and_check(values: &[&[u8]]) {
         sample.push(value);
     }
     let Ok(content) = train(&sample) else { return };
-    let encoder = Encoder::new(&content, 0, &Arc::default(), 0).expect("a trained dictionary is valid");
+    let encoder =
+        Encoder::new(&content, 0, &Arc::default(), 0).expect("a trained dictionary is valid");
     for value in sample.iter() {
-        let block = encoder.compress(value).expect("a Zstandard frame has one block");
+        let block = encoder
+            .compress(value)
+            .expect("a Zstandard frame has one block");
         let mut expanded = Vec::new();
-        assert!(encoder.dictionary.expand(block.content(), value.len(), &mut expanded));
+        assert!(
+            encoder
+                .dictionary
+                .expand(block.content(), value.len(), &mut expanded)
+        );
         assert_eq!(expanded, value);
     }
 }

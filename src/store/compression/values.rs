@@ -21,11 +21,13 @@ const LENGTH_BITS: u32 = 17;
 const DICTIONARY_BITS: u32 = 3;
 const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
 const IS_HASH: u32 = IS_OBJECT << 1;
-/// A value counts as at least its plain length divided by this. That bounds the size of a snapshot, and of a copy for a replica.
+/// A value counts as at least its plain length divided by this. That bounds the size of a snapshot,
+/// and of a copy for a replica.
 pub(crate) const RATIO_MAX: usize = 64;
 /// Dictionaries that a keyspace has at the same time.
 pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
-/// Longest content in the entry itself. It fits into a cell with any key, expiration and attributes.
+/// Longest content in the entry itself. It fits into a cell with any key, expiration and
+/// attributes.
 pub(crate) const INLINE_CONTENT_MAX: usize =
     CELL_BYTES_MAX - HEADER_BYTES - INLINE_KEY_MAX - ATTRIBUTES_BYTES_MAX - 2 * size_of::<u64>();
 
@@ -44,7 +46,8 @@ impl Head {
     pub(crate) fn encode(self) -> [u8; BLOCK_HEADER_BYTES] {
         let object = if self.is_object { IS_OBJECT } else { 0 };
         let hash = if self.is_hash { IS_HASH } else { 0 };
-        let bits = self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object | hash;
+        let bits =
+            self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object | hash;
         let [head @ .., _] = bits.to_le_bytes();
         head
     }
@@ -52,7 +55,8 @@ impl Head {
     /// Returns the head of a payload, and the rest.
     #[inline]
     pub(crate) fn decode(payload: &[u8]) -> (Self, &[u8]) {
-        let (&[low, middle, high], rest) = payload.split_first_chunk().expect("a payload has a head");
+        let (&[low, middle, high], rest) =
+            payload.split_first_chunk().expect("a payload has a head");
         let bits = u32::from_le_bytes([low, middle, high, 0]);
         let head = Self {
             plain_bytes: (bits % (1 << LENGTH_BITS)) as usize,
@@ -68,7 +72,11 @@ impl Head {
 #[inline]
 pub(crate) fn object_number(payload: &[u8]) -> Option<u32> {
     let (head, rest) = Head::decode(payload);
-    if head.is_object { rest.first_chunk().copied().map(u32::from_le_bytes) } else { None }
+    if head.is_object {
+        rest.first_chunk().copied().map(u32::from_le_bytes)
+    } else {
+        None
+    }
 }
 
 /// A compressed string or hash in the store.
@@ -100,28 +108,42 @@ impl<'a> CompressedValue<'a> {
         self.plain_bytes as usize
     }
 
-    /// Appends the plain bytes. If the compressed value is damaged, this appends nothing and returns false. The caller then
-    /// treats the key as missing, and maintenance evicts it.
+    /// Appends the plain bytes. If the compressed value is damaged, this appends nothing and
+    /// returns false. The caller then treats the key as missing, and maintenance evicts it.
     #[inline(never)]
     pub fn expand_into(self, out: &mut Vec<u8>) -> bool {
-        let is_intact = self.dictionary().expand(self.content, self.plain_bytes(), out);
+        let is_intact = self
+            .dictionary()
+            .expand(self.content, self.plain_bytes(), out);
         if !is_intact {
-            self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
+            self.compressed_values
+                .has_unreadable
+                .store(true, Ordering::Relaxed);
         }
         is_intact
     }
 
     /// The hash that the value is; `None` if it is [damaged](Self::expand_into).
     pub(crate) fn expand_hash(self) -> Option<Hash> {
-        if let Value::Hash(hash) = self.expand_value()? { Some(hash) } else { None }
+        if let Value::Hash(hash) = self.expand_value()? {
+            Some(hash)
+        } else {
+            None
+        }
     }
 
     /// As [`Self::expand_hash`], for either type.
     pub(crate) fn expand_value(self) -> Option<Value> {
-        let value = DetachedValue { head: self.head(), content: self.content, dictionary: self.dictionary() }
-            .expand();
+        let value = DetachedValue {
+            head: self.head(),
+            content: self.content,
+            dictionary: self.dictionary(),
+        }
+        .expand();
         if value.is_none() {
-            self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
+            self.compressed_values
+                .has_unreadable
+                .store(true, Ordering::Relaxed);
         }
         value
     }
@@ -144,7 +166,10 @@ impl<'a> CompressedValue<'a> {
             plain_bytes: u64::from(self.plain_bytes),
             stored_bytes: (BLOCK_HEADER_BYTES + self.content.len()) as u64,
         };
-        Share { dictionary: self.dictionary, totals }
+        Share {
+            dictionary: self.dictionary,
+            totals,
+        }
     }
 }
 
@@ -161,7 +186,10 @@ impl DetachedValue<'_> {
     /// The plain value; `None` if it is damaged.
     pub fn expand(&self) -> Option<Value> {
         let mut plain = Vec::new();
-        if !self.dictionary.expand(self.content, self.head.plain_bytes, &mut plain) {
+        if !self
+            .dictionary
+            .expand(self.content, self.head.plain_bytes, &mut plain)
+        {
             return None;
         }
         if self.head.is_hash {
@@ -223,20 +251,26 @@ pub(crate) struct Share {
     pub(crate) totals: Totals,
 }
 
-/// The compressed values of one database in one shard. It holds each dictionary as long as one of them needs it.
+/// The compressed values of one database in one shard. It holds each dictionary as long as one of
+/// them needs it.
 #[derive(Debug, Default)]
 pub(crate) struct CompressedValues {
     dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
     counts: [usize; DICTIONARIES_MAX],
     pub(super) totals: Totals,
-    /// A reader has found a damaged compressed value. Readers may share the lock, so they cannot remove it.
+    /// A reader has found a damaged compressed value. Readers may share the lock, so they cannot
+    /// remove it.
     pub(super) has_unreadable: AtomicBool,
 }
 
 impl CompressedValues {
     /// The value in a compressed entry's payload.
     #[inline]
-    pub(crate) fn get<'a>(&'a self, payload: &'a [u8], objects: &'a ObjectTable) -> CompressedValue<'a> {
+    pub(crate) fn get<'a>(
+        &'a self,
+        payload: &'a [u8],
+        objects: &'a ObjectTable,
+    ) -> CompressedValue<'a> {
         let (head, rest) = Head::decode(payload);
         let content = match object_number(payload).map(|number| &objects.existing(number).value) {
             Some(Value::Str(content)) => content,
@@ -253,7 +287,9 @@ impl CompressedValues {
 
     /// The memory that the values would take in addition if they were plain.
     pub(crate) fn saved_bytes(&self) -> usize {
-        self.totals.plain_bytes.saturating_sub(self.totals.stored_bytes) as usize
+        self.totals
+            .plain_bytes
+            .saturating_sub(self.totals.stored_bytes) as usize
     }
 
     /// Counts a new compressed value.
@@ -261,10 +297,16 @@ impl CompressedValues {
     pub(crate) fn add(&mut self, dictionary: &Arc<Dictionary>, totals: Totals) -> Share {
         let number = usize::from(dictionary.number);
         let held = self.dictionaries[number].get_or_insert_with(|| Arc::clone(dictionary));
-        debug_assert!(Arc::ptr_eq(held, dictionary), "two dictionaries have the same number");
+        debug_assert!(
+            Arc::ptr_eq(held, dictionary),
+            "two dictionaries have the same number"
+        );
         self.counts[number] += 1;
         self.totals.add(totals);
-        Share { dictionary: dictionary.number, totals }
+        Share {
+            dictionary: dictionary.number,
+            totals,
+        }
     }
 
     /// Counts a removed compressed value.
@@ -280,7 +322,10 @@ impl CompressedValues {
 
     /// Recounts everything; for tests.
     #[cfg(test)]
-    pub(crate) fn validate<'a>(&self, compressed_values: impl Iterator<Item = CompressedValue<'a>>) {
+    pub(crate) fn validate<'a>(
+        &self,
+        compressed_values: impl Iterator<Item = CompressedValue<'a>>,
+    ) {
         let mut counts = [0; DICTIONARIES_MAX];
         let mut totals = Totals::default();
         for compressed in compressed_values {
@@ -288,6 +333,9 @@ impl CompressedValues {
             totals.add(compressed.share().totals);
         }
         assert_eq!((counts, totals), (self.counts, self.totals));
-        assert_eq!(counts.map(|count| count > 0), self.dictionaries.each_ref().map(Option::is_some));
+        assert_eq!(
+            counts.map(|count| count > 0),
+            self.dictionaries.each_ref().map(Option::is_some)
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! The simulations of all sizes, and the hit ratios that follow from them.
 //!
-//! A simulation does not count its own hit ratio, which depends on whether the few hottest keys are in its sample. It
-//! counts the reads in which it differs from the real cache. Their share of all real reads is added to the real hit
-//! ratio. The simulation of the present size should not differ, so its difference is subtracted from all as an error.
+//! A simulation does not count its own hit ratio, which depends on whether the few hottest keys are
+//! in its sample. It counts the reads in which it differs from the real cache. Their share of all
+//! real reads is added to the real hit ratio. The simulation of the present size should not differ,
+//! so its difference is subtracted from all as an error.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,8 @@ pub const LIMIT_MIN_BYTES: u64 = 32 << 20;
 const MEMORY_DIVISOR: u64 = 200;
 /// Bound of the memory that does not depend on the number of keys.
 const FIXED_BYTES: usize = 4096;
-/// Most keys of a simulation: four times as many as an exact prediction needs. All together then take 0.8 MB.
+/// Most keys of a simulation: four times as many as an exact prediction needs. All together then
+/// take 0.8 MB.
 const KEYS_MAX: usize = 3072;
 /// Keys that each full simulation needs for any prediction, and for one that is not rough.
 const KEYS_MIN: usize = 50;
@@ -29,7 +31,8 @@ const EXACT_KEYS_MIN: usize = 700;
 /// The same for the reads of each simulation.
 const READS_MIN: u64 = 2000;
 const EXACT_READS_MIN: u64 = 20_000;
-/// A prediction is rough if the simulation of the present size misses the real hit ratio by more than this.
+/// A prediction is rough if the simulation of the present size misses the real hit ratio by more
+/// than this.
 const EXACT_ERROR_MAX: f64 = 0.02;
 /// All counts are halved after this time, or later if too few reads would be left.
 const HALF_LIFE_MS: u64 = 5 * 60 * 1000;
@@ -37,7 +40,8 @@ const HALF_LIFE_MS: u64 = 5 * 60 * 1000;
 /// The predicted hit ratios of the recent reads.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Prediction {
-    /// For each of [`FACTORS`], from 0 to 1 and never descending. That of the present size is measured.
+    /// For each of [`FACTORS`], from 0 to 1 and never descending. That of the present size is
+    /// measured.
     pub hit_ratios: [f64; FACTORS.len()],
     pub reads_per_second: f64,
     /// The sample is small or young, so the hit ratios may be off by several points.
@@ -94,7 +98,8 @@ impl Setup {
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     sampled_reads: u64,
-    /// Estimated hits beyond those of the real cache, among the reads of all keys; negative for fewer.
+    /// Estimated hits beyond those of the real cache, among the reads of all keys; negative for
+    /// fewer.
     extra_hits: f64,
 }
 
@@ -104,7 +109,8 @@ pub(super) struct Forecast {
     pub setup: Setup,
     simulations: [Simulation; FACTORS.len()],
     tallies: [Tally; FACTORS.len()],
-    /// The recent reads of the real cache, and the time that they took. They decay with the tallies.
+    /// The recent reads of the real cache, and the time that they took. They decay with the
+    /// tallies.
     real: ReadTotals,
     observed_ms: u64,
     /// The totals and the Unix time of the last tick.
@@ -138,11 +144,20 @@ impl Forecast {
         if self.setup.obstacle().is_some() {
             return 0;
         }
-        self.simulations.iter().map(Simulation::hash_bound).max().unwrap_or(0)
+        self.simulations
+            .iter()
+            .map(Simulation::hash_bound)
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.simulations.iter().map(Simulation::heap_bytes).sum::<usize>()
+        size_of::<Self>()
+            + self
+                .simulations
+                .iter()
+                .map(Simulation::heap_bytes)
+                .sum::<usize>()
     }
 
     /// Simulates a read. `real` describes the real entry; it is only called after a real hit.
@@ -156,7 +171,11 @@ impl Forecast {
             tally.sampled_reads += 1;
             let is_hit = simulation.read(id, read);
             if is_hit != read.is_real_hit {
-                tally.extra_hits += if is_hit { simulation.weight() } else { -simulation.weight() };
+                tally.extra_hits += if is_hit {
+                    simulation.weight()
+                } else {
+                    -simulation.weight()
+                };
                 needs_fill[at] = !is_hit;
             }
         }
@@ -168,9 +187,19 @@ impl Forecast {
     }
 
     /// Stores a key in the caches that alone have missed it, as their clients would.
-    fn fill(&mut self, id: KeyId, mut stored: Stored, needs_fill: [bool; FACTORS.len()], now_ms: u64) {
+    fn fill(
+        &mut self,
+        id: KeyId,
+        mut stored: Stored,
+        needs_fill: [bool; FACTORS.len()],
+        now_ms: u64,
+    ) {
         // A fill gives the whole TTL, of which the real entry has only the rest.
-        if let Some(seconds) = self.simulations.iter_mut().find_map(|simulation| simulation.ttl_seconds(id)) {
+        if let Some(seconds) = self
+            .simulations
+            .iter_mut()
+            .find_map(|simulation| simulation.ttl_seconds(id))
+        {
             stored.ttl_seconds = stored.ttl_seconds.max(seconds);
             stored.expires_at_ms = stored.expires_at_ms.max(now_ms + u64::from(seconds) * 1000);
         }
@@ -183,7 +212,9 @@ impl Forecast {
 
     /// The simulations that have a key in their sample.
     pub(crate) fn sampling(&mut self, id: KeyId) -> impl Iterator<Item = &mut Simulation> {
-        self.simulations.iter_mut().filter(move |simulation| id.hash < simulation.hash_bound())
+        self.simulations
+            .iter_mut()
+            .filter(move |simulation| id.hash < simulation.hash_bound())
     }
 
     pub(crate) fn remove_database(&mut self, db: u8) {
@@ -192,7 +223,8 @@ impl Forecast {
         }
     }
 
-    /// Counts the real reads, and lets keys expire and counts decay. `room_bytes` is the present memory for entries.
+    /// Counts the real reads, and lets keys expire and counts decay. `room_bytes` is the present
+    /// memory for entries.
     pub(crate) fn tick(&mut self, room_bytes: f64, totals: ReadTotals, now_ms: u64) {
         // A sample cannot grow, because the past of the added keys is unknown. So all begin again.
         if self.simulations.iter().any(Simulation::is_sparse) {
@@ -207,7 +239,9 @@ impl Forecast {
         self.observed_ms += now_ms.saturating_sub(self.ticked_ms);
         self.ticked = totals;
         self.ticked_ms = now_ms;
-        if now_ms.abs_diff(self.halved_ms) >= HALF_LIFE_MS && self.fewest_reads() >= 3 * EXACT_READS_MIN {
+        if now_ms.abs_diff(self.halved_ms) >= HALF_LIFE_MS
+            && self.fewest_reads() >= 3 * EXACT_READS_MIN
+        {
             self.halved_ms = now_ms;
             self.halve();
         }
@@ -225,7 +259,11 @@ impl Forecast {
     }
 
     fn fewest_reads(&self) -> u64 {
-        self.ticked_tallies.iter().map(|tally| tally.sampled_reads).min().unwrap_or(0)
+        self.ticked_tallies
+            .iter()
+            .map(|tally| tally.sampled_reads)
+            .min()
+            .unwrap_or(0)
     }
 
     /// The hit ratios as of the last tick.
@@ -233,7 +271,10 @@ impl Forecast {
         if let Some(obstacle) = self.setup.obstacle() {
             return Err(obstacle);
         }
-        let keys = self.simulations.iter().filter_map(Simulation::keys_when_full);
+        let keys = self
+            .simulations
+            .iter()
+            .filter_map(Simulation::keys_when_full);
         let fewest_keys = keys.min().unwrap_or(usize::MAX);
         if fewest_keys < KEYS_MIN {
             return Err(Obstacle::LargeValues);
@@ -244,8 +285,9 @@ impl Forecast {
         }
         let error = self.ticked_tallies[PRESENT].extra_hits / reads;
         let measured = self.real.hits as f64 / reads;
-        let mut hit_ratios =
-            self.ticked_tallies.map(|tally| (measured + (tally.extra_hits / reads - error)).clamp(0.0, 1.0));
+        let mut hit_ratios = self
+            .ticked_tallies
+            .map(|tally| (measured + (tally.extra_hits / reads - error)).clamp(0.0, 1.0));
         // A descent is noise of the samples.
         for at in (0..PRESENT).rev() {
             hit_ratios[at] = hit_ratios[at].min(hit_ratios[at + 1]);

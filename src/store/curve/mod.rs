@@ -1,10 +1,12 @@
 //! The hit ratio that the cache would have with a quarter to four times its memory.
 //!
-//! Miniature simulations (Waldspurger et al., ATC 2017) run the eviction policy on a sample of the keys. They see the
-//! reads, writes, deletions and flushes of commands. Keys from a snapshot or from another node enter at their first
-//! read. A request for a key outside the sample costs one comparison; the others take one more lock, always last.
+//! Miniature simulations (Waldspurger et al., ATC 2017) run the eviction policy on a sample of the
+//! keys. They see the reads, writes, deletions and flushes of commands. Keys from a snapshot or
+//! from another node enter at their first read. A request for a key outside the sample costs one
+//! comparison; the others take one more lock, always last.
 //!
-//! Bound: the simulations take at most 0.5 % of `maxmemory` and 0.8 MB, and less while they have few keys.
+//! Bound: the simulations take at most 0.5 % of `maxmemory` and 0.8 MB, and less while they have
+//! few keys.
 //!
 //! - [`forecast`]: the simulations of all sizes, and the hit ratios that follow from them
 //! - `simulation`: one simulated cache
@@ -38,18 +40,25 @@ pub struct SampledKey {
 
 impl SampledKey {
     fn id(self) -> KeyId {
-        KeyId { hash: self.hash, db: self.db as u8 }
+        KeyId {
+            hash: self.hash,
+            db: self.db as u8,
+        }
     }
 
     fn stored(self, db: &Db, found: Found) -> Stored {
         let expires_at_ms = db.expires_at_ms(found).unwrap_or(u64::MAX);
-        let ttl_seconds = db.expires_at_ms(found).map_or(0, |at_ms| at_ms.saturating_sub(self.now_ms) / 1000);
+        let ttl_seconds = db
+            .expires_at_ms(found)
+            .map_or(0, |at_ms| at_ms.saturating_sub(self.now_ms) / 1000);
         Stored {
             bytes: db.entry_bytes(found) + QUEUE_BYTES,
             expires_at_ms,
             ttl_seconds: u16::try_from(ttl_seconds).unwrap_or(u16::MAX),
             is_short: db.eviction.keeps_order() && is_short(&db.table, db.handle(found)),
-            is_evictable: db.eviction.is_evictable(&db.table, &db.observers, db.handle(found)),
+            is_evictable: db
+                .eviction
+                .is_evictable(&db.table, &db.observers, db.handle(found)),
         }
     }
 }
@@ -66,7 +75,8 @@ pub(crate) struct RealCache {
     pub reads: ReadTotals,
 }
 
-/// The simulations of a keyspace; see the module. Every request reads `hash_bound`, so it has a cache line for itself.
+/// The simulations of a keyspace; see the module. Every request reads `hash_bound`, so it has a
+/// cache line for itself.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct Curve {
@@ -77,9 +87,16 @@ pub struct Curve {
 impl Default for Curve {
     /// Samples no key until the first tick.
     fn default() -> Self {
-        let setup = Setup { limit_bytes: 0, policy: Policy::default(), compression: 0 };
+        let setup = Setup {
+            limit_bytes: 0,
+            policy: Policy::default(),
+            compression: 0,
+        };
         let forecast = Forecast::new(setup, ReadTotals::default(), 0);
-        Self { hash_bound: AtomicU64::new(0), forecast: Box::new(Mutex::new(forecast)) }
+        Self {
+            hash_bound: AtomicU64::new(0),
+            forecast: Box::new(Mutex::new(forecast)),
+        }
     }
 }
 
@@ -92,8 +109,14 @@ impl Curve {
 
     /// Reports a read that counts as a hit or a miss, with the entry that it has found.
     pub fn read(&self, key: SampledKey, db: &Db, found: Option<Found>, counts_access: bool) {
-        let read = Read { now_ms: key.now_ms, is_real_hit: found.is_some(), counts_access };
-        self.forecast.lock().read(key.id(), read, || Some(key.stored(db, found?)));
+        let read = Read {
+            now_ms: key.now_ms,
+            is_real_hit: found.is_some(),
+            counts_access,
+        };
+        self.forecast
+            .lock()
+            .read(key.id(), read, || Some(key.stored(db, found?)));
     }
 
     /// Reports a write, with the entry that it has left.
@@ -129,15 +152,20 @@ impl Curve {
         self.forecast.lock().bytes()
     }
 
-    /// Follows the real cache. The simulations begin again after a change of the limit, the policy or the dictionary.
+    /// Follows the real cache. The simulations begin again after a change of the limit, the policy
+    /// or the dictionary.
     pub(crate) fn tick(&self, real: RealCache, now_ms: u64) {
-        let setup =
-            Setup { limit_bytes: real.limit_bytes, policy: real.policy, compression: real.compression };
+        let setup = Setup {
+            limit_bytes: real.limit_bytes,
+            policy: real.policy,
+            compression: real.compression,
+        };
         let mut forecast = self.forecast.lock();
         if forecast.setup != setup {
             *forecast = Forecast::new(setup, real.reads, now_ms);
         }
         forecast.tick(real.room_bytes, real.reads, now_ms);
-        self.hash_bound.store(forecast.hash_bound(), Ordering::Relaxed);
+        self.hash_bound
+            .store(forecast.hash_bound(), Ordering::Relaxed);
     }
 }

@@ -1,14 +1,17 @@
-//! One simulated cache: the eviction policy on a sample of the keys, with the same share of the memory.
+//! One simulated cache: the eviction policy on a sample of the keys, with the same share of the
+//! memory.
 //!
-//! The sample has the keys whose hash is below a bound. A full table lowers the bound, as in SHARDS (Waldspurger et al.,
-//! FAST 2015). So a larger simulated cache samples fewer of its keys, and all are about equally exact.
+//! The sample has the keys whose hash is below a bound. A full table lowers the bound, as in SHARDS
+//! (Waldspurger et al., FAST 2015). So a larger simulated cache samples fewer of its keys, and all
+//! are about equally exact.
 
 use super::table::{KeyId, Place, TABLE_BYTES_PER_KEY, Table};
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::eviction::decisions::{Candidate, Decisions, MAIN, SMALL};
 use crate::eviction::policy::Policy;
 
-/// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are resized.
+/// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are
+/// resized.
 pub(super) const BYTES_PER_KEY: usize = TABLE_BYTES_PER_KEY + 5;
 /// At most one key in 32 is sampled, which bounds the mean cost of a request.
 const HASH_BOUND_MAX: u64 = u64::MAX / 32;
@@ -16,7 +19,8 @@ const HASH_BOUND_MAX: u64 = u64::MAX / 32;
 const SHRINK_DIVISOR: u64 = 16;
 /// A sample that fills less than this part of its table is less exact than it could be.
 const SPARSE_DIVISOR: usize = 8;
-/// An entry counts with at most this part of the memory. The real cache is far larger, and not emptied by one entry.
+/// An entry counts with at most this part of the memory. The real cache is far larger, and not
+/// emptied by one entry.
 const ENTRY_SHARE_DIVISOR: usize = 16;
 /// Places that one call of [`Simulation::expire`] examines.
 const EXPIRED_PER_TICK: usize = 1024;
@@ -78,8 +82,12 @@ impl Simulation {
     /// Sets the memory for the entries of all keys, sampled or not.
     pub(crate) fn set_room(&mut self, bytes: f64) {
         self.room_bytes = bytes;
-        // A node that has only copies, as one that joins, has no room. Its evictions say nothing about the size of keys.
-        if self.when_full.is_some_and(|(_, room_bytes)| bytes > 2.0 * room_bytes) {
+        // A node that has only copies, as one that joins, has no room. Its evictions say nothing
+        // about the size of keys.
+        if self
+            .when_full
+            .is_some_and(|(_, room_bytes)| bytes > 2.0 * room_bytes)
+        {
             self.when_full = None;
         }
     }
@@ -98,7 +106,8 @@ impl Simulation {
         self.table.keys()
     }
 
-    /// Whether the table could hold a far larger sample, because keys have become fewer since it was full.
+    /// Whether the table could hold a far larger sample, because keys have become fewer since it
+    /// was full.
     pub(crate) fn is_sparse(&self) -> bool {
         self.hash_bound < HASH_BOUND_MAX && self.keys() < self.table.capacity() / SPARSE_DIVISOR
     }
@@ -109,31 +118,44 @@ impl Simulation {
 
     /// The TTL of a key's last write; `None` if the key is unknown.
     pub(crate) fn ttl_seconds(&mut self, id: KeyId) -> Option<u16> {
-        self.table.find(id).map(|place| self.table.entry(place).ttl_seconds)
+        self.table
+            .find(id)
+            .map(|place| self.table.entry(place).ttl_seconds)
     }
 
     /// Reads a key, and returns whether it was found.
     #[inline]
     pub(crate) fn read(&mut self, id: KeyId, read: Read) -> bool {
-        let Some(place) = self.find(id, read.now_ms) else { return false };
+        let Some(place) = self.find(id, read.now_ms) else {
+            return false;
+        };
         let entry = self.table.entry(place);
         entry.frequency = (entry.frequency + u8::from(read.counts_access)).min(FREQUENCY_MAX);
-        // The key may be gone in a way that no simulation sees, such as PURGE. So only the first real miss counts
-        // as a hit.
+        // The key may be gone in a way that no simulation sees, such as PURGE. So only the first
+        // real miss counts as a hit.
         let was_missed = std::mem::replace(&mut entry.awaits_fill, !read.is_real_hit);
         read.is_real_hit || !was_missed
     }
 
     /// Writes a key as the real cache has it now.
     pub(crate) fn write(&mut self, id: KeyId, stored: Stored, now_ms: u64) {
-        let Some(place) = self.find(id, now_ms) else { return self.insert(id, stored) };
+        let Some(place) = self.find(id, now_ms) else {
+            return self.insert(id, stored);
+        };
         let entry = self.table.entry(place);
         if std::mem::take(&mut entry.awaits_fill) {
             return;
         }
         entry.frequency = (entry.frequency + 1).min(FREQUENCY_MAX);
         if stored.is_evictable == (entry.queue() == Queue::Pinned) {
-            self.table.requeue(place, if stored.is_evictable { Queue::Small } else { Queue::Pinned });
+            self.table.requeue(
+                place,
+                if stored.is_evictable {
+                    Queue::Small
+                } else {
+                    Queue::Pinned
+                },
+            );
         }
         self.update(place, stored);
     }
@@ -143,7 +165,8 @@ impl Simulation {
         while id.hash < self.hash_bound && self.keys() == self.table.capacity() {
             self.hash_bound = self.hash_bound / SHRINK_DIVISOR * (SHRINK_DIVISOR - 1);
             let bound = self.hash_bound;
-            self.table.remove_matching(0..usize::MAX, |entry| entry.id().hash >= bound);
+            self.table
+                .remove_matching(0..usize::MAX, |entry| entry.id().hash >= bound);
         }
         if id.hash >= self.hash_bound {
             return;
@@ -166,13 +189,16 @@ impl Simulation {
     }
 
     pub(crate) fn remove_database(&mut self, db: u8) {
-        self.table.remove_matching(0..usize::MAX, |entry| entry.id().db == db);
+        self.table
+            .remove_matching(0..usize::MAX, |entry| entry.id().db == db);
     }
 
     /// Removes some of the expired keys, as active expiry does.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         let end = self.next_expired + EXPIRED_PER_TICK;
-        self.table.remove_matching(self.next_expired..end, |entry| entry.expires_at_ms <= now_ms);
+        self.table.remove_matching(self.next_expired..end, |entry| {
+            entry.expires_at_ms <= now_ms
+        });
         self.next_expired = if end < self.table.capacity() { end } else { 0 };
     }
 
@@ -196,7 +222,10 @@ impl Simulation {
             return;
         }
         let room_bytes = (self.room_bytes / self.weight()) as usize;
-        self.table.resize(place, stored.bytes.min(room_bytes / ENTRY_SHARE_DIVISOR).max(1));
+        self.table.resize(
+            place,
+            stored.bytes.min(room_bytes / ENTRY_SHARE_DIVISOR).max(1),
+        );
         while self.table.entry_bytes() > room_bytes {
             self.when_full = Some((self.keys(), self.room_bytes));
             if !self.evict() {
@@ -209,20 +238,32 @@ impl Simulation {
         }
     }
 
-    /// Evicts one entry; false if there is none to evict. Each entry that stays loses frequency, so this ends.
+    /// Evicts one entry; false if there is none to evict. Each entry that stays loses frequency, so
+    /// this ends.
     fn evict(&mut self) -> bool {
         let bytes = self.table.queued_bytes();
         let mean_bytes = (bytes[SMALL] + bytes[MAIN]) / self.table.queued_keys().max(1);
         loop {
             let is_in_small = self.decisions.examines_small(self.table.queued_bytes());
-            let queue = if is_in_small { Queue::Small } else { Queue::Main };
-            let Some(place) = self.table.oldest(queue) else { return false };
+            let queue = if is_in_small {
+                Queue::Small
+            } else {
+                Queue::Main
+            };
+            let Some(place) = self.table.oldest(queue) else {
+                return false;
+            };
             let entry = self.table.entry(place);
-            let candidate = Candidate { is_in_small, frequency: entry.frequency, bytes: entry.bytes() };
+            let candidate = Candidate {
+                is_in_small,
+                frequency: entry.frequency,
+                bytes: entry.bytes(),
+            };
             let Some(kept) = self.decisions.kept_frequency(candidate, mean_bytes) else {
                 let hash = entry.id().hash;
                 self.table.remove(place);
-                self.decisions.remember_evicted(queue, hash, self.table.queued_keys());
+                self.decisions
+                    .remember_evicted(queue, hash, self.table.queued_keys());
                 return true;
             };
             entry.frequency = kept;

@@ -1,4 +1,5 @@
-//! The keys of one simulation: a hash table with chains, whose entries are also linked into the two queues.
+//! The keys of one simulation: a hash table with chains, whose entries are also linked into the two
+//! queues.
 
 use crate::entry::Queue;
 use crate::eviction::decisions::{MAIN, SMALL};
@@ -29,7 +30,8 @@ pub(super) struct Entry {
     /// The TTL that the last write gave, at most 18 hours.
     pub ttl_seconds: u16,
     pub frequency: u8,
-    /// The real cache has missed the key, so its next write is a fill that this cache would not have needed.
+    /// The real cache has missed the key, so its next write is a fill that this cache would not
+    /// have needed.
     pub awaits_fill: bool,
     bytes: u32,
     /// `Pinned` for every entry that may not be evicted, and `None` for a free place.
@@ -42,7 +44,10 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(crate) fn id(&self) -> KeyId {
-        KeyId { hash: self.hash, db: self.db }
+        KeyId {
+            hash: self.hash,
+            db: self.db,
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -63,7 +68,8 @@ struct Ends {
     bytes: usize,
 }
 
-/// The sampled keys of one simulated cache. Their number is bounded, and memory is allocated as they arrive.
+/// The sampled keys of one simulated cache. Their number is bounded, and memory is allocated as
+/// they arrive.
 #[derive(Debug)]
 pub(super) struct Table {
     capacity: usize,
@@ -78,8 +84,19 @@ pub(super) struct Table {
 impl Table {
     /// Creates a table for up to `capacity` entries, which must be fewer than 65,535.
     pub(crate) fn new(capacity: usize) -> Self {
-        let empty = Ends { oldest: NOWHERE, youngest: NOWHERE, entries: 0, bytes: 0 };
-        Self { capacity, entries: Vec::new(), buckets: Vec::new(), free: NOWHERE, queues: [empty; 4] }
+        let empty = Ends {
+            oldest: NOWHERE,
+            youngest: NOWHERE,
+            entries: 0,
+            bytes: 0,
+        };
+        Self {
+            capacity,
+            entries: Vec::new(),
+            buckets: Vec::new(),
+            free: NOWHERE,
+            queues: [empty; 4],
+        }
     }
 
     pub(crate) fn capacity(&self) -> usize {
@@ -219,7 +236,8 @@ impl Table {
         }
         let len = self.entries.len();
         if len == self.entries.capacity() {
-            self.entries.reserve_exact(len.max(FIRST_ENTRIES).min(self.capacity - len));
+            self.entries
+                .reserve_exact(len.max(FIRST_ENTRIES).min(self.capacity - len));
         }
         self.entries.push(entry);
         len as Place

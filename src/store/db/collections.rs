@@ -1,13 +1,16 @@
-//! Typed values in a database: lists, sets, hashes, sorted sets and streams, edited in place with exact
-//! accounting.
+//! Typed values in a database: lists, sets, hashes, sorted sets and streams, edited in place with
+//! exact accounting.
 //!
-//! A packed value of at most [`PACKED_INLINE_MAX`] bytes is stored in its key's entry, behind the key. An edit
-//! copies it to a buffer and writes it back, which is cheaper than a pointer and an allocation. Larger values, and
-//! values that are no longer packed, are objects and are edited in place. An object never returns to its entry.
+//! A packed value of at most [`PACKED_INLINE_MAX`] bytes is stored in its key's entry, behind the
+//! key. An edit copies it to a buffer and writes it back, which is cheaper than a pointer and an
+//! allocation. Larger values, and values that are no longer packed, are objects and are edited in
+//! place. An object never returns to its entry.
 //!
-//! An edit that empties the value removes the key. An edit that reports no change only counts as an access.
+//! An edit that empties the value removes the key. An edit that reports no change only counts as an
+//! access.
 //!
-//! An edit leaves a hash plain and flags it as `raw`, because more edits usually follow. A later sweep compresses it.
+//! An edit leaves a hash plain and flags it as `raw`, because more edits usually follow. A later
+//! sweep compresses it.
 
 use super::put::Write;
 use super::{Db, Found};
@@ -18,7 +21,8 @@ use crate::memory::arena::ArenaFull;
 use crate::observe::change::Edit;
 use crate::value::{Typed, Value, ValueType};
 
-/// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
+/// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than
+/// copying.
 pub(crate) const PACKED_INLINE_MAX: usize = 1024;
 /// Largest edit buffer that is kept for reuse.
 pub(super) const SCRATCH_MAX_BYTES: usize = 64 * 1024;
@@ -35,22 +39,38 @@ pub struct EditOutcome<R> {
 impl<R> EditOutcome<R> {
     /// The edit changed the value.
     pub fn changed(result: R) -> Self {
-        Self { result, changed: true, preserves_watches: false }
+        Self {
+            result,
+            changed: true,
+            preserves_watches: false,
+        }
     }
 
     /// The edit did not change the value.
     pub fn unchanged(result: R) -> Self {
-        Self { result, changed: false, preserves_watches: false }
+        Self {
+            result,
+            changed: false,
+            preserves_watches: false,
+        }
     }
 
     /// The edit changed the value if `changed` is true.
     pub fn changed_if(changed: bool, result: R) -> Self {
-        Self { result, changed, preserves_watches: false }
+        Self {
+            result,
+            changed,
+            preserves_watches: false,
+        }
     }
 
-    /// The change concerns nothing that WATCH covers, so watching transactions still succeed. Only for objects.
+    /// The change concerns nothing that WATCH covers, so watching transactions still succeed. Only
+    /// for objects.
     pub fn preserve_watches(self) -> Self {
-        Self { preserves_watches: true, ..self }
+        Self {
+            preserves_watches: true,
+            ..self
+        }
     }
 }
 
@@ -79,25 +99,32 @@ impl From<ArenaFull> for EditError {
 }
 
 impl Db {
-    /// Copies an entry's value. Strings in objects are shared, and compressed ones are expanded. `None` if such a one is
-    /// damaged.
+    /// Copies an entry's value. Strings in objects are shared, and compressed ones are expanded.
+    /// `None` if such a one is damaged.
     pub(crate) fn copy_value(&self, found: Found) -> Option<Value> {
         let cell = self.table.arena.cell(self.handle(found));
         Some(match entry::kind(cell) {
-            EntryKind::Inline | EntryKind::Compressed => match self.table.compressed_hash(found.handle) {
-                Some(compressed) => Value::Hash(compressed.expand_hash()?),
-                None => Value::Str(self.string(found)?.to_bytes()?),
-            },
+            EntryKind::Inline | EntryKind::Compressed => {
+                match self.table.compressed_hash(found.handle) {
+                    Some(compressed) => Value::Hash(compressed.expand_hash()?),
+                    None => Value::Str(self.string(found)?.to_bytes()?),
+                }
+            }
             EntryKind::Packed => {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
-            EntryKind::Object => self.table.objects.existing(entry::object_number(cell)).value.clone(),
+            EntryKind::Object => self
+                .table
+                .objects
+                .existing(entry::object_number(cell))
+                .value
+                .clone(),
         })
     }
 
-    /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must remove the
-    /// entry next.
+    /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must
+    /// remove the entry next.
     pub(crate) fn take_value(&mut self, found: Found) -> Option<Value> {
         if self.observers.has_open_slot() {
             self.before_change(self.table.key_hash(found.handle), Some(found.handle));
@@ -109,13 +136,15 @@ impl Db {
             object.spare_bytes = 0;
             std::mem::replace(&mut object.value, Value::Str(bytes::Bytes::new()))
         })?;
-        self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
+        self.eviction
+            .queues
+            .resized(&self.table.arena, self.handle(found), before, after);
         self.compressor.taken_bytes = before - after;
         Some(value)
     }
 
-    /// Edits the value of type `T` under a key, or creates one if `found` is `None`. `found` must come from
-    /// [`Db::find`] in the same call. The expiration is kept.
+    /// Edits the value of type `T` under a key, or creates one if `found` is `None`. `found` must
+    /// come from [`Db::find`] in the same call. The expiration is kept.
     pub fn edit_value<T: Typed, R>(
         &mut self,
         key: &Key<'_>,
@@ -123,7 +152,9 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let Some(found) = found else { return self.edit_new(key, now_ms, edit) };
+        let Some(found) = found else {
+            return self.edit_new(key, now_ms, edit);
+        };
         match entry::kind(self.table.arena.cell(self.handle(found))) {
             EntryKind::Compressed if T::TYPE == ValueType::Hash => {
                 self.edit_compressed(key, found, now_ms, edit)
@@ -146,7 +177,13 @@ impl Db {
         if !edited.changed || value.is_empty() {
             return Ok((edited.result, KeyOutcome::Untouched));
         }
-        self.put_collection(key, None, value.into_value(), Metadata::default(), Write::value(now_ms))?;
+        self.put_collection(
+            key,
+            None,
+            value.into_value(),
+            Metadata::default(),
+            Write::value(now_ms),
+        )?;
         Ok((edited.result, KeyOutcome::Created))
     }
 
@@ -158,7 +195,10 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let compressed = self.table.compressed_hash(found.handle).ok_or(EditError::WrongType)?;
+        let compressed = self
+            .table
+            .compressed_hash(found.handle)
+            .ok_or(EditError::WrongType)?;
         let Some(mut value) = compressed.expand_hash().map(Value::Hash) else {
             self.evict_unreadable(found.handle);
             return self.edit_new(key, now_ms, edit);
@@ -207,8 +247,18 @@ impl Db {
             return Ok((edited.result, KeyOutcome::Removed));
         }
         let raw = T::TYPE == ValueType::Hash;
-        let metadata = Metadata { expires_at_ms: self.expires_at_ms(found), raw, ..Metadata::default() };
-        self.put_collection(key, Some(found), value.into_value(), metadata, Write::value(now_ms))?;
+        let metadata = Metadata {
+            expires_at_ms: self.expires_at_ms(found),
+            raw,
+            ..Metadata::default()
+        };
+        self.put_collection(
+            key,
+            Some(found),
+            value.into_value(),
+            metadata,
+            Write::value(now_ms),
+        )?;
         Ok((edited.result, KeyOutcome::Changed))
     }
 
@@ -237,7 +287,11 @@ impl Db {
         let cell = self.table.arena.cell(self.handle(found));
         let number = entry::object_number(cell);
         let has_fields = T::TYPE == ValueType::Hash;
-        let fields_ms = if has_fields { next_field_expiry_ms(&self.table, self.handle(found)) } else { None };
+        let fields_ms = if has_fields {
+            next_field_expiry_ms(&self.table, self.handle(found))
+        } else {
+            None
+        };
         let edited = self.table.objects.edit(number, |object| {
             let value = T::of(&mut object.value)?;
             let edited = edit(value);
@@ -245,14 +299,20 @@ impl Db {
         });
         let (edited, before, after) = edited.expect("the object of an entry exists");
         let (edited, is_empty) = edited.ok_or(EditError::WrongType)?;
-        if has_fields && self.field_expiry.update(&self.table, found.handle, fields_ms, found.handle) {
+        if has_fields
+            && self
+                .field_expiry
+                .update(&self.table, found.handle, fields_ms, found.handle)
+        {
             self.has_changed = true;
         }
-        // Most edits fit into allocated memory and leave memory usage unchanged. Publishing it would cost as much
-        // as the edit of a list.
+        // Most edits fit into allocated memory and leave memory usage unchanged. Publishing it
+        // would cost as much as the edit of a list.
         if after != before {
             self.has_changed = true;
-            self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
+            self.eviction
+                .queues
+                .resized(&self.table.arena, self.handle(found), before, after);
         }
         if !edited.changed {
             self.touch(found, now_ms);
@@ -267,7 +327,11 @@ impl Db {
             entry::set_raw(self.table.arena.cell_mut(found.handle));
             self.compressor.count_edit(before, after);
         }
-        let part = if edited.preserves_watches { Edit::Unwatched } else { Edit::Elements };
+        let part = if edited.preserves_watches {
+            Edit::Unwatched
+        } else {
+            Edit::Elements
+        };
         self.notify_edit(key, found, part);
         Ok((edited.result, KeyOutcome::Changed))
     }

@@ -11,7 +11,9 @@ use super::{Db, Found};
 use crate::attributes::AttributesBuf;
 use crate::compression::codec::{PLAIN_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
-use crate::compression::values::{DetachedValue, Head, INLINE_CONTENT_MAX, RATIO_MAX, Share, Totals};
+use crate::compression::values::{
+    DetachedValue, Head, INLINE_CONTENT_MAX, RATIO_MAX, Share, Totals,
+};
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
@@ -28,7 +30,8 @@ pub(crate) struct NewCompressedValue {
     pub(crate) is_hash: bool,
 }
 
-/// A head with its content. The observers of its write may expand it, so the database has counted it before.
+/// A head with its content. The observers of its write may expand it, so the database has counted
+/// it before.
 struct CountedPayload<'a> {
     payload: &'a [u8],
     share: Share,
@@ -46,7 +49,11 @@ impl Db {
         write: Write,
     ) -> Option<Result<(), ArenaFull>> {
         let block = self.compress_new(key, plain, metadata.raw)?;
-        let compressed = NewCompressedValue { block, plain_bytes: plain.len(), is_hash: false };
+        let compressed = NewCompressedValue {
+            block,
+            plain_bytes: plain.len(),
+            is_hash: false,
+        };
         Some(self.store_compressed(key, found, compressed, metadata, write))
     }
 
@@ -70,7 +77,11 @@ impl Db {
         if flat.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = flat;
         }
-        let compressed = NewCompressedValue { block: block?, plain_bytes, is_hash: true };
+        let compressed = NewCompressedValue {
+            block: block?,
+            plain_bytes,
+            is_hash: true,
+        };
         Some(self.store_compressed(key, found, compressed, metadata, write))
     }
 
@@ -79,12 +90,22 @@ impl Db {
     fn compress_new(&mut self, key: &Key<'_>, plain: &[u8], is_raw: bool) -> Option<ZstdBlock> {
         let compressor = &mut self.compressor;
         let candidate = compressor.candidate(key.bytes, plain, is_raw)?;
-        let block = if compressor.skips(candidate) { None } else { compressor.compress(candidate) };
-        compressor.count(candidate, block.as_ref().map_or(plain.len(), |block| block.content().len()));
+        let block = if compressor.skips(candidate) {
+            None
+        } else {
+            compressor.compress(candidate)
+        };
+        compressor.count(
+            candidate,
+            block
+                .as_ref()
+                .map_or(plain.len(), |block| block.content().len()),
+        );
         block
     }
 
-    /// Replaces a string and keeps its metadata, but only if the new one is stored compressed. Returns whether it was.
+    /// Replaces a string and keeps its metadata, but only if the new one is stored compressed.
+    /// Returns whether it was.
     pub fn replace_if_compressible(
         &mut self,
         key: &Key<'_>,
@@ -92,10 +113,21 @@ impl Db {
         plain: &[u8],
         now_ms: u64,
     ) -> bool {
-        let Metadata { expires_at_ms, raw, attributes } = self.metadata(found);
+        let Metadata {
+            expires_at_ms,
+            raw,
+            attributes,
+        } = self.metadata(found);
         let attributes = AttributesBuf::from(attributes);
-        let metadata = Metadata { expires_at_ms, raw, attributes: attributes.as_attributes() };
-        matches!(self.put_compressed(key, Some(found), plain, metadata, Write::value(now_ms)), Some(Ok(())))
+        let metadata = Metadata {
+            expires_at_ms,
+            raw,
+            attributes: attributes.as_attributes(),
+        };
+        matches!(
+            self.put_compressed(key, Some(found), plain, metadata, Write::value(now_ms)),
+            Some(Ok(()))
+        )
     }
 
     fn store_compressed(
@@ -106,12 +138,34 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let NewCompressedValue { mut block, plain_bytes, is_hash } = compressed;
-        let dictionary = &self.compressor.encoder().expect("a value was just compressed").dictionary;
-        let head = Head { plain_bytes, dictionary: dictionary.number, is_object: false, is_hash };
+        let NewCompressedValue {
+            mut block,
+            plain_bytes,
+            is_hash,
+        } = compressed;
+        let dictionary = &self
+            .compressor
+            .encoder()
+            .expect("a value was just compressed")
+            .dictionary;
+        let head = Head {
+            plain_bytes,
+            dictionary: dictionary.number,
+            is_object: false,
+            is_hash,
+        };
         let payload = block.with_header(head.encode());
-        let share = self.table.compressed_values.add(dictionary, Totals::of(payload));
-        self.store_payload(key, found, CountedPayload { payload, share }, metadata, write)
+        let share = self
+            .table
+            .compressed_values
+            .add(dictionary, Totals::of(payload));
+        self.store_payload(
+            key,
+            found,
+            CountedPayload { payload, share },
+            metadata,
+            write,
+        )
     }
 
     /// Stores a compressed value of a restart file as it is.
@@ -125,8 +179,20 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let mut payload = SmallVec::<[u8; 256]>::from_slice(&value.head.encode());
         payload.extend_from_slice(value.content);
-        let share = self.table.compressed_values.add(value.dictionary, Totals::of(&payload));
-        self.store_payload(key, found, CountedPayload { payload: &payload, share }, metadata, write)
+        let share = self
+            .table
+            .compressed_values
+            .add(value.dictionary, Totals::of(&payload));
+        self.store_payload(
+            key,
+            found,
+            CountedPayload {
+                payload: &payload,
+                share,
+            },
+            metadata,
+            write,
+        )
     }
 
     fn store_payload(
@@ -145,17 +211,37 @@ impl Db {
         let reference;
         if block.len() > INLINE_CONTENT_MAX || own_key.is_some() || spare_bytes > 0 {
             let value = Value::Str(Bytes::copy_from_slice(block));
-            let number = self.table.objects.insert(Object { key: own_key, value, spare_bytes });
+            let number = self.table.objects.insert(Object {
+                key: own_key,
+                value,
+                spare_bytes,
+            });
             self.has_changed = true;
             object = Some(number);
-            reference = [&Head { is_object: true, ..head }.encode()[..], &number.to_le_bytes()].concat();
+            reference = [
+                &Head {
+                    is_object: true,
+                    ..head
+                }
+                .encode()[..],
+                &number.to_le_bytes(),
+            ]
+            .concat();
             payload = &reference;
         }
-        let content = EntryContent { kind: EntryKind::Compressed, key: stored_key(key), payload, metadata };
+        let content = EntryContent {
+            kind: EntryKind::Compressed,
+            key: stored_key(key),
+            payload,
+            metadata,
+        };
         let result = self.replace_value(key, found, &content, write);
         // No entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
-            self.table.release(Belongings { object, compressed: Some(share) });
+            self.table.release(Belongings {
+                object,
+                compressed: Some(share),
+            });
         }
         result
     }
@@ -167,12 +253,28 @@ impl Db {
         put: impl FnOnce(&mut Self, &Key<'_>, Option<Found>, Metadata<'_>) -> Result<(), ArenaFull>,
     ) -> Result<(), ArenaFull> {
         let name = SmallVec::<[u8; INLINE_KEY_MAX + 1]>::from_slice(self.table.key(handle));
-        let Metadata { expires_at_ms, raw, attributes } = self.table.metadata(handle);
+        let Metadata {
+            expires_at_ms,
+            raw,
+            attributes,
+        } = self.table.metadata(handle);
         let copied = (!attributes.is_empty()).then(|| AttributesBuf::from(attributes));
-        let attributes = copied.as_ref().map(AttributesBuf::as_attributes).unwrap_or_default();
+        let attributes = copied
+            .as_ref()
+            .map(AttributesBuf::as_attributes)
+            .unwrap_or_default();
         let key = self.table.shard_map.key(&name);
         let found = self.found(handle);
-        put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })
+        put(
+            self,
+            &key,
+            Some(found),
+            Metadata {
+                expires_at_ms,
+                raw,
+                attributes,
+            },
+        )
     }
 
     /// Replaces an entry's value with its compressed form. No observer sees that.
@@ -205,15 +307,18 @@ impl Db {
         })
     }
 
-    /// About the memory that an entry's value would add if it were plain; `None` if the entry is not compressed.
+    /// About the memory that an entry's value would add if it were plain; `None` if the entry is
+    /// not compressed.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
-        let is_compressed = entry::kind(self.table.arena.cell(self.handle(found))) == EntryKind::Compressed;
+        let is_compressed =
+            entry::kind(self.table.arena.cell(self.handle(found))) == EntryKind::Compressed;
         is_compressed.then(|| self.table.saved_bytes(self.handle(found)))
     }
 
-    /// Makes a string plain until it is replaced, for commands that edit it. No observer sees that. Returns the
-    /// key's entry, or `None` if its compressed value was damaged and the key is now evicted.
+    /// Makes a string plain until it is replaced, for commands that edit it. No observer sees that.
+    /// Returns the key's entry, or `None` if its compressed value was damaged and the key is now
+    /// evicted.
     #[inline]
     pub fn expand(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
         if self.expansion_bytes(found).is_none() {
@@ -224,13 +329,17 @@ impl Db {
     }
 
     #[inline(never)]
-    fn expand_compressed(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
+    fn expand_compressed(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+    ) -> Result<Option<Found>, ArenaFull> {
         let Some(plain) = self.plain_string(found).map(Cow::into_owned) else {
             self.evict_unreadable(found.handle);
             return Ok(None);
         };
-        // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see no change, because
-        // OBJECT ENCODING reports `raw` for a string of this length anyway.
+        // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see
+        // no change, because OBJECT ENCODING reports `raw` for a string of this length anyway.
         self.convert_to_plain(found.handle, &plain, plain.len() >= PLAIN_BYTES_MIN)?;
         Ok(self.peek(key))
     }
@@ -245,7 +354,10 @@ impl Db {
     /// Overwrites the compressed value in an entry's cell, so that it does not expand.
     #[cfg(test)]
     pub(crate) fn damage(&mut self, found: Found) {
-        assert!(self.expansion_bytes(found).is_some(), "the entry is not compressed");
+        assert!(
+            self.expansion_bytes(found).is_some(),
+            "the entry is not compressed"
+        );
         let cell = self.table.arena.cell_mut(self.handle(found));
         entry::payload_mut(cell)[crate::compression::codec::BLOCK_HEADER_BYTES..].fill(0xFF);
     }

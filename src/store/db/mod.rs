@@ -1,4 +1,5 @@
-//! One logical database in one shard. [`Db`] owns the parts below, and keeps them consistent through each change of a key.
+//! One logical database in one shard. [`Db`] owns the parts below, and keeps them consistent
+//! through each change of a key.
 //!
 //! ```text
 //! EntryTable        table.rs               the entries, and the index that finds them
@@ -10,7 +11,8 @@
 //! ObserverRegistry  observe/registry.rs    WATCH, blocked clients, hidden slots, the log, snapshots and fill leases
 //! ```
 //!
-//! This folder has the whole interface of `Db`. Work over many keys has types of its own, which borrow the database.
+//! This folder has the whole interface of `Db`. Work over many keys has types of its own, which
+//! borrow the database.
 //!
 //! ```text
 //! read         look-ups, and all that an entry tells, including its string
@@ -23,13 +25,14 @@
 //! notify       the way of a change to the observers
 //! ```
 //!
-//! Single-threaded and without a clock: callers pass `now_ms`, and `keyspace` puts the database behind the shard's
-//! lock. Replaced and removed values go to `garbage`. The holder of the lock drops them after its release.
+//! Single-threaded and without a clock: callers pass `now_ms`, and `keyspace` puts the database
+//! behind the shard's lock. Replaced and removed values go to `garbage`. The holder of the lock
+//! drops them after its release.
 //!
-//! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
-//! hash. An entry is in the expiry index if and only if it has an expiration, there under its
-//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it;
-//! during a queue rebuild, evictable entries may be missing.
+//! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once,
+//! under its key's hash. An entry is in the expiry index if and only if it has an expiration, there
+//! under its deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may
+//! evict it; during a queue rebuild, evictable entries may be missing.
 
 pub mod collections;
 pub(crate) mod compress;
@@ -60,8 +63,9 @@ use crate::observe::registry::ObserverRegistry;
 pub use crate::stored_string::{PlainString, StoredString};
 use crate::table::EntryTable;
 
-/// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
-/// them. In a small shard they would take the whole allowance for free cells, and each write would move an entry.
+/// Free cells of an index that count as used. They are spread over its size classes, where no
+/// defragmentation recovers them. In a small shard they would take the whole allowance for free
+/// cells, and each write would move an entry.
 const INDEX_SLACK_BYTES: usize = 64 * 1024;
 
 /// A key's entry, valid until the index next changes. Debug builds check this at every use.
@@ -117,7 +121,8 @@ pub struct Db {
 }
 
 impl Db {
-    /// Creates an empty database. Expirations near `expiry_origin_ms` (Unix ms) take the fewest bytes.
+    /// Creates an empty database. Expirations near `expiry_origin_ms` (Unix ms) take the fewest
+    /// bytes.
     pub fn new(shard_map: ShardMap, policy: Policy, expiry_origin_ms: u64) -> Self {
         Self {
             has_changed: true,
@@ -139,26 +144,35 @@ impl Db {
         }
     }
 
-    /// Number of entries, including stale ones and expired ones that were not removed yet. Entries of hidden slots
-    /// do not count.
+    /// Number of entries, including stale ones and expired ones that were not removed yet. Entries
+    /// of hidden slots do not count.
     pub fn entries(&self) -> usize {
         self.table.index.entries() - self.observers.hidden_counts().0
     }
 
     /// Number of entries with an expiration. Entries of hidden slots do not count.
     pub fn entries_with_ttl(&self) -> usize {
-        self.expiry.entries().saturating_sub(self.observers.hidden_counts().1)
+        self.expiry
+            .entries()
+            .saturating_sub(self.observers.hidden_counts().1)
     }
 
     /// Number of entries of a slot; 0 if the slot is hidden.
     pub fn slot_entries(&self, slot: LocalSlot) -> usize {
-        if self.observers.is_hidden(slot) { 0 } else { self.table.index.slot_len(slot) }
+        if self.observers.is_hidden(slot) {
+            0
+        } else {
+            self.table.index.slot_len(slot)
+        }
     }
 
     /// The entry in a used cell.
     #[inline]
     pub(crate) fn found(&self, handle: Handle) -> Found {
-        Found { handle, version: self.table.index.version() }
+        Found {
+            handle,
+            version: self.table.index.version(),
+        }
     }
 
     /// The arena handle of an entry.
@@ -178,12 +192,19 @@ impl Db {
 
     /// Iterates over the visible keys.
     pub fn scanner(&mut self) -> KeyScanner<'_> {
-        KeyScanner { table: &self.table, observers: &self.observers, handles: &mut self.handle_buffer }
+        KeyScanner {
+            table: &self.table,
+            observers: &self.observers,
+            handles: &mut self.handle_buffer,
+        }
     }
 
     /// Draws from the visible keys at random.
     pub fn sampler(&self) -> KeySampler<'_> {
-        KeySampler { table: &self.table, observers: &self.observers }
+        KeySampler {
+            table: &self.table,
+            observers: &self.observers,
+        }
     }
 
     /// Resident memory of this database in bytes, including free cells.
@@ -195,7 +216,8 @@ impl Db {
     /// Bytes of the indexes, eviction queues and observers: everything except entries and objects.
     #[inline]
     pub fn overhead_bytes(&self) -> usize {
-        let indexes = self.table.index.bytes() + self.expiry_index_bytes() + self.attribute_index.bytes();
+        let indexes =
+            self.table.index.bytes() + self.expiry_index_bytes() + self.attribute_index.bytes();
         indexes + self.eviction.queues.bytes() + self.observers.bytes()
     }
 
@@ -211,8 +233,17 @@ impl Db {
 
     /// Bytes of free cells: resident memory that new entries fill first.
     pub fn reusable_bytes(&self) -> usize {
-        let in_index = self.table.index.reusable_bytes().saturating_sub(INDEX_SLACK_BYTES);
-        in_index + self.table.arena.touched_bytes().saturating_sub(self.table.arena.live_bytes())
+        let in_index = self
+            .table
+            .index
+            .reusable_bytes()
+            .saturating_sub(INDEX_SLACK_BYTES);
+        in_index
+            + self
+                .table
+                .arena
+                .touched_bytes()
+                .saturating_sub(self.table.arena.live_bytes())
     }
 
     /// Bytes of the entries that this node may evict, if its policy evicts at all.
@@ -242,7 +273,8 @@ impl Db {
         self.mean_entry_bytes() * self.stored_slot_entries(slot)
     }
 
-    /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to read.
+    /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to
+    /// read.
     pub fn plain_slot_bytes(&self, slot: LocalSlot) -> usize {
         (self.plain_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
             * self.table.index.slot_len(slot)
@@ -259,24 +291,33 @@ impl Db {
         let table = &self.table;
         table.arena.validate(self.defrag.retired_slab());
         table.index.validate(|handle| table.key_hash(handle).hash);
-        self.expiry.validate(|handle| table.deadline_ms(handle).unwrap());
-        let queued = self.eviction.queues.validate(&table.arena, |_, handle| table.footprint(handle));
+        self.expiry
+            .validate(|handle| table.deadline_ms(handle).unwrap());
+        let queued = self
+            .eviction
+            .queues
+            .validate(&table.arena, |_, handle| table.footprint(handle));
         assert_eq!(table.index.entries(), table.arena.live_count());
-        let used = || (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0));
+        let used =
+            || (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0));
         self.field_expiry.validate(table, used());
         self.attribute_index.validate(table, used());
         let mut with_ttl = 0;
         let mut evictable = 0;
         let mut objects = 0;
         for handle in used() {
-            let indexed = table.index.find(table.key_hash(handle), |other| other == handle);
+            let indexed = table
+                .index
+                .find(table.key_hash(handle), |other| other == handle);
             assert!(indexed.is_some(), "an entry is missing in the index");
             with_ttl += usize::from(table.expires_at_ms(handle).is_some());
             evictable += usize::from(self.eviction.is_evictable(table, &self.observers, handle));
             objects += usize::from(table.belongings(handle).object.is_some());
         }
         table.objects.validate(objects);
-        table.compressed_values.validate(used().filter_map(|handle| table.compressed(handle)));
+        table
+            .compressed_values
+            .validate(used().filter_map(|handle| table.compressed(handle)));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

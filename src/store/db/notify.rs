@@ -1,4 +1,5 @@
-//! The way of a change to the [observers](crate::observe) of a database. Every change of a key passes through here.
+//! The way of a change to the [observers](crate::observe) of a database. Every change of a key
+//! passes through here.
 //!
 //! Without observers, a change costs one test.
 
@@ -31,38 +32,78 @@ impl Db {
     /// The fill leases, for changes.
     #[inline]
     pub fn fill_leases(&mut self) -> FillRegistry<'_> {
-        let Self { observers, table, has_changed, .. } = self;
-        FillRegistry { observers, shard_map: &table.shard_map, has_changed }
+        let Self {
+            observers,
+            table,
+            has_changed,
+            ..
+        } = self;
+        FillRegistry {
+            observers,
+            shard_map: &table.shard_map,
+            has_changed,
+        }
     }
 
     /// Encodes entries for another node.
     pub(crate) fn encoder(&mut self) -> EntryEncoder<'_> {
-        let Self { table, eviction, has_changed, .. } = self;
-        EntryEncoder { table, queues: &mut eviction.queues, has_changed }
+        let Self {
+            table,
+            eviction,
+            has_changed,
+            ..
+        } = self;
+        EntryEncoder {
+            table,
+            queues: &mut eviction.queues,
+            has_changed,
+        }
     }
 
     /// Writes to the replication log; `None` if no other node replicates a slot.
     #[inline]
     pub(crate) fn log_writer(&mut self) -> Option<LogWriter<'_>> {
-        let Self { observers, table, eviction, has_changed, .. } = self;
-        let encoder = EntryEncoder { table, queues: &mut eviction.queues, has_changed };
-        Some(LogWriter { log: observers.log_mut()?, encoder })
+        let Self {
+            observers,
+            table,
+            eviction,
+            has_changed,
+            ..
+        } = self;
+        let encoder = EntryEncoder {
+            table,
+            queues: &mut eviction.queues,
+            has_changed,
+        };
+        Some(LogWriter {
+            log: observers.log_mut()?,
+            encoder,
+        })
     }
 
     /// Attaches the observers of a replaced database; see [`ObserverRegistry::adopt`].
-    pub(crate) fn adopt_observers(&mut self, taken: Box<Observers>, other: Option<&Self>, now_ms: u64) {
+    pub(crate) fn adopt_observers(
+        &mut self,
+        taken: Box<Observers>,
+        other: Option<&Self>,
+        now_ms: u64,
+    ) {
         self.has_changed = true;
-        self.observers.adopt(taken, &self.table, other.map(|db| &db.table), now_ms);
+        self.observers
+            .adopt(taken, &self.table, other.map(|db| &db.table), now_ms);
     }
 
-    /// Whether a write of the key should wait for the next steps of a snapshot. Otherwise it would hold the shard's
-    /// lock for long, or add to a full buffer.
+    /// Whether a write of the key should wait for the next steps of a snapshot. Otherwise it would
+    /// hold the shard's lock for long, or add to a full buffer.
     pub fn delays_write(&mut self, key: &Key<'_>) -> bool {
-        let Some(open) = self.observers.open_slot_mut() else { return false };
+        let Some(open) = self.observers.open_slot_mut() else {
+            return false;
+        };
         open.delays_write(&self.table, key)
     }
 
-    /// Saves the old state of a key if a snapshot still needs it. Call it before each change of the key.
+    /// Saves the old state of a key if a snapshot still needs it. Call it before each change of the
+    /// key.
     #[inline]
     pub(super) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
         if let Some(open) = self.observers.open_slot_mut() {
@@ -94,7 +135,8 @@ impl Db {
         }
     }
 
-    /// Notifies the observers that an entry was edited in place. Its expiration is the same as before.
+    /// Notifies the observers that an entry was edited in place. Its expiration is the same as
+    /// before.
     #[inline]
     pub(super) fn notify_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
         if self.observers.is_active() {
@@ -134,16 +176,23 @@ impl Db {
             before,
             after: KeyState::Absent,
             entry: None,
-            edit: if is_stale { Edit::Unwatched } else { Edit::Whole },
+            edit: if is_stale {
+                Edit::Unwatched
+            } else {
+                Edit::Whole
+            },
             cause,
         });
     }
 
     #[inline(never)]
     pub(super) fn notify_observers(&mut self, change: &Change<'_>) {
-        let Some(observers) = self.observers.get_mut() else { return };
+        let Some(observers) = self.observers.get_mut() else {
+            return;
+        };
         self.has_changed |= observers.notify(change);
-        // Replicas remove expired keys on their own, but late. One that took over before that would repeat the event.
+        // Replicas remove expired keys on their own, but late. One that took over before that would
+        // repeat the event.
         let is_published_removal = observers.events_enabled && change.entry.is_none();
         if (change.cause != Cause::Expiry || is_published_removal)
             && let Some(mut writer) = self.log_writer()
@@ -168,11 +217,12 @@ impl Db {
         }
     }
 
-    /// Records that a client deletes a key, which revokes its fill lease. The key usually is missing during a fill, so there
-    /// is no change that observers could see.
+    /// Records that a client deletes a key, which revokes its fill lease. The key usually is
+    /// missing during a fill, so there is no change that observers could see.
     pub fn record_deletion(&mut self, key: &Key<'_>, now_ms: u64) {
         self.fill_leases().revoke_key(key.bytes);
-        // A key expires a little later on a replica. A failover must not bring it back in that time.
+        // A key expires a little later on a replica. A failover must not bring it back in that
+        // time.
         if self.observers.log().is_some() && self.table.peek_unexpired(key, now_ms).is_none() {
             self.log_whole_key(key);
         }

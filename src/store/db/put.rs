@@ -1,5 +1,5 @@
-//! Writes of whole entries. [`Db::put`] chooses the form of a value, and one function writes its cell and updates
-//! the indexes, the eviction queues and the observers.
+//! Writes of whole entries. [`Db::put`] chooses the form of a value, and one function writes its
+//! cell and updates the indexes, the eviction queues and the observers.
 
 use std::borrow::Cow;
 
@@ -20,13 +20,15 @@ use crate::observe::change::{Edit, KeyState};
 use crate::table::access_clock;
 use crate::value::Value;
 
-/// The part of an entry that a write makes new. A new value counts as an access, at the time of `clock`.
+/// The part of an entry that a write makes new. A new value counts as an access, at the time of
+/// `clock`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Write {
     Value {
         clock: u16,
     },
-    /// The value is the old string and `length` more bytes from `offset` on, so replicas need only those.
+    /// The value is the old string and `length` more bytes from `offset` on, so replicas need only
+    /// those.
     Appended {
         clock: u16,
         offset: u16,
@@ -41,7 +43,9 @@ pub(super) enum Write {
 impl Write {
     #[inline(always)]
     pub(super) fn value(now_ms: u64) -> Self {
-        Self::Value { clock: access_clock(now_ms) }
+        Self::Value {
+            clock: access_clock(now_ms),
+        }
     }
 
     #[inline(always)]
@@ -56,7 +60,9 @@ impl Write {
     fn edit(self) -> Option<Edit> {
         match self {
             Self::Value { .. } => Some(Edit::Whole),
-            Self::Appended { offset, length, .. } => Some(Edit::Range(offset.into(), length.into())),
+            Self::Appended { offset, length, .. } => {
+                Some(Edit::Range(offset.into(), length.into()))
+            }
             Self::Expiry => Some(Edit::Expiry),
             Self::Form => None,
         }
@@ -98,8 +104,8 @@ impl ExpiryUpdate {
 }
 
 impl Db {
-    /// Stores a value with its metadata under a key, replacing any present entry. `found` must come from
-    /// [`Db::find`] or [`Db::peek`] in the same call.
+    /// Stores a value with its metadata under a key, replacing any present entry. `found` must come
+    /// from [`Db::find`] or [`Db::peek`] in the same call.
     pub fn put(
         &mut self,
         key: &Key<'_>,
@@ -166,8 +172,9 @@ impl Db {
         self.replace_string(key, found, new, expiry, write)
     }
 
-    /// The most common write of a cache: a plain string replaces one of about its size, and the key has a TTL if it had
-    /// one. Its cell, queue and indexes then stay, except for the expiry index. Returns false in any other case.
+    /// The most common write of a cache: a plain string replaces one of about its size, and the key
+    /// has a TTL if it had one. Its cell, queue and indexes then stay, except for the expiry index.
+    /// Returns false in any other case.
     #[inline(always)]
     fn overwrite_string(
         &mut self,
@@ -184,11 +191,20 @@ impl Db {
         let cell = self.table.arena.cell_mut(handle);
         let old_ms = entry::expires_at_ms(cell, origin_ms);
         let expires_at_ms = expiry.resolve(|| old_ms);
-        let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
-        let content = EntryContent { kind: EntryKind::Inline, key: key.bytes, payload: new.bytes, metadata };
+        let metadata = Metadata {
+            expires_at_ms,
+            raw: new.raw,
+            ..Metadata::default()
+        };
+        let content = EntryContent {
+            kind: EntryKind::Inline,
+            key: key.bytes,
+            payload: new.bytes,
+            metadata,
+        };
         let is_simple = entry::kind(cell) == EntryKind::Inline && !entry::has_attributes(cell);
-        let fits =
-            old_ms.is_some() == expires_at_ms.is_some() && is_good_fit(cell.len(), content.bytes(origin_ms));
+        let fits = old_ms.is_some() == expires_at_ms.is_some()
+            && is_good_fit(cell.len(), content.bytes(origin_ms));
         if !is_simple || !fits || is_captured {
             return false;
         }
@@ -223,10 +239,20 @@ impl Db {
         if expiry == ExpiryUpdate::Keep
             && found.is_some_and(|found| entry::has_attributes(self.table.arena.cell(found.handle)))
         {
-            return self.put_edited(key, found, NewValue::String(new.bytes.into()), new.raw, write);
+            return self.put_edited(
+                key,
+                found,
+                NewValue::String(new.bytes.into()),
+                new.raw,
+                write,
+            );
         }
         let expires_at_ms = expiry.resolve(|| self.expires_at_ms(found?));
-        let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
+        let metadata = Metadata {
+            expires_at_ms,
+            raw: new.raw,
+            ..Metadata::default()
+        };
         self.put_string(key, found, new.bytes, metadata, write)
     }
 
@@ -243,11 +269,15 @@ impl Db {
         if expiry == ExpiryUpdate::Keep {
             return self.put_edited(key, found, value, false, Write::value(now_ms));
         }
-        let metadata = Metadata { expires_at_ms: expiry.resolve(|| None), ..Metadata::default() };
+        let metadata = Metadata {
+            expires_at_ms: expiry.resolve(|| None),
+            ..Metadata::default()
+        };
         self.put(key, found, value, metadata, now_ms)
     }
 
-    /// Stores the result of an edit. The expiration stays, and so do the attributes except for the cost.
+    /// Stores the result of an edit. The expiration stays, and so do the attributes except for the
+    /// cost.
     #[inline(never)]
     pub(super) fn put_edited(
         &mut self,
@@ -259,7 +289,11 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let old = found.map(|found| self.metadata(found)).unwrap_or_default();
         let kept = AttributesBuf::from(old.attributes).without_cost();
-        let metadata = Metadata { expires_at_ms: old.expires_at_ms, raw, attributes: kept.as_attributes() };
+        let metadata = Metadata {
+            expires_at_ms: old.expires_at_ms,
+            raw,
+            attributes: kept.as_attributes(),
+        };
         self.put_value(key, found, value, metadata, write)
     }
 
@@ -273,9 +307,14 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let old = self.metadata(found);
         let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
-        let metadata =
-            Metadata { expires_at_ms: Some(expires_at_ms), raw: old.raw, attributes: marked.as_attributes() };
-        let Some(value) = self.copy_value(found) else { return Ok(()) };
+        let metadata = Metadata {
+            expires_at_ms: Some(expires_at_ms),
+            raw: old.raw,
+            attributes: marked.as_attributes(),
+        };
+        let Some(value) = self.copy_value(found) else {
+            return Ok(());
+        };
         // A new expiration alone would not bring the mark to the replicas.
         self.put(key, Some(found), NewValue::Decoded(value), metadata, now_ms)
     }
@@ -291,11 +330,23 @@ impl Db {
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         scratch.extend_from_slice(entry::payload(cell));
-        let kept = entry::has_attributes(cell).then(|| entry::attributes(cell).for_expiration(expires_at_ms));
-        let attributes = kept.as_ref().map(AttributesBuf::as_attributes).unwrap_or_default();
-        let metadata = Metadata { expires_at_ms, raw: entry::is_raw(cell), attributes };
-        let content =
-            EntryContent { kind: entry::kind(cell), key: stored_key(key), payload: &scratch, metadata };
+        let kept = entry::has_attributes(cell)
+            .then(|| entry::attributes(cell).for_expiration(expires_at_ms));
+        let attributes = kept
+            .as_ref()
+            .map(AttributesBuf::as_attributes)
+            .unwrap_or_default();
+        let metadata = Metadata {
+            expires_at_ms,
+            raw: entry::is_raw(cell),
+            attributes,
+        };
+        let content = EntryContent {
+            kind: entry::kind(cell),
+            key: stored_key(key),
+            payload: &scratch,
+            metadata,
+        };
         let result = if content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
             self.write_entry(key, Some(found), &content, Write::Expiry)
         } else {
@@ -335,11 +386,24 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let content = EntryContent { kind: EntryKind::Inline, key: key.bytes, payload: bytes, metadata };
-        if key.bytes.len() <= INLINE_KEY_MAX && content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
+        let content = EntryContent {
+            kind: EntryKind::Inline,
+            key: key.bytes,
+            payload: bytes,
+            metadata,
+        };
+        if key.bytes.len() <= INLINE_KEY_MAX
+            && content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX
+        {
             return self.replace_value(key, found, &content, write);
         }
-        self.put_object(key, found, Value::Str(Bytes::copy_from_slice(bytes)), metadata, write)
+        self.put_object(
+            key,
+            found,
+            Value::Str(Bytes::copy_from_slice(bytes)),
+            metadata,
+            write,
+        )
     }
 
     /// Stores a collection. A hash is compressed, unless it comes from an edit.
@@ -352,17 +416,22 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let metadata = Metadata { attributes: Attributes::default(), ..metadata };
+        let metadata = Metadata {
+            attributes: Attributes::default(),
+            ..metadata
+        };
         if let Value::Hash(hash) = &value
             && self.compressor.concerns(PLAIN_BYTES_MAX)
         {
             if metadata.raw {
                 let before = found.map_or(0, |found| self.table.footprint(found.handle));
-                let bytes = value
-                    .packed()
-                    .map_or_else(|| value.heap_bytes(), |(_, packed)| packed.len() + key.bytes.len());
+                let bytes = value.packed().map_or_else(
+                    || value.heap_bytes(),
+                    |(_, packed)| packed.len() + key.bytes.len(),
+                );
                 self.compressor.count_edit(before, bytes);
-            } else if let Some(result) = self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
+            } else if let Some(result) =
+                self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
             {
                 return result;
             }
@@ -387,9 +456,16 @@ impl Db {
             }
             _ => return self.put_object(key, found, value.without_slack(), metadata, write),
         };
-        let mut payload = value.into_packed().expect("the value has a packed encoding");
+        let mut payload = value
+            .into_packed()
+            .expect("the value has a packed encoding");
         payload.push(encoding as u8);
-        let content = EntryContent { kind: EntryKind::Packed, key: key.bytes, payload: &payload, metadata };
+        let content = EntryContent {
+            kind: EntryKind::Packed,
+            key: key.bytes,
+            payload: &payload,
+            metadata,
+        };
         let result = self.replace_value(key, found, &content, write);
         if payload.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = payload;
@@ -405,7 +481,9 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        self.write_object(key, value, metadata, |db, content| db.replace_value(key, found, content, write))
+        self.write_object(key, value, metadata, |db, content| {
+            db.replace_value(key, found, content, write)
+        })
     }
 
     /// Makes a value an object, and calls `store` with the entry that refers to it.
@@ -418,10 +496,18 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
         self.has_changed = true;
-        let number = self.table.objects.insert(Object { key: own_key, value, spare_bytes: 0 });
+        let number = self.table.objects.insert(Object {
+            key: own_key,
+            value,
+            spare_bytes: 0,
+        });
         let payload = number.to_le_bytes();
-        let content =
-            EntryContent { kind: EntryKind::Object, key: stored_key(key), payload: &payload, metadata };
+        let content = EntryContent {
+            kind: EntryKind::Object,
+            key: stored_key(key),
+            payload: &payload,
+            metadata,
+        };
         let result = store(self, &content);
         // No entry refers to the object, and an old entry is as it was.
         if result.is_err() {
@@ -430,7 +516,8 @@ impl Db {
         result
     }
 
-    /// Replaces an entry's value. This counts as an access and a change, and the old object becomes garbage.
+    /// Replaces an entry's value. This counts as an access and a change, and the old object becomes
+    /// garbage.
     #[inline]
     pub(super) fn replace_value(
         &mut self,
@@ -439,7 +526,9 @@ impl Db {
         content: &EntryContent<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let Some(old) = found else { return self.write_entry(key, None, content, write) };
+        let Some(old) = found else {
+            return self.write_entry(key, None, content, write);
+        };
         let belongings = self.table.belongings(self.handle(old));
         self.write_entry(key, found, content, write)?;
         // Only now is it certain that no entry refers to the old object.
@@ -471,20 +560,30 @@ impl Db {
         self.table.link(key.hashed, handle)?;
         let expires_at_ms = content.metadata.expires_at_ms;
         if let Some(expires_at_ms) = expires_at_ms {
-            self.expiry.insert(expires_at_ms, handle, |other| self.table.deadline_ms(other).unwrap_or(0));
+            self.expiry.insert(expires_at_ms, handle, |other| {
+                self.table.deadline_ms(other).unwrap_or(0)
+            });
         }
-        self.eviction.admit(&mut self.table, &self.observers, key.hashed, handle, expires_at_ms);
+        self.eviction.admit(
+            &mut self.table,
+            &self.observers,
+            key.hashed,
+            handle,
+            expires_at_ms,
+        );
         if matches!(content.kind, EntryKind::Packed | EntryKind::Object) {
             self.field_expiry.update(&self.table, handle, None, handle);
         }
         if !content.metadata.attributes.is_empty() {
-            self.attribute_index.link(&self.table, key.hashed.slot, handle);
+            self.attribute_index
+                .link(&self.table, key.hashed.slot, handle);
         }
         self.notify_write(key, handle, KeyState::Absent, expires_at_ms, Edit::Whole);
         Ok(())
     }
 
-    /// Writes an entry into its cell, or into a new one if the size no longer fits. Updates the indexes and queues.
+    /// Writes an entry into its cell, or into a new one if the size no longer fits. Updates the
+    /// indexes and queues.
     fn write_entry(
         &mut self,
         key: &Key<'_>,
@@ -512,14 +611,17 @@ impl Db {
         } else {
             self.table.arena.allocate(length)?
         };
-        // Only an entry with attributes can be marked as stale. Its deadline is then later than its expiration.
+        // Only an entry with attributes can be marked as stale. Its deadline is then later than its
+        // expiration.
         if had_attributes {
             old_deadline_ms = self.table.deadline_ms(old);
             self.has_changed = true;
-            self.attribute_index.unlink(&self.table, key.hashed.slot, old);
+            self.attribute_index
+                .unlink(&self.table, key.hashed.slot, old);
         }
         if new != old {
-            // The header names the segment of the eviction queue, so the entry keeps its place there.
+            // The header names the segment of the eviction queue, so the entry keeps its place
+            // there.
             let header = entry::header(self.table.arena.cell(old));
             entry::copy_access_stats(self.table.arena.cell_mut(new), &header);
             self.table.index.replace(key.hashed, old, new);
@@ -530,28 +632,42 @@ impl Db {
         if let Some(clock) = write.access_clock() {
             entry::touch(cell, clock, self.eviction.eras.now());
         }
-        let Metadata { expires_at_ms, attributes, .. } = content.metadata;
+        let Metadata {
+            expires_at_ms,
+            attributes,
+            ..
+        } = content.metadata;
         if !attributes.is_empty() {
             self.has_changed = true;
             self.attribute_index.link(&self.table, key.hashed.slot, new);
         }
-        // The expiry index is ordered by time and handle, so a move to another cell counts like a new time.
+        // The expiry index is ordered by time and handle, so a move to another cell counts like a
+        // new time.
         if (old, old_deadline_ms) != (new, expires_at_ms) {
             self.reschedule_expiry(old, old_deadline_ms, new, expires_at_ms);
         }
-        if self.field_expiry.update(&self.table, old, old_fields_ms, new) {
+        if self
+            .field_expiry
+            .update(&self.table, old, old_fields_ms, new)
+        {
             self.has_changed = true;
         }
         let bytes = self.table.footprint(new);
         if new != old {
-            self.eviction.queues.relocated(&self.table.arena, new, bytes_before, bytes);
+            self.eviction
+                .queues
+                .relocated(&self.table.arena, new, bytes_before, bytes);
         } else if bytes != bytes_before {
-            self.eviction.queues.resized(&self.table.arena, new, bytes_before, bytes);
+            self.eviction
+                .queues
+                .resized(&self.table.arena, new, bytes_before, bytes);
         }
-        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the slab of the new cell.
+        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the
+        // slab of the new cell.
         if new != old || old_deadline_ms.is_some() != expires_at_ms.is_some() {
             self.has_changed = true;
-            self.eviction.update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
+            self.eviction
+                .update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
         }
         if let Some(edit) = edit {
             self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
@@ -572,17 +688,27 @@ impl Db {
             self.expiry.remove(deadline_ms, old);
         }
         if let Some(deadline_ms) = deadline_ms {
-            self.expiry.insert(deadline_ms, new, |handle| self.table.deadline_ms(handle).unwrap_or(0));
+            self.expiry.insert(deadline_ms, new, |handle| {
+                self.table.deadline_ms(handle).unwrap_or(0)
+            });
         }
         // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
         self.has_changed |= self.expiry.bytes() != index_bytes;
     }
 
-    /// Gives a long key the oldest era, because a load or a copy brings keys in no particular order. It may be a page that any of
-    /// the short keys has invalidated, so it must leave before them.
+    /// Gives a long key the oldest era, because a load or a copy brings keys in no particular
+    /// order. It may be a page that any of the short keys has invalidated, so it must leave before
+    /// them.
     pub(crate) fn forget_order(&mut self, key: &Key<'_>) {
-        if let Some(handle) = self.table.peek(key).filter(|&handle| !is_short(&self.table, handle)) {
-            entry::set_era(self.table.arena.cell_mut(handle), self.eviction.eras.oldest_whole());
+        if let Some(handle) = self
+            .table
+            .peek(key)
+            .filter(|&handle| !is_short(&self.table, handle))
+        {
+            entry::set_era(
+                self.table.arena.cell_mut(handle),
+                self.eviction.eras.oldest_whole(),
+            );
             self.eviction.include_in_scan(&self.table, handle);
         }
     }
@@ -599,19 +725,28 @@ impl Db {
         let handle = self.handle(found);
         let cell = self.table.arena.cell_mut(handle);
         entry::set_access_clock(cell, access_clock);
-        // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
+        // A replica has its entries in no queue. When it becomes the primary, the frequency selects
+        // the queue.
         let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
         entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
         if queue == Queue::Main && entry::queue(cell) == Queue::Small {
             self.has_changed = true;
             let bytes = self.table.footprint(handle);
-            self.eviction.queues.remove(&mut self.table.arena, handle, bytes);
-            self.eviction.queues.push(&mut self.table.arena, Queue::Main, handle, bytes);
+            self.eviction
+                .queues
+                .remove(&mut self.table.arena, handle, bytes);
+            self.eviction
+                .queues
+                .push(&mut self.table.arena, Queue::Main, handle, bytes);
         }
     }
 }
 
 /// The key as its entry holds it: empty if it is so long that the object holds it.
 pub(super) fn stored_key<'a>(key: &Key<'a>) -> &'a [u8] {
-    if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] }
+    if key.bytes.len() <= INLINE_KEY_MAX {
+        key.bytes
+    } else {
+        &[]
+    }
 }

@@ -1,4 +1,5 @@
-//! Look-ups of keys, and all that an entry tells. Commands read stored strings only through this file.
+//! Look-ups of keys, and all that an entry tells. Commands read stored strings only through this
+//! file.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -19,7 +20,8 @@ use crate::value::{ValueRef, ValueType};
 #[derive(Clone, Copy, Debug)]
 pub struct ReadEntry<'a> {
     pub found: Found,
-    /// The read has found the highest frequency and the present access clock, and so has changed nothing.
+    /// The read has found the highest frequency and the present access clock, and so has changed
+    /// nothing.
     pub is_hot: bool,
     cell: &'a [u8],
     objects: &'a ObjectTable,
@@ -60,7 +62,8 @@ impl Db {
         self.table.peek(key).map(|handle| self.found(handle))
     }
 
-    /// Finds the key's entry if it is fresh. An expired entry is removed. A stale one stays, until a write replaces it.
+    /// Finds the key's entry if it is fresh. An expired entry is removed. A stale one stays, until
+    /// a write replaces it.
     #[inline(always)]
     pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
         let found = self.peek(key)?;
@@ -79,7 +82,8 @@ impl Db {
 
     /// Finds the key's entry if it is stale.
     pub fn peek_stale(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
-        self.peek(key).filter(|found| self.table.freshness(found.handle, now_ms) == Freshness::Stale)
+        self.peek(key)
+            .filter(|found| self.table.freshness(found.handle, now_ms) == Freshness::Stale)
     }
 
     /// Finds the key's entry if it is fresh, and if [`Db::touch`] would change nothing.
@@ -91,7 +95,8 @@ impl Db {
                 self.eviction.eras.now(),
             )
         };
-        self.peek(key).filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
+        self.peek(key)
+            .filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
     }
 
     /// Records an access: frequency and access clock.
@@ -165,7 +170,8 @@ impl Db {
         self.table.value_type(self.handle(found))
     }
 
-    /// Borrows the value without counting an access; `None` if it is a string, or a compressed [hash](Self::hash).
+    /// Borrows the value without counting an access; `None` if it is a string, or a compressed
+    /// [hash](Self::hash).
     #[inline]
     pub fn collection(&self, found: Found) -> Option<ValueRef<'_>> {
         self.table.collection(self.handle(found))
@@ -176,13 +182,22 @@ impl Db {
     pub fn hash(&self, found: Found) -> Option<PlainHash<'_>> {
         match self.collection(found) {
             Some(ValueRef::Hash(hash)) => Some(PlainHash::Stored(hash)),
-            _ => self.table.compressed_hash(self.handle(found))?.read_hash().map(PlainHash::Expanded),
+            _ => self
+                .table
+                .compressed_hash(self.handle(found))?
+                .read_hash()
+                .map(PlainHash::Expanded),
         }
     }
 
-    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
+    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is
+    /// damaged.
     #[inline]
-    pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut ValueBuffer) -> Option<ValueRef<'a>> {
+    pub fn plain_value<'a>(
+        &'a self,
+        found: Found,
+        buffer: &'a mut ValueBuffer,
+    ) -> Option<ValueRef<'a>> {
         self.table.plain_value(self.handle(found), buffer)
     }
 
@@ -245,15 +260,24 @@ impl Db {
 
     /// Memory of an entry in bytes: cell, object, and its share of the indexes.
     pub fn entry_bytes(&self, found: Found) -> usize {
-        let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
+        let expiry = if self.expires_at_ms(found).is_some() {
+            size_of::<Handle>()
+        } else {
+            0
+        };
         self.table.footprint(self.handle(found)) + 6 + expiry + self.attributes(found).index_bytes()
     }
 
-    /// As [`Db::entry_bytes`], if the value were not compressed. It tells nothing about the dictionary.
+    /// As [`Db::entry_bytes`], if the value were not compressed. It tells nothing about the
+    /// dictionary.
     pub fn plain_entry_bytes(&self, found: Found) -> usize {
         let handle = self.handle(found);
         let mut flat = Vec::new();
-        let length = match (self.table.compressed(handle), self.string(found), self.collection(found)) {
+        let length = match (
+            self.table.compressed(handle),
+            self.string(found),
+            self.collection(found),
+        ) {
             (Some(compressed), ..) => compressed.plain_bytes(),
             (_, Some(string), _) => string.len(),
             (.., Some(ValueRef::Hash(hash)))
@@ -263,7 +287,8 @@ impl Db {
             }
             _ => return self.entry_bytes(found),
         };
-        // The size of a cell would show whether the value has shrunk, so it counts for none that might.
+        // The size of a cell would show whether the value has shrunk, so it counts for none that
+        // might.
         let content = EntryContent {
             kind: EntryKind::Inline,
             key: self.key(found),

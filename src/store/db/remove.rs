@@ -27,17 +27,26 @@ impl Db {
     }
 
     /// Removes an entry that is no longer in the expiry index.
-    fn remove_unscheduled(&mut self, hashed: KeyHash, handle: Handle, cause: Cause, mode: ShrinkMode) {
+    fn remove_unscheduled(
+        &mut self,
+        hashed: KeyHash,
+        handle: Handle,
+        cause: Cause,
+        mode: ShrinkMode,
+    ) {
         self.has_changed = true;
         if self.observers.is_active() {
             self.notify_removal(hashed, handle, cause);
         }
         self.field_expiry.remove(&self.table, handle);
         if entry::has_attributes(self.table.arena.cell(handle)) {
-            self.attribute_index.unlink(&self.table, hashed.slot, handle);
+            self.attribute_index
+                .unlink(&self.table, hashed.slot, handle);
         }
         let bytes = self.table.footprint(handle);
-        self.eviction.queues.remove(&mut self.table.arena, handle, bytes);
+        self.eviction
+            .queues
+            .remove(&mut self.table.arena, handle, bytes);
         self.table.index.remove(hashed, handle, mode);
         if let Some(object) = self.table.release(self.table.belongings(handle)) {
             self.garbage.push(object);
@@ -46,7 +55,8 @@ impl Db {
         self.table.arena.free(handle);
     }
 
-    /// Removes the stale entry of a key for which [`Db::find`] has returned `None`, if there is one.
+    /// Removes the stale entry of a key for which [`Db::find`] has returned `None`, if there is
+    /// one.
     #[inline]
     pub fn remove_stale(&mut self, key: &Key<'_>) {
         if self.attribute_index.has_stale_entries() {
@@ -75,9 +85,20 @@ impl Db {
         }
     }
 
-    /// Marks or removes an entry whose deadline has passed, and which is no longer in the expiry index.
-    pub(crate) fn pass_deadline(&mut self, hashed: KeyHash, handle: Handle, now_ms: u64, mode: ShrinkMode) {
-        debug_assert!(self.table.deadline_ms(handle).is_some_and(|deadline_ms| deadline_ms <= now_ms));
+    /// Marks or removes an entry whose deadline has passed, and which is no longer in the expiry
+    /// index.
+    pub(crate) fn pass_deadline(
+        &mut self,
+        hashed: KeyHash,
+        handle: Handle,
+        now_ms: u64,
+        mode: ShrinkMode,
+    ) {
+        debug_assert!(
+            self.table
+                .deadline_ms(handle)
+                .is_some_and(|deadline_ms| deadline_ms <= now_ms)
+        );
         let ends_ttl = !entry::is_marked_stale(self.table.arena.cell(handle));
         // In a hidden slot, the slot's owner counts the key.
         self.removals.expired += u64::from(ends_ttl && !self.observers.is_hidden(hashed.slot));
@@ -112,7 +133,9 @@ impl Db {
     pub fn purge_slot(&mut self, slot: LocalSlot, max: usize) -> bool {
         let mut handles = std::mem::take(&mut self.handle_buffer);
         handles.clear();
-        self.table.index.scan(slot, ScanPosition::default(), max.max(1), &mut handles);
+        self.table
+            .index
+            .scan(slot, ScanPosition::default(), max.max(1), &mut handles);
         for &handle in &handles {
             self.remove_entry(self.table.key_hash(handle), handle, Cause::Write);
         }
@@ -120,8 +143,8 @@ impl Db {
         self.table.index.slot_len(slot) == 0
     }
 
-    /// Removes the entries of all visible slots one by one, and keeps the copies of other nodes' slots. Observers see
-    /// a flush. Returns the number of removed entries.
+    /// Removes the entries of all visible slots one by one, and keeps the copies of other nodes'
+    /// slots. Observers see a flush. Returns the number of removed entries.
     pub fn flush_visible_slots(&mut self) -> usize {
         let entries = self.entries();
         // The caller invalidates all client-side caches, and the log gets one record for each slot.
@@ -149,7 +172,10 @@ impl Db {
     /// Removes the entries of one slot. The log gets one record for all of them.
     pub fn flush_slot(&mut self, slot: Slot) {
         let local = self.table.shard_map.slot_in_shard(slot);
-        let log = self.observers.get_mut().and_then(|observers| observers.log.take());
+        let log = self
+            .observers
+            .get_mut()
+            .and_then(|observers| observers.log.take());
         while !self.purge_slot(local, self.table.index.slot_len(local)) {}
         if let Some(mut log) = log {
             log.record_clear(local, slot);

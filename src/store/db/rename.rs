@@ -1,7 +1,7 @@
 //! RENAME, COPY and MOVE: entries that change their key or database.
 //!
-//! Moving a long value does not copy it, and copying one shares its bytes. A compressed value is compressed again, because
-//! the rule of its new key may differ.
+//! Moving a long value does not copy it, and copying one shares its bytes. A compressed value is
+//! compressed again, because the rule of its new key may differ.
 
 use super::put::NewValue;
 use super::{Db, Found};
@@ -23,8 +23,17 @@ pub struct DetachedEntry {
 
 impl DetachedEntry {
     fn new(value: Value, metadata: Metadata<'_>) -> Self {
-        let Metadata { expires_at_ms, raw, attributes } = metadata;
-        Self { value: NewValue::Decoded(value), expires_at_ms, raw, attributes: attributes.into() }
+        let Metadata {
+            expires_at_ms,
+            raw,
+            attributes,
+        } = metadata;
+        Self {
+            value: NewValue::Decoded(value),
+            expires_at_ms,
+            raw,
+            attributes: attributes.into(),
+        }
     }
 }
 
@@ -36,9 +45,13 @@ pub struct Room(());
 const ENTRY_SLABS_MAX: usize = 64;
 
 impl Db {
-    /// Copies an entry's value and metadata. Long strings are shared. `None` if the value is damaged.
+    /// Copies an entry's value and metadata. Long strings are shared. `None` if the value is
+    /// damaged.
     pub fn copy_out(&self, found: Found) -> Option<DetachedEntry> {
-        Some(DetachedEntry::new(self.copy_value(found)?, self.metadata(found)))
+        Some(DetachedEntry::new(
+            self.copy_value(found)?,
+            self.metadata(found),
+        ))
     }
 
     /// Checks that [`Db::attach`] will find room here, before the source entry is removed.
@@ -46,8 +59,16 @@ impl Db {
     /// # Errors
     /// The database is full, or nearly so.
     pub fn room(&self) -> Result<Room, ArenaFull> {
-        let left = self.table.arena.slabs_left().min(self.table.index.slabs_left());
-        if left < ENTRY_SLABS_MAX { Err(ArenaFull) } else { Ok(Room(())) }
+        let left = self
+            .table
+            .arena
+            .slabs_left()
+            .min(self.table.index.slabs_left());
+        if left < ENTRY_SLABS_MAX {
+            Err(ArenaFull)
+        } else {
+            Ok(Room(()))
+        }
     }
 
     /// Uses up all arena slabs.
@@ -56,8 +77,8 @@ impl Db {
         self.table.arena.exhaust();
     }
 
-    /// Removes an entry and returns its value and metadata. Only small values are copied. `_` proves that the
-    /// destination has [room](Db::room). `None` if the value was damaged.
+    /// Removes an entry and returns its value and metadata. Only small values are copied. `_`
+    /// proves that the destination has [room](Db::room). `None` if the value was damaged.
     pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> Option<DetachedEntry> {
         let detached = match self.take_value(found) {
             Some(mut value) => {
@@ -81,8 +102,17 @@ impl Db {
         detached: DetachedEntry,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        let DetachedEntry { value, expires_at_ms, raw, attributes } = detached;
-        let metadata = Metadata { expires_at_ms, raw, attributes: attributes.as_attributes() };
+        let DetachedEntry {
+            value,
+            expires_at_ms,
+            raw,
+            attributes,
+        } = detached;
+        let metadata = Metadata {
+            expires_at_ms,
+            raw,
+            attributes: attributes.as_attributes(),
+        };
         self.put(key, found, value, metadata, now_ms)
     }
 }

@@ -1,6 +1,8 @@
-//! Edits of strings (APPEND, SETRANGE, SETBIT), in place where possible, and access statistics (RESTORE).
+//! Edits of strings (APPEND, SETRANGE, SETBIT), in place where possible, and access statistics
+//! (RESTORE).
 //!
-//! An edited string is `raw` to OBJECT ENCODING. It keeps its expiration and attributes, except for the cost.
+//! An edited string is `raw` to OBJECT ENCODING. It keeps its expiration and attributes, except for
+//! the cost.
 
 use std::ops::{Deref, DerefMut, Range};
 
@@ -53,7 +55,10 @@ struct LongString {
 
 impl LongString {
     fn new(bytes: BytesMut) -> Self {
-        Self { bytes, changed: None }
+        Self {
+            bytes,
+            changed: None,
+        }
     }
 
     fn mark_changed(&mut self, part: Range<usize>) {
@@ -99,27 +104,40 @@ impl StringBuffer for LongString {
 }
 
 impl Db {
-    /// The memory that [`Db::edit_string`] adds for a string of at least `length` bytes. A long string that outgrows its
-    /// buffer doubles it.
+    /// The memory that [`Db::edit_string`] adds for a string of at least `length` bytes. A long
+    /// string that outgrows its buffer doubles it.
     #[inline]
     pub fn string_growth_bytes(&self, found: Option<Found>, length: usize) -> usize {
         let Some(found) = found else { return length };
-        let Some(string) = self.string(found) else { return length };
+        let Some(string) = self.string(found) else {
+            return length;
+        };
         if let StoredString::Compressed(_) = string {
-            return length.max(string.len()).saturating_sub(string.stored_bytes());
+            return length
+                .max(string.len())
+                .saturating_sub(string.stored_bytes());
         }
         let present_bytes = string.len();
         let cell = self.table.arena.cell(self.handle(found));
         if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
             return length.saturating_sub(present_bytes);
         }
-        let capacity = present_bytes + self.table.objects.existing(entry::object_number(cell)).spare_bytes;
-        if length <= capacity { 0 } else { capacity.max(length - capacity) }
+        let capacity = present_bytes
+            + self
+                .table
+                .objects
+                .existing(entry::object_number(cell))
+                .spare_bytes;
+        if length <= capacity {
+            0
+        } else {
+            capacity.max(length - capacity)
+        }
     }
 
-    /// Edits the key's string, whose length may grow. `edit` receives the present bytes, or none if the key does
-    /// not exist. The expiration is kept. Long strings are edited in place unless a reply shares them. Returns the
-    /// new length.
+    /// Edits the key's string, whose length may grow. `edit` receives the present bytes, or none if
+    /// the key does not exist. The expiration is kept. Long strings are edited in place unless a
+    /// reply shares them. Returns the new length.
     pub fn edit_string(
         &mut self,
         key: &Key<'_>,
@@ -146,21 +164,39 @@ impl Db {
         if length > CELL_BYTES_MAX {
             // Too long for any entry: the buffer itself becomes the value.
             let value = NewValue::Decoded(Value::Str(Bytes::from(buffer.into_boxed_slice())));
-            return self.put_edited(key, found, value, true, Write::value(now_ms)).map(|()| length);
+            return self
+                .put_edited(key, found, value, true, Write::value(now_ms))
+                .map(|()| length);
         }
         let mut write = Write::value(now_ms);
-        // Only the log gains from knowing that the old bytes stay, so no other write pays for the comparison.
+        // Only the log gains from knowing that the old bytes stay, so no other write pays for the
+        // comparison.
         if let Some(found) = found
-            && self.observers.log().is_some_and(|log| log.has_slot(key.hashed.slot))
+            && self
+                .observers
+                .log()
+                .is_some_and(|log| log.has_slot(key.hashed.slot))
             && let Some(old) = self.plain_string(found)
             && let Some(added) = buffer.strip_prefix(&*old)
         {
             const { assert!(CELL_BYTES_MAX <= u16::MAX as usize) };
             let offset = (length - added.len()) as u16;
-            write = Write::Appended { clock: access_clock(now_ms), offset, length: added.len() as u16 };
+            write = Write::Appended {
+                clock: access_clock(now_ms),
+                offset,
+                length: added.len() as u16,
+            };
         }
-        let result =
-            self.write_string(key, found, NewString { bytes: &buffer, raw: true }, ExpiryUpdate::Keep, write);
+        let result = self.write_string(
+            key,
+            found,
+            NewString {
+                bytes: &buffer,
+                raw: true,
+            },
+            ExpiryUpdate::Keep,
+            write,
+        );
         if buffer.capacity() <= CELL_BYTES_MAX * 2 {
             self.scratch = buffer;
         }
@@ -178,19 +214,32 @@ impl Db {
         self.has_changed = true;
         let number = entry::object_number(self.table.arena.cell(self.handle(found)));
         let before = self.table.footprint(self.handle(found));
-        let object = self.table.objects.remove(number).expect("the object of an entry exists");
+        let object = self
+            .table
+            .objects
+            .remove(number)
+            .expect("the object of an entry exists");
         let Value::Str(bytes) = object.value else {
             self.table.objects.insert(object);
             return Err(ArenaFull);
         };
-        let buffer = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+        let buffer = bytes
+            .try_into_mut()
+            .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         let mut string = LongString::new(buffer);
         edit(&mut string);
-        let LongString { bytes: buffer, changed } = string;
+        let LongString {
+            bytes: buffer,
+            changed,
+        } = string;
         let length = buffer.len();
         let spare_bytes = buffer.capacity() - length;
         let value = Value::Str(buffer.freeze());
-        let new_number = self.table.objects.insert(Object { key: object.key, value, spare_bytes });
+        let new_number = self.table.objects.insert(Object {
+            key: object.key,
+            value,
+            spare_bytes,
+        });
         debug_assert_eq!(number, new_number);
         let cell = self.table.arena.cell_mut(self.handle(found));
         entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
@@ -198,14 +247,16 @@ impl Db {
         entry::clear_cost(cell);
         entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         let after = self.table.footprint(self.handle(found));
-        self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
+        self.eviction
+            .queues
+            .resized(&self.table.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
     }
 
-    /// Overwrites the whole string with one of the same length. Returns false if the length differs or the string
-    /// is an object or compressed.
+    /// Overwrites the whole string with one of the same length. Returns false if the length differs
+    /// or the string is an object or compressed.
     pub fn overwrite(&mut self, key: &Key<'_>, found: Found, value: &[u8], now_ms: u64) -> bool {
         self.before_change(key.hashed, Some(found.handle));
         let cell = self.table.arena.cell_mut(self.handle(found));
@@ -219,8 +270,9 @@ impl Db {
         true
     }
 
-    /// Overwrites bytes of the key's string from `offset` on. Returns false, without any change, if the range
-    /// exceeds the string, or if that is compressed or shared with a reply. Use [`Db::edit_string`] then.
+    /// Overwrites bytes of the key's string from `offset` on. Returns false, without any change, if
+    /// the range exceeds the string, or if that is compressed or shared with a reply. Use
+    /// [`Db::edit_string`] then.
     pub fn write_range(
         &mut self,
         key: &Key<'_>,
@@ -231,7 +283,10 @@ impl Db {
     ) -> bool {
         let range = Edit::Range(offset, bytes.len());
         let patched = self.edit_part(key, found, now_ms, range, |string| {
-            let Some(part) = string.get_mut(offset..).and_then(|rest| rest.get_mut(..bytes.len())) else {
+            let Some(part) = string
+                .get_mut(offset..)
+                .and_then(|rest| rest.get_mut(..bytes.len()))
+            else {
                 return 0;
             };
             part.copy_from_slice(bytes);
@@ -240,8 +295,8 @@ impl Db {
         patched.is_some_and(|changes| changes > 0)
     }
 
-    /// Runs `edit` on the bytes of the key's string and returns its number of changes. `None`, without a call, if
-    /// the string is compressed or shared with a reply.
+    /// Runs `edit` on the bytes of the key's string and returns its number of changes. `None`,
+    /// without a call, if the string is compressed or shared with a reply.
     pub fn edit_in_place(
         &mut self,
         key: &Key<'_>,
@@ -267,7 +322,10 @@ impl Db {
             EntryKind::Inline => edit(entry::payload_mut(cell)),
             EntryKind::Object => {
                 let number = entry::object_number(cell);
-                self.table.objects.edit(number, |object| edit_unshared(&mut object.value, edit))?.0?
+                self.table
+                    .objects
+                    .edit(number, |object| edit_unshared(&mut object.value, edit))?
+                    .0?
             }
             EntryKind::Packed | EntryKind::Compressed => return None,
         };
@@ -318,7 +376,9 @@ impl Db {
 
 /// Edits a string in place; `None` if its bytes are shared.
 fn edit_unshared(value: &mut Value, edit: impl FnOnce(&mut [u8]) -> u64) -> Option<u64> {
-    let Value::Str(bytes) = value else { return None };
+    let Value::Str(bytes) = value else {
+        return None;
+    };
     match std::mem::take(bytes).try_into_mut() {
         Ok(mut alone) => {
             let changes = edit(&mut alone);

@@ -28,7 +28,8 @@ pub(crate) struct Decisions {
     main_ghost: GhostQueue,
     /// Target share of the small queue, in bytes.
     small_share: f64,
-    /// Standard S3-FIFO for the LFU policies: the share is fixed, and new entries need a second access to stay.
+    /// Standard S3-FIFO for the LFU policies: the share is fixed, and new entries need a second
+    /// access to stay.
     is_share_fixed: bool,
 }
 
@@ -56,15 +57,25 @@ impl Decisions {
         self.small_ghost.bytes() + self.main_ghost.bytes()
     }
 
-    /// The queue of a new entry: the main queue if a ghost remembers its key, else the small one. `entries` is the
-    /// number in both queues.
+    /// The queue of a new entry: the main queue if a ghost remembers its key, else the small one.
+    /// `entries` is the number in both queues.
     #[inline]
     pub(crate) fn admit(&mut self, hash: u64, entries: usize) -> Queue {
         if self.small_ghost.take(hash) {
-            self.adapt_small_share(self.main_ghost.entries(), self.small_ghost.entries(), 1.0, entries);
+            self.adapt_small_share(
+                self.main_ghost.entries(),
+                self.small_ghost.entries(),
+                1.0,
+                entries,
+            );
             Queue::Main
         } else if self.main_ghost.take(hash) {
-            self.adapt_small_share(self.small_ghost.entries(), self.main_ghost.entries(), -1.0, entries);
+            self.adapt_small_share(
+                self.small_ghost.entries(),
+                self.main_ghost.entries(),
+                -1.0,
+                entries,
+            );
             Queue::Main
         } else {
             Queue::Small
@@ -74,7 +85,8 @@ impl Decisions {
     /// Bytes by which the small queue exceeds its target share; negative if it is below.
     #[inline]
     pub(crate) fn small_surplus_bytes(&self, queued_bytes: [usize; 2]) -> f64 {
-        queued_bytes[SMALL] as f64 - self.small_share * (queued_bytes[SMALL] + queued_bytes[MAIN]) as f64
+        queued_bytes[SMALL] as f64
+            - self.small_share * (queued_bytes[SMALL] + queued_bytes[MAIN]) as f64
     }
 
     /// Whether the next candidate comes from the small queue.
@@ -83,11 +95,16 @@ impl Decisions {
         queued_bytes[SMALL] > 0 && self.small_surplus_bytes(queued_bytes) >= 0.0
     }
 
-    /// The frequency with which a candidate moves to the end of the main queue; `None` if it is evicted. Entries
-    /// above the mean size need more accesses to stay, and so do new entries in standard S3-FIFO.
+    /// The frequency with which a candidate moves to the end of the main queue; `None` if it is
+    /// evicted. Entries above the mean size need more accesses to stay, and so do new entries in
+    /// standard S3-FIFO.
     #[inline]
     pub(crate) fn kept_frequency(&self, candidate: Candidate, mean_bytes: usize) -> Option<u8> {
-        let Candidate { is_in_small, frequency, bytes } = candidate;
+        let Candidate {
+            is_in_small,
+            frequency,
+            bytes,
+        } = candidate;
         let by_size = if bytes <= 2 * mean_bytes {
             1
         } else if bytes <= 8 * mean_bytes {
@@ -95,12 +112,17 @@ impl Decisions {
         } else {
             3
         };
-        let needed = if self.is_share_fixed && is_in_small { by_size.max(2) } else { by_size };
+        let needed = if self.is_share_fixed && is_in_small {
+            by_size.max(2)
+        } else {
+            by_size
+        };
         let rest = frequency.checked_sub(needed)?;
         Some(if is_in_small { 0 } else { rest })
     }
 
-    /// Adds an evicted key to the ghosts of its former queue. `entries` is the number left in both queues.
+    /// Adds an evicted key to the ghosts of its former queue. `entries` is the number left in both
+    /// queues.
     #[inline]
     pub(crate) fn remember_evicted(&mut self, queue: Queue, hash: u64, entries: usize) {
         let (ghost, remembered) = match queue {

@@ -1,16 +1,21 @@
-//! The promise of the LRU policies: a *short* key outlives the older keys that nobody has touched since its write.
+//! The promise of the LRU policies: a *short* key outlives the older keys that nobody has touched
+//! since its write.
 //!
-//! Applications invalidate by counters, versions and markers. If one of them were evicted before the pages that it has
-//! invalidated, these would come back. S3-FIFO alone does just that, because it keeps a page for its earlier reads.
+//! Applications invalidate by counters, versions and markers. If one of them were evicted before
+//! the pages that it has invalidated, these would come back. S3-FIFO alone does just that, because
+//! it keeps a page for its earlier reads.
 //!
-//! So each entry has the *era* of its last access. An era ends when an eighth of the limit has been filled with new keys. Entries
-//! are ordered by their [`Rank`]: by era, and within one the short ones last. S3-FIFO still decides when a short entry is due. But
-//! before it goes, eviction *clears* all lower ranks in all shards, one rank after the other. At worst, the policy so becomes LRU.
+//! So each entry has the *era* of its last access. An era ends when an eighth of the limit has been
+//! filled with new keys. Entries are ordered by their [`Rank`]: by era, and within one the short
+//! ones last. S3-FIFO still decides when a short entry is due. But before it goes, eviction
+//! *clears* all lower ranks in all shards, one rank after the other. At worst, the policy so
+//! becomes LRU.
 //!
-//! The queues are not ordered by rank, so clearing scans the arena. Each database remembers the lowest rank that its last scan has
-//! seen, and needs no scan below that.
+//! The queues are not ordered by rank, so clearing scans the arena. Each database remembers the
+//! lowest rank that its last scan has seen, and needs no scan below that.
 //!
-//! The promise is exact between a short and a long key. Two short keys of one era leave in the order of their queues.
+//! The promise is exact between a short and a long key. Two short keys of one era leave in the
+//! order of their queues.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,7 +32,8 @@ use larder_base::lock::Mutex;
 const SHORT_VALUE_BYTES: usize = 64;
 /// Eras in which new keys fill the limit once. Each may cost a scan.
 const ERAS_PER_LIMIT: u64 = 8;
-/// An entry has one byte for its era. So eviction clears eras of this age, and none begins while one has the highest age.
+/// An entry has one byte for its era. So eviction clears eras of this age, and none begins while
+/// one has the highest age.
 const AGE_MAX: u64 = 192;
 
 /// Twice the era of an entry, and one more if it is short.
@@ -50,13 +56,17 @@ fn is_short_elsewhere(table: &EntryTable, handle: Handle) -> bool {
         Some(string) => Some(string.len()),
         None => match table.compressed_hash(handle) {
             Some(hash) => Some(hash.plain_bytes()),
-            None => table.object_value(handle).and_then(|value| value.packed()).map(|(_, bytes)| bytes.len()),
+            None => table
+                .object_value(handle)
+                .and_then(|value| value.packed())
+                .map(|(_, bytes)| bytes.len()),
         },
     };
     bytes.is_some_and(|bytes| bytes <= SHORT_VALUE_BYTES)
 }
 
-/// The eras of the shards whose keys are ordered together. The default has no shards, and promises nothing.
+/// The eras of the shards whose keys are ordered together. The default has no shards, and promises
+/// nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Eras {
     shards: ShardSet,
@@ -81,9 +91,16 @@ struct State {
 }
 
 impl Eras {
-    /// The eras of each shard. A database of a cluster has its own, because it evicts alone when it outgrows its node.
+    /// The eras of each shard. A database of a cluster has its own, because it evicts alone when it
+    /// outgrows its node.
     pub(crate) fn of_shards(map: &ShardMap) -> Box<[Arc<Self>]> {
-        let new = |shards| Arc::new(Self { shards, current: AtomicU64::new(1), ..Self::default() });
+        let new = |shards| {
+            Arc::new(Self {
+                shards,
+                current: AtomicU64::new(1),
+                ..Self::default()
+            })
+        };
         let hashed = vec![new(ShardSet::of_range(0..map.hash_shards())); map.hash_shards()];
         hashed
             .into_iter()
@@ -150,7 +167,8 @@ impl Eras {
     pub(crate) fn clear_below(&self, rank: Rank) {
         let mut state = self.state.lock();
         state.wanted = state.wanted.max(rank);
-        self.is_clearing.store(state.wanted > self.lowest(), Relaxed);
+        self.is_clearing
+            .store(state.wanted > self.lowest(), Relaxed);
     }
 
     /// Ends the clearing at a change of the policy.
@@ -211,8 +229,8 @@ impl RankScan {
         self.seen = self.seen.map(|seen| seen.min(rank));
     }
 
-    /// Visits some cells, and adds their number to `visited`. Returns an entry with at most the rank `cleared`, which the caller
-    /// must remove or [include](Self::include).
+    /// Visits some cells, and adds their number to `visited`. Returns an entry with at most the
+    /// rank `cleared`, which the caller must remove or [include](Self::include).
     pub(crate) fn step(
         &mut self,
         table: &EntryTable,
@@ -224,10 +242,15 @@ impl RankScan {
         let seen = self.seen.get_or_insert_with(|| eras.first_rank(eras.now()));
         *visited += 1;
         if self.slab >= table.arena.slab_count() {
-            *self = Self { lowest: *seen, ..Self::default() };
+            *self = Self {
+                lowest: *seen,
+                ..Self::default()
+            };
             return None;
         }
-        let eras_of_cells = table.arena.header_bytes(self.slab, self.cell, entry::ERA_AT);
+        let eras_of_cells = table
+            .arena
+            .header_bytes(self.slab, self.cell, entry::ERA_AT);
         let cells = eras_of_cells.len().min(Self::STEP_CELLS);
         // Nearly all entries are too young to matter, which their byte alone shows.
         let current = eras.current.load(Relaxed);
@@ -236,7 +259,9 @@ impl RankScan {
             if u64::from((current as u8).wrapping_sub(era)) < age_min {
                 continue;
             }
-            let Some(handle) = table.arena.used_cell(self.slab, self.cell + offset) else { continue };
+            let Some(handle) = table.arena.used_cell(self.slab, self.cell + offset) else {
+                continue;
+            };
             let rank = eras.rank(table, handle);
             if rank <= cleared {
                 self.cell += offset + 1;

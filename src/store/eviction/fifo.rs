@@ -1,16 +1,19 @@
 //! A FIFO queue of entries without links: four bytes an entry here, and one in the entry's header.
 //!
-//! The queue is a list of *segments*, oldest first. A segment is an array of entry handles in insertion order. An
-//! entry's header names its queue and segment. Removing an entry only changes its header: its handle stays in the
-//! segment as a *stale* one, which readers recognize by the header and skip. An entry that moves to another cell
-//! gets a new handle at the end of its segment. Its position thus changes by at most a thirty-second of the queue.
+//! The queue is a list of *segments*, oldest first. A segment is an array of entry handles in
+//! insertion order. An entry's header names its queue and segment. Removing an entry only changes
+//! its header: its handle stays in the segment as a *stale* one, which readers recognize by the
+//! header and skip. An entry that moves to another cell gets a new handle at the end of its
+//! segment. Its position thus changes by at most a thirty-second of the queue.
 //!
-//! Linked lists would take eight bytes an entry, and each removal would wait for the memory of both neighbours.
+//! Linked lists would take eight bytes an entry, and each removal would wait for the memory of both
+//! neighbours.
 //!
-//! Invariants: every queued entry has an unconsumed handle in the segment that its header names. `live` counts a
-//! segment's entries, and only the youngest segment may be empty. There are at most [`SEGMENTS_MAX`] segments. A
-//! cell that is reused within the same segment may have a *duplicate* handle, which ages its entry once. A
-//! segment's stale handles number at most half of its entries, plus [`STALE_MIN`] and its duplicates.
+//! Invariants: every queued entry has an unconsumed handle in the segment that its header names.
+//! `live` counts a segment's entries, and only the youngest segment may be empty. There are at most
+//! [`SEGMENTS_MAX`] segments. A cell that is reused within the same segment may have a *duplicate*
+//! handle, which ages its entry once. A segment's stale handles number at most half of its entries,
+//! plus [`STALE_MIN`] and its duplicates.
 
 use crate::entry::{self, Queue};
 use crate::memory::arena::{Arena, Handle};
@@ -48,7 +51,15 @@ struct FifoSegment {
 impl FifoSegment {
     /// An empty segment that becomes the youngest.
     fn new(target: usize, older: u8) -> Self {
-        Self { handles: Vec::new(), consumed: 0, live: 0, target, duplicates: 0, older, younger: NO_SEGMENT }
+        Self {
+            handles: Vec::new(),
+            consumed: 0,
+            live: 0,
+            target,
+            duplicates: 0,
+            older,
+            younger: NO_SEGMENT,
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -62,7 +73,8 @@ impl FifoSegment {
     fn push(&mut self, handle: Handle) {
         let len = self.handles.len();
         if len == self.handles.capacity() {
-            // Grows to the target at most, then in small steps: spare capacity of hundreds of segments adds up.
+            // Grows to the target at most, then in small steps: spare capacity of hundreds of
+            // segments adds up.
             let more = if len < self.target {
                 len.max(SEGMENT_HANDLES_MIN / 4).min(self.target - len)
             } else {
@@ -93,7 +105,8 @@ impl FifoSegment {
             if self.handles.capacity() > kept + kept / 4 {
                 self.handles.shrink_to(kept + kept / 16);
             }
-            // Pruning cannot remove duplicates. Without this allowance, each further removal would prune again.
+            // Pruning cannot remove duplicates. Without this allowance, each further removal would
+            // prune again.
             self.duplicates = kept.saturating_sub(self.live);
         }
     }
@@ -135,7 +148,9 @@ impl Fifo {
 
     /// Heap memory in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.handle_bytes + self.segments.capacity() * size_of::<FifoSegment>() + self.vacant.capacity()
+        self.handle_bytes
+            + self.segments.capacity() * size_of::<FifoSegment>()
+            + self.vacant.capacity()
     }
 
     /// Appends an entry that is in no queue.
@@ -151,7 +166,8 @@ impl Fifo {
         self.add_to_segment(arena, handle, self.youngest);
     }
 
-    /// Moves the entry that was just pushed forward, so that about `position` entries are before it.
+    /// Moves the entry that was just pushed forward, so that about `position` entries are before
+    /// it.
     pub(crate) fn move_last(&mut self, arena: &mut Arena, mut position: usize) {
         // A queue that begins with such entries first needs segments to sort them into.
         if self.segments.len() - self.vacant.len() < SEGMENT_SHARE {
@@ -169,11 +185,16 @@ impl Fifo {
             segment_id = segment.younger;
         }
         let youngest = &mut self.segments[self.youngest as usize];
-        let Some(handle) = youngest.handles.pop() else { return };
+        let Some(handle) = youngest.handles.pop() else {
+            return;
+        };
         youngest.live -= 1;
         self.add_to_segment(arena, handle, segment_id);
-        // An insertion would move the rest of the segment. This way, the displaced entry only stays a little longer.
-        let FifoSegment { handles, consumed, .. } = &mut self.segments[segment_id as usize];
+        // An insertion would move the rest of the segment. This way, the displaced entry only stays
+        // a little longer.
+        let FifoSegment {
+            handles, consumed, ..
+        } = &mut self.segments[segment_id as usize];
         let last = handles.len() - 1;
         handles.swap((*consumed + position).min(last), last);
     }
@@ -224,7 +245,8 @@ impl Fifo {
         }
     }
 
-    /// Reads the oldest entry. The caller must remove it from the queue at once, because its handle is consumed.
+    /// Reads the oldest entry. The caller must remove it from the queue at once, because its handle
+    /// is consumed.
     pub(crate) fn oldest(&mut self, arena: &Arena) -> Option<Handle> {
         let queue = self.queue;
         let segment_id = self.oldest;
@@ -234,7 +256,10 @@ impl Fifo {
                 arena.prefetch(ahead);
             }
             segment.consumed += 1;
-            if arena.peek(handle).is_some_and(|cell| belongs_to(cell, queue, segment_id)) {
+            if arena
+                .peek(handle)
+                .is_some_and(|cell| belongs_to(cell, queue, segment_id))
+            {
                 return Some(handle);
             }
         }
@@ -242,13 +267,16 @@ impl Fifo {
         None
     }
 
-    /// Adds the youngest segment. If all numbers are in use, the two smallest neighbours are merged first.
+    /// Adds the youngest segment. If all numbers are in use, the two smallest neighbours are merged
+    /// first.
     fn add_segment(&mut self, arena: &mut Arena) {
         if self.vacant.is_empty() && self.segments.len() == SEGMENTS_MAX {
             self.merge_smallest(arena);
         }
-        let segment =
-            FifoSegment::new((self.entries / SEGMENT_SHARE).max(SEGMENT_HANDLES_MIN), self.youngest);
+        let segment = FifoSegment::new(
+            (self.entries / SEGMENT_SHARE).max(SEGMENT_HANDLES_MIN),
+            self.youngest,
+        );
         let segment_id = match self.vacant.pop() {
             Some(segment_id) => {
                 self.segments[segment_id as usize] = segment;
@@ -286,10 +314,11 @@ impl Fifo {
         let row = std::iter::successors(Some(self.oldest), |&segment_id| {
             Some(self.segments[segment_id as usize].younger)
         });
-        let row = row.take_while(|&segment_id| self.segments[segment_id as usize].younger != NO_SEGMENT);
-        let Some(segment_id) =
-            row.min_by_key(|&segment_id| left(segment_id) + left(self.segments[segment_id as usize].younger))
-        else {
+        let row =
+            row.take_while(|&segment_id| self.segments[segment_id as usize].younger != NO_SEGMENT);
+        let Some(segment_id) = row.min_by_key(|&segment_id| {
+            left(segment_id) + left(self.segments[segment_id as usize].younger)
+        }) else {
             return;
         };
         let into = self.segments[segment_id as usize].younger;
@@ -297,7 +326,9 @@ impl Fifo {
         self.handle_bytes -= handles.capacity() * size_of::<Handle>();
         handles.drain(..std::mem::take(&mut self.segments[segment_id as usize].consumed));
         handles.retain(|&handle| {
-            let stays = arena.peek(handle).is_some_and(|cell| belongs_to(cell, self.queue, segment_id));
+            let stays = arena
+                .peek(handle)
+                .is_some_and(|cell| belongs_to(cell, self.queue, segment_id));
             if stays {
                 entry::set_segment_id(arena.cell_mut(handle), into);
             }
@@ -327,7 +358,10 @@ impl Fifo {
     #[cfg(test)]
     pub(crate) fn validate(&self, arena: &Arena) -> Vec<Handle> {
         let mut all = Vec::new();
-        assert_eq!(self.handle_bytes, self.segments.iter().map(FifoSegment::bytes).sum::<usize>());
+        assert_eq!(
+            self.handle_bytes,
+            self.segments.iter().map(FifoSegment::bytes).sum::<usize>()
+        );
         let mut segment_id = self.oldest;
         let mut older = NO_SEGMENT;
         let mut seen = 0;
@@ -335,10 +369,15 @@ impl Fifo {
             assert_eq!(segment.older, older);
             assert!(segment.live > 0 || segment_id == self.youngest);
             let valid = |&&handle: &&Handle| {
-                arena.peek(handle).is_some_and(|cell| belongs_to(cell, self.queue, segment_id))
+                arena
+                    .peek(handle)
+                    .is_some_and(|cell| belongs_to(cell, self.queue, segment_id))
             };
-            let mut handles: Vec<Handle> =
-                segment.handles[segment.consumed..].iter().filter(valid).copied().collect();
+            let mut handles: Vec<Handle> = segment.handles[segment.consumed..]
+                .iter()
+                .filter(valid)
+                .copied()
+                .collect();
             handles.sort_unstable();
             handles.dedup();
             assert_eq!(handles.len(), segment.live);
@@ -347,7 +386,10 @@ impl Fifo {
             segment_id = segment.younger;
             seen += 1;
         }
-        assert_eq!((older, seen + self.vacant.len()), (self.youngest, self.segments.len()));
+        assert_eq!(
+            (older, seen + self.vacant.len()),
+            (self.youngest, self.segments.len())
+        );
         assert_eq!(all.len(), self.entries);
         all
     }
@@ -392,7 +434,9 @@ mod tests {
         let mut arena = Arena::default();
         let mut fifo = Fifo::new(Queue::Main);
         let mut rng = Rng::seeded(1);
-        let handles: Vec<Handle> = (0..30_000).map(|number| entry_of(&mut arena, number)).collect();
+        let handles: Vec<Handle> = (0..30_000)
+            .map(|number| entry_of(&mut arena, number))
+            .collect();
         let mut expected = Vec::new();
         for (number, &handle) in handles.iter().enumerate() {
             fifo.push(&mut arena, handle);
@@ -412,8 +456,15 @@ mod tests {
             stays
         });
         fifo.validate(&arena);
-        let handles: usize = fifo.segments.iter().map(super::FifoSegment::remaining).sum();
-        assert!(handles <= expected.len() * 3 / 2 + fifo.segments.len() * STALE_MIN, "{handles} handles");
+        let handles: usize = fifo
+            .segments
+            .iter()
+            .map(super::FifoSegment::remaining)
+            .sum();
+        assert!(
+            handles <= expected.len() * 3 / 2 + fifo.segments.len() * STALE_MIN,
+            "{handles} handles"
+        );
         assert_eq!(drain(&mut fifo, &mut arena), expected);
         assert_eq!((fifo.entries(), fifo.validate(&arena).len()), (0, 0));
     }
@@ -444,7 +495,11 @@ mod tests {
             }
         }
         assert_eq!(fifo.segments.len(), SEGMENTS_MAX);
-        let handles: usize = fifo.segments.iter().map(super::FifoSegment::remaining).sum();
+        let handles: usize = fifo
+            .segments
+            .iter()
+            .map(super::FifoSegment::remaining)
+            .sum();
         assert!(
             handles < 2 * (fifo.entries() + SEGMENTS_MAX * STALE_MIN),
             "{handles} handles for {}",
@@ -463,7 +518,9 @@ mod tests {
         let mut arena = Arena::default();
         let mut fifo = Fifo::new(Queue::Main);
         let mut rng = Rng::seeded(3);
-        let mut handles: Vec<Handle> = (0..10_000).map(|number| entry_of(&mut arena, number)).collect();
+        let mut handles: Vec<Handle> = (0..10_000)
+            .map(|number| entry_of(&mut arena, number))
+            .collect();
         for &handle in &handles {
             fifo.push(&mut arena, handle);
         }
@@ -486,6 +543,9 @@ mod tests {
         assert_eq!(numbers.len(), handles.len());
         let off = |(at, &number): (usize, &u32)| (number as usize).abs_diff(at);
         let worst = numbers.iter().enumerate().map(off).max();
-        assert!(worst < Some(handles.len() / 16), "an entry is {worst:?} places from where it was");
+        assert!(
+            worst < Some(handles.len() / 16),
+            "an entry is {worst:?} places from where it was"
+        );
     }
 }

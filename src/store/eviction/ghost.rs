@@ -1,11 +1,11 @@
 //! Ghost queue: fingerprints of evicted keys, which distinguish a returning key from a new one.
 //!
-//! Fingerprints of 16 bits are grouped in buckets of eight. Each bucket drops its oldest fingerprint first. Over
-//! many buckets this approximates one FIFO queue, at 2.2 bytes an entry. False matches (8 in 65,536) treat a new
-//! key as a returning one.
+//! Fingerprints of 16 bits are grouped in buckets of eight. Each bucket drops its oldest
+//! fingerprint first. Over many buckets this approximates one FIFO queue, at 2.2 bytes an entry.
+//! False matches (8 in 65,536) treat a new key as a returning one.
 //!
-//! A resize cannot redistribute fingerprints. The former buckets therefore remain readable until the new ones have
-//! received their full number of insertions, so no key is forgotten early.
+//! A resize cannot redistribute fingerprints. The former buckets therefore remain readable until
+//! the new ones have received their full number of insertions, so no key is forgotten early.
 
 const WAYS: usize = 8;
 
@@ -48,7 +48,9 @@ impl GhostQueue {
 
     /// Remembers an evicted key by its hash.
     pub(crate) fn insert(&mut self, hash: u64) {
-        let Some(bucket) = bucket(&mut self.buckets, hash) else { return };
+        let Some(bucket) = bucket(&mut self.buckets, hash) else {
+            return;
+        };
         let dropped = bucket[WAYS - 1];
         bucket.copy_within(0..WAYS - 1, 1);
         bucket[0] = fingerprint(hash);
@@ -75,8 +77,12 @@ impl GhostQueue {
 }
 
 fn take_from(buckets: &mut Buckets, hash: u64) -> bool {
-    let Some(bucket) = bucket(buckets, hash) else { return false };
-    let Some(at) = bucket.iter().position(|&found| found == fingerprint(hash)) else { return false };
+    let Some(bucket) = bucket(buckets, hash) else {
+        return false;
+    };
+    let Some(at) = bucket.iter().position(|&found| found == fingerprint(hash)) else {
+        return false;
+    };
     bucket.copy_within(at + 1.., at);
     bucket[WAYS - 1] = 0;
     true
@@ -106,9 +112,15 @@ mod tests {
         for &hash in &hashes {
             ghost.insert(hash);
         }
-        let recent = hashes[17_000..].iter().filter(|&&hash| ghost.take(hash)).count();
+        let recent = hashes[17_000..]
+            .iter()
+            .filter(|&&hash| ghost.take(hash))
+            .count();
         assert!(recent > 2_700, "{recent}");
-        let old = hashes[..5_000].iter().filter(|&&hash| ghost.take(hash)).count();
+        let old = hashes[..5_000]
+            .iter()
+            .filter(|&&hash| ghost.take(hash))
+            .count();
         assert!(old < 250, "{old}");
     }
 
@@ -120,9 +132,16 @@ mod tests {
         for (number, &hash) in hashes.iter().enumerate() {
             ghost.resize(4000 + number / 10);
             ghost.insert(hash);
-            assert!(ghost.entries() >= number.min(4000) * 8 / 10, "{} after {number}", ghost.entries());
+            assert!(
+                ghost.entries() >= number.min(4000) * 8 / 10,
+                "{} after {number}",
+                ghost.entries()
+            );
         }
-        let remembered = hashes[36_000..].iter().filter(|&&hash| ghost.take(hash)).count();
+        let remembered = hashes[36_000..]
+            .iter()
+            .filter(|&&hash| ghost.take(hash))
+            .count();
         assert!(remembered > 3_600, "{remembered}");
         for _ in 0..20_000 {
             ghost.resize(8000);

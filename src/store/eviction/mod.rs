@@ -1,7 +1,9 @@
-//! Eviction: frees memory by the policy, in slices that are bounded because they run under the shard's lock.
+//! Eviction: frees memory by the policy, in slices that are bounded because they run under the
+//! shard's lock.
 //!
-//! A replica evicts no entry of its primary's slots: the primary does, and sends the removal. The S3-FIFO queues
-//! have exactly the entries that this node may evict, whatever the policy. So they also say whether there are any.
+//! A replica evicts no entry of its primary's slots: the primary does, and sends the removal. The
+//! S3-FIFO queues have exactly the entries that this node may evict, whatever the policy. So they
+//! also say whether there are any.
 //!
 //! ```text
 //! policy     the maxmemory policies        fifo    one queue of entries

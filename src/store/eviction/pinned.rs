@@ -1,14 +1,16 @@
 //! Pinned keys: those with the rule `EVICT no`.
 //!
-//! The rules alone decide whether a key may be evicted, so a change of them holds at once, also for existing keys. The
-//! header of a pinned entry names [`Queue::Pinned`](crate::entry::Queue), which only counts bytes. After a change
-//! of the rules, the queue rebuild corrects the headers, and with them the count.
+//! The rules alone decide whether a key may be evicted, so a change of them holds at once, also for
+//! existing keys. The header of a pinned entry names [`Queue::Pinned`](crate::entry::Queue), which
+//! only counts bytes. After a change of the rules, the queue rebuild corrects the headers, and with
+//! them the count.
 //!
-//! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a replica has as much less
-//! room for pinned keys of its own. Only commands check the share: a replica evicts for whatever its primary has accepted.
+//! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a
+//! replica has as much less room for pinned keys of its own. Only commands check the share: a
+//! replica evicts for whatever its primary has accepted.
 //!
-//! Compression treats the share as it treats the limit: a write at the share waits for a training, and then sweeps. Until
-//! both have ended, pinned keys may exceed the share a little.
+//! Compression treats the share as it treats the limit: a write at the share waits for a training,
+//! and then sweeps. Until both have ended, pinned keys may exceed the share a little.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,41 +41,55 @@ impl Keyspace {
 
     /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.
     pub fn pinned_bytes(&self) -> u64 {
-        self.pinned.bytes.load(Ordering::Relaxed).max(0).cast_unsigned()
+        self.pinned
+            .bytes
+            .load(Ordering::Relaxed)
+            .max(0)
+            .cast_unsigned()
     }
 
-    /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they have no share.
+    /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they
+    /// have no share.
     #[inline]
     pub fn fills_pinned_share(&self, added_bytes: usize) -> bool {
-        self.pinned.has_rule.load(Ordering::Relaxed) && self.pinned_excess_bytes(added_bytes as u64) > 0
+        self.pinned.has_rule.load(Ordering::Relaxed)
+            && self.pinned_excess_bytes(added_bytes as u64) > 0
     }
 
-    /// As [`Self::fills_pinned_share`], but with the tolerance for compression. Such a write must be refused.
+    /// As [`Self::fills_pinned_share`], but with the tolerance for compression. Such a write must
+    /// be refused.
     #[inline]
     pub fn exceeds_pinned_share(&self, added_bytes: usize) -> bool {
         self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
     }
 
-    /// Whether pinned keys may grow by `bytes`. `earlier_bytes` is the growth of the transaction or script, if any, so far.
+    /// Whether pinned keys may grow by `bytes`. `earlier_bytes` is the growth of the transaction or
+    /// script, if any, so far.
     #[inline]
     pub fn has_pinned_room(&self, bytes: usize, earlier_bytes: Option<usize>) -> bool {
         if !self.exceeds_pinned_share(bytes) {
             return true;
         }
-        // A single command can fail without harm. Only a transaction or script gets some slack, so that it can end.
+        // A single command can fail without harm. Only a transaction or script gets some slack, so
+        // that it can end.
         let budget = self.ledger.budget();
-        earlier_bytes.is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.allowance() as usize)
+        earlier_bytes
+            .is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.allowance() as usize)
             && !self.exceeds_share(bytes as u64, budget.last_eighth())
     }
 
     fn exceeds_share(&self, added_bytes: u64, slack_bytes: i64) -> bool {
         // The end of a sweep frees memory, so the work is checked before the bytes.
-        let tolerated_bytes = if self.compression.has_work() { self.ledger.budget().allowance() } else { 0 };
+        let tolerated_bytes = if self.compression.has_work() {
+            self.ledger.budget().allowance()
+        } else {
+            0
+        };
         self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes)
     }
 
-    /// Runs a part of the sweep, if there is one, for a write that [fills the share](Self::fills_pinned_share). The caller
-    /// must hold no lock.
+    /// Runs a part of the sweep, if there is one, for a write that
+    /// [fills the share](Self::fills_pinned_share). The caller must hold no lock.
     pub fn sweep_for_pinned(&self, added_bytes: usize) {
         let excess_bytes = || self.pinned_excess_bytes(added_bytes as u64);
         let lock = |shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT);
@@ -81,13 +97,17 @@ impl Keyspace {
         self.sweep_for(0, slices_for(added_bytes), &excess_bytes, &lock);
     }
 
-    /// The bytes of pinned keys above their share, with `added_bytes` more; 0 if they fit or have no share.
+    /// The bytes of pinned keys above their share, with `added_bytes` more; 0 if they fit or have
+    /// no share.
     fn pinned_excess_bytes(&self, added_bytes: u64) -> i64 {
         if !self.evicts() {
             return 0;
         }
         let share_bytes = self.ledger.budget().share().cast_unsigned();
-        let excess_bytes = self.pinned_bytes().saturating_add(added_bytes).saturating_sub(share_bytes);
+        let excess_bytes = self
+            .pinned_bytes()
+            .saturating_add(added_bytes)
+            .saturating_sub(share_bytes);
         i64::try_from(excess_bytes).unwrap_or(i64::MAX)
     }
 }
@@ -105,7 +125,10 @@ impl Shard {
     /// Corrects the total by the change of this shard's pinned bytes, unless that is small.
     #[inline(never)]
     pub(crate) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
-        let bytes = self.dbs().map(|(_, db)| db.eviction.queues.pinned_bytes()).sum::<usize>() as i64;
+        let bytes = self
+            .dbs()
+            .map(|(_, db)| db.eviction.queues.pinned_bytes())
+            .sum::<usize>() as i64;
         let change = bytes - self.published_pinned_bytes.unwrap_or(0);
         if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
             total.bytes.fetch_add(change, Ordering::Relaxed);
@@ -131,8 +154,19 @@ mod tests {
     const KEYS: usize = 2000;
 
     fn set_rules(keyspace: &Keyspace, text: &str) -> Arc<RuleSet> {
-        let rule = |(scope, options)| Rule { scope, options, is_configured: true, stats: Arc::default() };
-        let rules = Arc::new(RuleSet::new(parse_lines(text).expect("rules").into_iter().map(rule).collect()));
+        let rule = |(scope, options)| Rule {
+            scope,
+            options,
+            is_configured: true,
+            stats: Arc::default(),
+        };
+        let rules = Arc::new(RuleSet::new(
+            parse_lines(text)
+                .expect("rules")
+                .into_iter()
+                .map(rule)
+                .collect(),
+        ));
         keyspace.set_rules(&rules);
         rules
     }
@@ -146,12 +180,22 @@ mod tests {
             let expiry = ExpiryUpdate::At(NOW_MS + 1000 + number as u64);
             shard
                 .db(0)
-                .set_string(&key, found, NewString { bytes: value, raw: false }, expiry, NOW_MS)
+                .set_string(
+                    &key,
+                    found,
+                    NewString {
+                        bytes: value,
+                        raw: false,
+                    },
+                    expiry,
+                    NOW_MS,
+                )
                 .expect("room");
         }
     }
 
-    /// Evicts until no entry of a database may be evicted, and returns the number of entries that stay.
+    /// Evicts until no entry of a database may be evicted, and returns the number of entries that
+    /// stay.
     fn evict_all(keyspace: &Keyspace, db: usize) -> usize {
         let mut shard = keyspace.lock(0);
         let has_ended = (0..10 * KEYS).any(|_| {
@@ -182,7 +226,11 @@ mod tests {
             write(&keyspace, "cache:", &[b'v'; 100]);
             write(&keyspace, "new:", &[b'v'; 1000]);
             assert_eq!(evict_all(&keyspace, 0), 2 * KEYS, "{policy:?}");
-            assert_eq!(rules.all()[1].stats.unread_evictions.get(), KEYS as u64, "{policy:?}");
+            assert_eq!(
+                rules.all()[1].stats.unread_evictions.get(),
+                KEYS as u64,
+                "{policy:?}"
+            );
             assert!(keyspace.pinned_bytes() > 1000 * KEYS as u64);
             set_rules(&keyspace, "old: EVICT no");
             assert_eq!(evict_all(&keyspace, 0), KEYS, "{policy:?}");
@@ -195,7 +243,10 @@ mod tests {
     #[test]
     fn swapped_databases_get_the_rules_of_their_new_numbers() {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, 0, 1, NOW_MS);
-        set_rules(&keyspace, "a DB 0 EVICT no\nb DB 1 EVICT no\nc DB 1 EVICT no");
+        set_rules(
+            &keyspace,
+            "a DB 0 EVICT no\nb DB 1 EVICT no\nc DB 1 EVICT no",
+        );
         for prefix in ["a", "b", "c"] {
             write(&keyspace, prefix, b"value");
         }

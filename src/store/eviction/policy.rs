@@ -24,17 +24,26 @@ pub enum Policy {
 impl Policy {
     /// Whether only entries with an expiration may be evicted.
     pub fn is_volatile(self) -> bool {
-        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+        matches!(
+            self,
+            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl
+        )
     }
 
     /// Whether every entry may be evicted.
     pub(crate) fn is_allkeys(self) -> bool {
-        matches!(self, Self::AllkeysLru | Self::AllkeysLfu | Self::AllkeysRandom)
+        matches!(
+            self,
+            Self::AllkeysLru | Self::AllkeysLfu | Self::AllkeysRandom
+        )
     }
 
     /// Whether the S3-FIFO queues choose the victims.
     pub(crate) fn uses_queues(self) -> bool {
-        !matches!(self, Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl)
+        !matches!(
+            self,
+            Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl
+        )
     }
 
     /// Whether short keys [outlive older ones](super::eras).

@@ -1,15 +1,17 @@
 //! S3-FIFO eviction (Yang et al., SOSP 2023) with an adaptive share of the small queue.
 //!
-//! An access only raises the entry's two-bit frequency: no list changes. A key that returns after its eviction
-//! from the small queue shows that this queue was too small; from the main queue, that it was too large. The small
-//! queue's target share adapts accordingly, as in ARC (Megiddo and Modha, FAST 2003). Sizes are in bytes, and
-//! entries much larger than the mean need more accesses to stay. On twenty traces, this misses 2 % more than the
-//! best of thirteen policies chosen per trace. Sampled LRU misses 18 % more.
+//! An access only raises the entry's two-bit frequency: no list changes. A key that returns after
+//! its eviction from the small queue shows that this queue was too small; from the main queue, that
+//! it was too large. The small queue's target share adapts accordingly, as in ARC (Megiddo and
+//! Modha, FAST 2003). Sizes are in bytes, and entries much larger than the mean need more accesses
+//! to stay. On twenty traces, this misses 2 % more than the best of thirteen policies chosen per
+//! trace. Sampled LRU misses 18 % more.
 //!
-//! An entry costs 5.1 to 6.5 bytes for its queue position (`fifo`), half a byte for queue and frequency, and 2.3
-//! bytes of ghosts once entries were evicted. Each shard has its own queues. That costs at most 0.3 % more misses,
-//! or 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
-//! simulation behind these figures. `keyspace/rounds.rs` keeps the queues of all shards in step.
+//! An entry costs 5.1 to 6.5 bytes for its queue position (`fifo`), half a byte for queue and
+//! frequency, and 2.3 bytes of ghosts once entries were evicted. Each shard has its own queues.
+//! That costs at most 0.3 % more misses, or 1 to 3 % in shards of fewer than a hundred entries.
+//! `tests/bench/policy.rs` compares this code with the simulation behind these figures.
+//! `keyspace/rounds.rs` keeps the queues of all shards in step.
 
 use super::ages::AgeSample;
 use super::decisions::{Candidate, Decisions, MAIN, SMALL};
@@ -25,14 +27,15 @@ pub(crate) const CANDIDATES_MAX: usize = 1024;
 /// Estimated bytes of a pinned entry in the index and the expiry index.
 const PINNED_INDEX_BYTES: usize = 12;
 
-/// Bounds and progress of one slice of eviction, under one hold of a shard's lock. By default, only the number of
-/// examined entries is bounded.
+/// Bounds and progress of one slice of eviction, under one hold of a shard's lock. By default, only
+/// the number of examined entries is bounded.
 #[derive(Debug)]
 pub struct EvictionSlice {
     /// Entries examined and kept.
     pub(crate) examined: usize,
     pub evicted: usize,
-    /// Bytes that the next eviction frees, as far as one batch of victims goes. With 0 it has one victim.
+    /// Bytes that the next eviction frees, as far as one batch of victims goes. With 0 it has one
+    /// victim.
     pub(crate) wanted_bytes: usize,
     /// The only queue to evict from; `None` leaves the choice to the share of the small queue.
     pub(crate) queue: Option<usize>,
@@ -111,7 +114,10 @@ struct SizedFifo {
 
 impl SizedFifo {
     fn new(queue: Queue) -> Self {
-        Self { fifo: Fifo::new(queue), bytes: 0 }
+        Self {
+            fifo: Fifo::new(queue),
+            bytes: 0,
+        }
     }
 }
 
@@ -167,7 +173,8 @@ impl S3Fifo {
         queues + self.decisions.bytes()
     }
 
-    /// Adds a new entry of `bytes`: to the main queue if a ghost remembers its key, else to the small one.
+    /// Adds a new entry of `bytes`: to the main queue if a ghost remembers its key, else to the
+    /// small one.
     pub(crate) fn admit(&mut self, arena: &mut Arena, handle: Handle, hash: u64, bytes: usize) {
         let queue = self.decisions.admit(hash, self.entries());
         self.push(arena, queue, handle, bytes);
@@ -186,8 +193,15 @@ impl S3Fifo {
         queue.fifo.remove(arena, handle);
     }
 
-    /// Follows an entry that moved to another cell with its header, and whose size may have changed.
-    pub(crate) fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
+    /// Follows an entry that moved to another cell with its header, and whose size may have
+    /// changed.
+    pub(crate) fn relocated(
+        &mut self,
+        arena: &Arena,
+        to: Handle,
+        bytes_before: usize,
+        bytes: usize,
+    ) {
         let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else {
             // No queue has a handle of the entry, but it may count as pinned.
             return self.resized(arena, to, bytes_before, bytes);
@@ -197,7 +211,13 @@ impl S3Fifo {
     }
 
     /// Updates the size of an entry that changed in place.
-    pub(crate) fn resized(&mut self, arena: &Arena, handle: Handle, bytes_before: usize, bytes: usize) {
+    pub(crate) fn resized(
+        &mut self,
+        arena: &Arena,
+        handle: Handle,
+        bytes_before: usize,
+        bytes: usize,
+    ) {
         if let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) {
             queue.bytes = queue.bytes + bytes - bytes_before;
         } else if entry::queue(arena.cell(handle)) == Queue::Pinned {
@@ -205,12 +225,15 @@ impl S3Fifo {
         }
     }
 
-    /// Chooses the next victim. The caller must remove it, and then calls [`S3Fifo::remember_evicted`].
+    /// Chooses the next victim. The caller must remove it, and then calls
+    /// [`S3Fifo::remember_evicted`].
     ///
-    /// Returns `None` once the slice is exhausted or has spent its quota. An exhausted slice that has evicted nothing
-    /// takes the next entry whatever its frequency, unless it spares such entries.
+    /// Returns `None` once the slice is exhausted or has spent its quota. An exhausted slice that
+    /// has evicted nothing takes the next entry whatever its frequency, unless it spares such
+    /// entries.
     ///
-    /// With `eras`, a short entry is a victim only at the lowest rank. If another one is due, the slice ends, and clearing begins.
+    /// With `eras`, a short entry is a victim only at the lowest rank. If another one is due, the
+    /// slice ends, and clearing begins.
     pub(crate) fn next_victim(
         &mut self,
         table: &mut EntryTable,
@@ -228,8 +251,13 @@ impl S3Fifo {
                 None => self.decisions.examines_small(self.queued_bytes()),
             };
             let index = if from_small { SMALL } else { MAIN };
-            let queue = if from_small { &mut self.small } else { &mut self.main };
-            // An empty queue must not report a spent quota: the search would return to it in the next round.
+            let queue = if from_small {
+                &mut self.small
+            } else {
+                &mut self.main
+            };
+            // An empty queue must not report a spent quota: the search would return to it in the
+            // next round.
             if slice.quota_bytes[index] <= 0 && queue.fifo.entries() > 0 {
                 slice.stop = Some(Stop::Quota(index));
                 return None;
@@ -255,10 +283,17 @@ impl S3Fifo {
                 }
                 continue;
             }
-            let candidate = Candidate { is_in_small: from_small, frequency, bytes };
+            let candidate = Candidate {
+                is_in_small: from_small,
+                frequency,
+                bytes,
+            };
             let kept = self.decisions.kept_frequency(candidate, mean);
-            let Some(kept) = kept else { return Some(handle) };
-            // The slice has no victim yet and may examine no more entries, so this one goes although it was accessed.
+            let Some(kept) = kept else {
+                return Some(handle);
+            };
+            // The slice has no victim yet and may examine no more entries, so this one goes
+            // although it was accessed.
             if !slice.count_examined() {
                 return Some(handle);
             }
@@ -280,20 +315,30 @@ impl S3Fifo {
 
     /// Appends an entry that is in no queue.
     pub(crate) fn push(&mut self, arena: &mut Arena, queue: Queue, handle: Handle, bytes: usize) {
-        debug_assert_eq!(entry::queue(arena.cell(handle)), Queue::None, "an entry is in one queue at most");
-        // Pinned entries are never examined, so they need no order, and only their bytes are counted.
+        debug_assert_eq!(
+            entry::queue(arena.cell(handle)),
+            Queue::None,
+            "an entry is in one queue at most"
+        );
+        // Pinned entries are never examined, so they need no order, and only their bytes are
+        // counted.
         if queue == Queue::Pinned {
             self.pinned_bytes += bytes + PINNED_INDEX_BYTES;
             entry::set_queue(arena.cell_mut(handle), queue);
         }
-        let Some(queue) = self.queue_mut(queue) else { return };
+        let Some(queue) = self.queue_mut(queue) else {
+            return;
+        };
         queue.bytes += bytes;
         queue.fifo.push(arena, handle);
     }
 
     /// Moves the entry that has just joined the small queue to the place of its age.
     pub(super) fn place_by_age(&mut self, arena: &mut Arena, handle: Handle, ages: &mut AgeSample) {
-        let position = ages.position(entry::access_clock(arena.cell(handle)), self.small.fifo.entries());
+        let position = ages.position(
+            entry::access_clock(arena.cell(handle)),
+            self.small.fifo.entries(),
+        );
         self.small.fifo.move_last(arena, position);
     }
 
@@ -307,15 +352,25 @@ impl S3Fifo {
 
     /// Recounts both queues and returns the number of entries; for tests.
     #[cfg(test)]
-    pub(crate) fn validate(&self, arena: &Arena, footprint: impl Fn(&Arena, Handle) -> usize) -> usize {
+    pub(crate) fn validate(
+        &self,
+        arena: &Arena,
+        footprint: impl Fn(&Arena, Handle) -> usize,
+    ) -> usize {
         for queue in [&self.small, &self.main] {
-            let bytes: usize =
-                queue.fifo.validate(arena).iter().map(|&handle| footprint(arena, handle)).sum();
+            let bytes: usize = queue
+                .fifo
+                .validate(arena)
+                .iter()
+                .map(|&handle| footprint(arena, handle))
+                .sum();
             assert_eq!(bytes, queue.bytes);
         }
         let used = (0..arena.slab_count()).flat_map(|slab| arena.used_cells(slab, 0));
         let pinned = used.filter(|&handle| entry::queue(arena.cell(handle)) == Queue::Pinned);
-        let pinned_bytes: usize = pinned.map(|handle| footprint(arena, handle) + PINNED_INDEX_BYTES).sum();
+        let pinned_bytes: usize = pinned
+            .map(|handle| footprint(arena, handle) + PINNED_INDEX_BYTES)
+            .sum();
         assert_eq!(pinned_bytes, self.pinned_bytes);
         self.entries()
     }

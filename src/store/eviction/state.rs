@@ -1,4 +1,5 @@
-//! The entries of one database in one shard that this node may evict: the policy, the rules and the queues.
+//! The entries of one database in one shard that this node may evict: the policy, the rules and the
+//! queues.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -36,7 +37,8 @@ pub(crate) struct EvictionState {
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
     pub(super) pins_any: bool,
-    /// Next slab of the queue rebuild that follows a change of the policy, the rules or the replica slots.
+    /// Next slab of the queue rebuild that follows a change of the policy, the rules or the replica
+    /// slots.
     pub(crate) queue_rebuild_slab: Option<usize>,
 }
 
@@ -81,11 +83,15 @@ impl EvictionState {
 
     #[inline(never)]
     fn has_pinning_rule(&self, table: &EntryTable, handle: Handle) -> bool {
-        let rule = self.rules.as_ref().and_then(|rules| rules.find(table.key(handle)));
+        let rule = self
+            .rules
+            .as_ref()
+            .and_then(|rules| rules.find(table.key(handle)));
         rule.is_some_and(|rule| rule.options.is_pinned)
     }
 
-    /// Counts the eviction of an entry for its rule, if no command has accessed the entry. It has left `queue`.
+    /// Counts the eviction of an entry for its rule, if no command has accessed the entry. It has
+    /// left `queue`.
     pub(super) fn count_if_unread(&self, table: &EntryTable, handle: Handle, queue: Queue) {
         let Some(rules) = &self.rules else { return };
         if queue == Queue::Small
@@ -120,7 +126,8 @@ impl EvictionState {
         self.scan.include(self.eras.rank(table, handle));
     }
 
-    /// Moves an entry that could not be evicted out of the eras that are being cleared. Such entries keep their order.
+    /// Moves an entry that could not be evicted out of the eras that are being cleared. Such
+    /// entries keep their order.
     pub(super) fn carry_over(&mut self, table: &mut EntryTable, handle: Handle) {
         let cell = table.arena.cell_mut(handle);
         if self.eras.first_rank(entry::era(cell)) <= self.eras.lowest() {
@@ -146,21 +153,24 @@ impl EvictionState {
             self.eras.fill(std::mem::take(&mut self.filled_bytes));
         }
         if self.is_pinned(table, handle) {
-            self.queues.push(&mut table.arena, Queue::Pinned, handle, bytes);
+            self.queues
+                .push(&mut table.arena, Queue::Pinned, handle, bytes);
         } else if (!self.policy.is_volatile() || expires_at_ms.is_some())
             && !observers.is_replica_slot(hashed.slot)
         {
             // In the small queue a short key would be due at once, and take all older keys with it.
             if keeps_order && is_short(table, handle) {
-                self.queues.push(&mut table.arena, Queue::Main, handle, bytes);
+                self.queues
+                    .push(&mut table.arena, Queue::Main, handle, bytes);
             } else {
-                self.queues.admit(&mut table.arena, handle, hashed.hash, bytes);
+                self.queues
+                    .admit(&mut table.arena, handle, hashed.hash, bytes);
             }
         }
     }
 
-    /// Moves an entry into or out of the queues, which have exactly the evictable entries. One that is in none joins
-    /// `new_queue`. Returns whether the entry has moved.
+    /// Moves an entry into or out of the queues, which have exactly the evictable entries. One that
+    /// is in none joins `new_queue`. Returns whether the entry has moved.
     pub(crate) fn update_queue(
         &mut self,
         table: &mut EntryTable,
@@ -174,7 +184,8 @@ impl EvictionState {
             self.include_in_scan(table, handle);
         }
         let wanted = match queue {
-            // This comes first, because pinned entries count towards their share also in a replica slot.
+            // This comes first, because pinned entries count towards their share also in a replica
+            // slot.
             _ if self.is_pinned(table, handle) => Queue::Pinned,
             _ if !self.is_evictable(table, observers, handle) => Queue::None,
             Queue::None | Queue::Pinned => new_queue,
@@ -186,7 +197,10 @@ impl EvictionState {
         self.carry_over(table, handle);
         // With a frequency, a later rebuild puts the entry back into the main queue.
         let cell = table.arena.cell_mut(handle);
-        entry::set_frequency(cell, entry::frequency(cell).max(u8::from(queue == Queue::Main)));
+        entry::set_frequency(
+            cell,
+            entry::frequency(cell).max(u8::from(queue == Queue::Main)),
+        );
         self.queues.remove(&mut table.arena, handle, bytes);
         self.queues.push(&mut table.arena, wanted, handle, bytes);
         true

@@ -20,7 +20,8 @@ const REQUEUED_PER_SLICE: usize = 1024;
 const DRAWN_MAX: usize = 16;
 /// The part of a database's entries that `volatile-ttl` may evict ahead of those of other shards.
 const EARLY_SHARE: usize = 16;
-/// The same for a replica. It is larger, because a replica's victims are only the earliest of those drawn.
+/// The same for a replica. It is larger, because a replica's victims are only the earliest of those
+/// drawn.
 const EARLY_DRAWN_SHARE: usize = 4;
 
 /// An entry that has left its queue, and is about to be evicted.
@@ -45,25 +46,42 @@ impl<'a> Evictor<'a> {
         Self { db }
     }
 
-    /// Evicts one entry by the policy, or a batch if the slice wants more bytes. Returns the bytes of their cells and
-    /// objects; `None` if no entry may be evicted or the slice has reached a bound. An entry of a paused slot gets another
-    /// turn, and frees nothing.
+    /// Evicts one entry by the policy, or a batch if the slice wants more bytes. Returns the bytes
+    /// of their cells and objects; `None` if no entry may be evicted or the slice has reached a
+    /// bound. An entry of a paused slot gets another turn, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let victims = self.take_victims(rng, slice);
         if victims.is_empty() {
             return None;
         }
         let mut freed = 0;
-        let hashes = self.db.table.prepare_removals(victims.iter().map(|victim| victim.handle));
-        for (&Victim { handle, queue, bytes }, &hashed) in victims.iter().zip(&hashes) {
+        let hashes = self
+            .db
+            .table
+            .prepare_removals(victims.iter().map(|victim| victim.handle));
+        for (
+            &Victim {
+                handle,
+                queue,
+                bytes,
+            },
+            &hashed,
+        ) in victims.iter().zip(&hashes)
+        {
             // The slot is being handed over, and a removal now would make its copies differ.
             if self.db.observers.is_paused(hashed.slot) {
-                self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
+                self.db
+                    .eviction
+                    .queues
+                    .push(&mut self.db.table.arena, queue, handle, bytes);
                 self.db.eviction.include_in_scan(&self.db.table, handle);
                 continue;
             }
-            self.db.eviction.count_if_unread(&self.db.table, handle, queue);
-            // A ghost says that a queue was too short, which a random or a TTL victim does not show. A short key needs none.
+            self.db
+                .eviction
+                .count_if_unread(&self.db.table, handle, queue);
+            // A ghost says that a queue was too short, which a random or a TTL victim does not
+            // show. A short key needs none.
             let has_ghost = self.db.eviction.policy.uses_queues()
                 && !(queue == Queue::Main
                     && self.db.eviction.keeps_order()
@@ -79,24 +97,37 @@ impl<'a> Evictor<'a> {
     }
 
     /// Takes the next victims out of their queues. Their removals then wait for memory together.
-    fn take_victims(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> SmallVec<[Victim; VICTIMS_MAX]> {
+    fn take_victims(
+        &mut self,
+        rng: &mut Rng,
+        slice: &mut EvictionSlice,
+    ) -> SmallVec<[Victim; VICTIMS_MAX]> {
         // A random draw and the rebuild of the queues would both meet the victims again.
         let is_distinct =
             self.db.eviction.policy.uses_queues() && self.db.eviction.queue_rebuild_slab.is_none();
         let wanted_bytes = if is_distinct { slice.wanted_bytes } else { 0 };
         let mut victims = SmallVec::new();
         let mut taken_bytes = 0;
-        while let Some(handle) =
-            if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }
-        {
+        while let Some(handle) = if self.spares_any() {
+            self.own_victim(rng, slice)
+        } else {
+            self.victim(rng, slice)
+        } {
             debug_assert!(
                 !self.is_spared(handle),
                 "a pinned entry or one of a replica slot is never a victim"
             );
             let queue = entry::queue(self.db.table.arena.cell(handle));
             let bytes = self.db.table.footprint(handle);
-            self.db.eviction.queues.remove(&mut self.db.table.arena, handle, bytes);
-            victims.push(Victim { handle, queue, bytes });
+            self.db
+                .eviction
+                .queues
+                .remove(&mut self.db.table.arena, handle, bytes);
+            victims.push(Victim {
+                handle,
+                queue,
+                bytes,
+            });
             slice.evicted += 1;
             taken_bytes += bytes;
             if taken_bytes >= wanted_bytes || victims.len() == VICTIMS_MAX {
@@ -106,7 +137,8 @@ impl<'a> Evictor<'a> {
         victims
     }
 
-    /// Whether entries may be in replica slots or pinned, so that the policy must not choose among all.
+    /// Whether entries may be in replica slots or pinned, so that the policy must not choose among
+    /// all.
     fn spares_any(&self) -> bool {
         self.db.observers.has_replica_slots() || self.db.eviction.pins_any
     }
@@ -118,16 +150,18 @@ impl<'a> Evictor<'a> {
             Policy::AllkeysRandom => self.draw_any(rng),
             Policy::VolatileRandom => self.db.expiry.sample(rng.next_u64()),
             Policy::VolatileTtl => {
-                let handle =
-                    self.db.expiry.next_to_expire(|handle| self.db.table.deadline_ms(handle).unwrap_or(0))?;
+                let handle = self
+                    .db
+                    .expiry
+                    .next_to_expire(|handle| self.db.table.deadline_ms(handle).unwrap_or(0))?;
                 self.within_deadline(handle, slice)
             }
             _ => self.queued_victim(slice),
         }
     }
 
-    /// The next victim among the entries that are neither pinned nor in a replica slot. The policies without queues draw
-    /// at random, and take the oldest such entry if they draw none.
+    /// The next victim among the entries that are neither pinned nor in a replica slot. The
+    /// policies without queues draw at random, and take the oldest such entry if they draw none.
     fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         // Outside a rebuild the queues have all evictable entries, so no draw could find one.
         let has_none =
@@ -139,7 +173,10 @@ impl<'a> Evictor<'a> {
             Policy::NoEviction => return None,
             Policy::AllkeysRandom | Policy::VolatileRandom => self.draw_own(rng).next(),
             Policy::VolatileTtl => {
-                match self.draw_own(rng).min_by_key(|&handle| self.db.table.deadline_ms(handle)) {
+                match self
+                    .draw_own(rng)
+                    .min_by_key(|&handle| self.db.table.deadline_ms(handle))
+                {
                     Some(handle) => return self.within_deadline(handle, slice),
                     None => None,
                 }
@@ -149,9 +186,14 @@ impl<'a> Evictor<'a> {
         victim.or_else(|| self.queued_victim(slice))
     }
 
-    /// A random entry. The arena comes first, because a draw by slots would spare the keys of a large hash tag.
+    /// A random entry. The arena comes first, because a draw by slots would spare the keys of a
+    /// large hash tag.
     fn draw_any(&self, rng: &mut Rng) -> Option<Handle> {
-        self.db.table.arena.sample(rng).or_else(|| self.db.table.random_handle(rng, |_| true))
+        self.db
+            .table
+            .arena
+            .sample(rng)
+            .or_else(|| self.db.table.random_handle(rng, |_| true))
     }
 
     /// Draws some entries at random, and yields those that this node may evict.
@@ -166,7 +208,12 @@ impl<'a> Evictor<'a> {
 
     /// Whether an entry is in a replica slot, or pinned.
     fn is_spared(&self, handle: Handle) -> bool {
-        let Db { table, observers, eviction, .. } = &*self.db;
+        let Db {
+            table,
+            observers,
+            eviction,
+            ..
+        } = &*self.db;
         observers.is_replica_entry(table, handle) || eviction.is_pinned(table, handle)
     }
 
@@ -180,13 +227,18 @@ impl<'a> Evictor<'a> {
         Some(handle)
     }
 
-    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
+    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was
+    /// found.
     pub(crate) fn early_expiry_ms(&self, rng: &mut Rng) -> Option<u64> {
         let expiry_of = |handle| self.db.table.deadline_ms(handle);
         let mut times: Vec<u64> = if self.spares_any() {
             self.draw_own(rng).filter_map(expiry_of).collect()
         } else {
-            self.db.expiry.first_set(u64::MAX)?.filter_map(expiry_of).collect()
+            self.db
+                .expiry
+                .first_set(u64::MAX)?
+                .filter_map(expiry_of)
+                .collect()
         };
         let rank = if self.spares_any() {
             times.len() / EARLY_DRAWN_SHARE
@@ -197,15 +249,17 @@ impl<'a> Evictor<'a> {
         Some(*times.select_nth_unstable(rank).1)
     }
 
-    /// The next victim of the S3-FIFO queues. Entries that a changed policy or rule no longer evicts leave the
-    /// queues here.
+    /// The next victim of the S3-FIFO queues. Entries that a changed policy or rule no longer
+    /// evicts leave the queues here.
     fn queued_victim(&mut self, slice: &mut EvictionSlice) -> Option<Handle> {
         self.db.has_changed = true;
         if let Some(rank) = slice.cleared_rank {
             return self.victim_of_rank(rank, slice);
         }
         loop {
-            let Db { table, eviction, .. } = &mut *self.db;
+            let Db {
+                table, eviction, ..
+            } = &mut *self.db;
             let eras = eviction.keeps_order().then_some(&*eviction.eras);
             let Some(handle) = eviction.queues.next_victim(table, eras, slice) else {
                 if self.refill_queues(slice) {
@@ -213,33 +267,52 @@ impl<'a> Evictor<'a> {
                 }
                 return None;
             };
-            let Db { table, observers, eviction, .. } = &mut *self.db;
+            let Db {
+                table,
+                observers,
+                eviction,
+                ..
+            } = &mut *self.db;
             if eviction.is_evictable(table, observers, handle) {
                 return Some(handle);
             }
             // The queue rebuild has not reached this entry yet.
             let bytes = table.footprint(handle);
             let has_left = eviction.update_queue(table, observers, handle, bytes, Queue::Small);
-            debug_assert!(has_left, "the queue has consumed the entry's position, so it must not stay there");
+            debug_assert!(
+                has_left,
+                "the queue has consumed the entry's position, so it must not stay there"
+            );
             if !slice.count_examined() {
                 return None;
             }
         }
     }
 
-    /// The next evictable entry with at most this rank; `None` if there is none, or the slice is exhausted.
+    /// The next evictable entry with at most this rank; `None` if there is none, or the slice is
+    /// exhausted.
     fn victim_of_rank(&mut self, rank: Rank, slice: &mut EvictionSlice) -> Option<Handle> {
-        let Db { table, observers, eviction, .. } = &mut *self.db;
+        let Db {
+            table,
+            observers,
+            eviction,
+            ..
+        } = &mut *self.db;
         while eviction.scan.lowest <= rank && !slice.is_exhausted() {
-            let Some(handle) = eviction.scan.step(table, &eviction.eras, rank, &mut slice.examined) else {
+            let Some(handle) = eviction
+                .scan
+                .step(table, &eviction.eras, rank, &mut slice.examined)
+            else {
                 if eviction.scan.is_running() {
                     continue;
                 }
                 // Another scan would meet the victims of this batch again.
                 break;
             };
-            // A short entry that a rebuild has not queued yet may be younger than long ones that were carried over.
-            let is_waiting = entry::queue(table.arena.cell(handle)) == Queue::None && is_short(table, handle);
+            // A short entry that a rebuild has not queued yet may be younger than long ones that
+            // were carried over.
+            let is_waiting =
+                entry::queue(table.arena.cell(handle)) == Queue::None && is_short(table, handle);
             if eviction.is_evictable(table, observers, handle) && !is_waiting {
                 return Some(handle);
             }
@@ -248,8 +321,8 @@ impl<'a> Evictor<'a> {
         None
     }
 
-    /// Continues a queue rebuild if it has left the queues empty. Returns whether they have entries now. If work
-    /// remains, the slice counts as exhausted, so that the caller tries again.
+    /// Continues a queue rebuild if it has left the queues empty. Returns whether they have entries
+    /// now. If work remains, the slice counts as exhausted, so that the caller tries again.
     fn refill_queues(&mut self, slice: &mut EvictionSlice) -> bool {
         if self.db.eviction.queues.entries() > 0 || self.db.eviction.queue_rebuild_slab.is_none() {
             return false;
@@ -260,11 +333,13 @@ impl<'a> Evictor<'a> {
         self.db.eviction.queues.entries() > 0
     }
 
-    /// Updates the queue membership of a bounded number of entries, after a change of the policy, the rules or the
-    /// replica slots. Entries that were accessed join the main queue, and others the small one by their [age](super::ages).
-    /// Returns true while work remains.
+    /// Updates the queue membership of a bounded number of entries, after a change of the policy,
+    /// the rules or the replica slots. Entries that were accessed join the main queue, and others
+    /// the small one by their [age](super::ages). Returns true while work remains.
     pub(crate) fn rebuild_queues_slice(&mut self) -> bool {
-        let Some(mut slab) = self.db.eviction.queue_rebuild_slab else { return false };
+        let Some(mut slab) = self.db.eviction.queue_rebuild_slab else {
+            return false;
+        };
         let mut visited = 0;
         let mut ages = None;
         while visited < REQUEUED_PER_SLICE {
@@ -272,17 +347,29 @@ impl<'a> Evictor<'a> {
                 self.db.eviction.queue_rebuild_slab = None;
                 return false;
             }
-            let Db { table, observers, eviction, handle_buffer: handles, has_changed, .. } = &mut *self.db;
+            let Db {
+                table,
+                observers,
+                eviction,
+                handle_buffer: handles,
+                has_changed,
+                ..
+            } = &mut *self.db;
             handles.clear();
             handles.extend(table.arena.used_cells(slab, 0));
             for &handle in handles.iter() {
                 let bytes = table.footprint(handle);
                 let was_accessed = entry::frequency(table.arena.cell(handle)) > 0;
-                let queue = if was_accessed { Queue::Main } else { Queue::Small };
+                let queue = if was_accessed {
+                    Queue::Main
+                } else {
+                    Queue::Small
+                };
                 let has_moved = eviction.update_queue(table, observers, handle, bytes, queue);
                 if has_moved && entry::queue(table.arena.cell(handle)) == Queue::Small {
-                    let ages =
-                        ages.get_or_insert_with(|| AgeSample::draw(&table.arena, Rng::seeded(slab as u64)));
+                    let ages = ages.get_or_insert_with(|| {
+                        AgeSample::draw(&table.arena, Rng::seeded(slab as u64))
+                    });
                     eviction.queues.place_by_age(&mut table.arena, handle, ages);
                 }
                 *has_changed |= has_moved;
@@ -324,11 +411,20 @@ mod tests {
         for number in 1..=ENTRIES {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
-            let expiry =
-                if number == ENTRIES { ExpiryUpdate::At(NOW_MS + 1000) } else { ExpiryUpdate::Clear };
+            let expiry = if number == ENTRIES {
+                ExpiryUpdate::At(NOW_MS + 1000)
+            } else {
+                ExpiryUpdate::Clear
+            };
             let mut shard = keyspace.lock(0);
-            let new = NewString { bytes: &[b'v'; 100], raw: false };
-            shard.db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
+            let new = NewString {
+                bytes: &[b'v'; 100],
+                raw: false,
+            };
+            shard
+                .db(0)
+                .set_string(&key, None, new, expiry, NOW_MS)
+                .expect("room");
             let found = shard.db(0).find(&key, NOW_MS).expect("it was stored");
             for _ in 0..FREQUENCY_MAX {
                 shard.db(0).touch(found, NOW_MS);
@@ -362,7 +458,10 @@ mod tests {
             shard.db(0).entries() < ENTRIES
         });
         assert!(slices.is_some_and(|slices| slices > 1));
-        assert!((0..ENTRIES).any(|_| !evict_slice(&mut shard)), "no volatile entry is left");
+        assert!(
+            (0..ENTRIES).any(|_| !evict_slice(&mut shard)),
+            "no volatile entry is left"
+        );
     }
 
     /// One shard in which every second entry has an expiration.
@@ -372,17 +471,30 @@ mod tests {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
             let is_volatile = number.is_multiple_of(2);
-            let expiry =
-                if is_volatile { ExpiryUpdate::At(NOW_MS + 1000 + number) } else { ExpiryUpdate::Clear };
-            let new = NewString { bytes: b"value", raw: false };
-            keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
+            let expiry = if is_volatile {
+                ExpiryUpdate::At(NOW_MS + 1000 + number)
+            } else {
+                ExpiryUpdate::Clear
+            };
+            let new = NewString {
+                bytes: b"value",
+                raw: false,
+            };
+            keyspace
+                .lock(0)
+                .db(0)
+                .set_string(&key, None, new, expiry, NOW_MS)
+                .expect("room");
         }
         keyspace
     }
 
     /// Evicts until no entry may be evicted. Returns the number of entries in replica slots.
     fn evict_all(shard: &mut Shard) -> usize {
-        assert!((0..ENTRIES).any(|_| !evict_slice(shard)), "an evictable entry is left");
+        assert!(
+            (0..ENTRIES).any(|_| !evict_slice(shard)),
+            "an evictable entry is left"
+        );
         let db = shard.db(0);
         while Evictor::new(db).rebuild_queues_slice() {}
         db.validate();
@@ -411,8 +523,15 @@ mod tests {
                 SlotRole::new(shard.db(0), slot).set_replica(true);
             }
             let copies = shard.db(0).observers.hidden_counts().0;
-            assert!(copies > ENTRIES / 3, "{copies} entries are in replica slots");
-            assert_eq!(evict_all(&mut shard), copies, "{policy:?}: only the primaries evict");
+            assert!(
+                copies > ENTRIES / 3,
+                "{copies} entries are in replica slots"
+            );
+            assert_eq!(
+                evict_all(&mut shard),
+                copies,
+                "{policy:?}: only the primaries evict"
+            );
             assert_eq!(shard.db(0).entries() > 0, policy.is_volatile());
             // The node becomes the primary of these slots.
             for slot in replica_slots {

@@ -1,8 +1,8 @@
 //! A small unordered set of handles, with three bytes each until a handle needs four.
 //!
-//! Four bytes are needed once a database has more than 4096 slabs in one shard, about 250 MB. Until then the
-//! expiry index is a quarter smaller. Sizes are counted in the allocator's size classes, and the capacity stays
-//! near the length: a set that shrank by a quarter can release the rest.
+//! Four bytes are needed once a database has more than 4096 slabs in one shard, about 250 MB. Until
+//! then the expiry index is a quarter smaller. Sizes are counted in the allocator's size classes,
+//! and the capacity stays near the length: a set that shrank by a quarter can release the rest.
 
 use crate::memory::arena::Handle;
 use crate::memory::size_class::size_class;
@@ -33,8 +33,12 @@ impl HandleSet {
 
     pub(crate) fn from_slice(handles: &[Handle]) -> Self {
         let wide = handles.iter().any(|handle| handle.bits() >= NARROW_MAX);
-        let mut set = Self { bytes: Vec::new(), wide };
-        set.bytes.reserve_exact(size_class(handles.len() * set.width()));
+        let mut set = Self {
+            bytes: Vec::new(),
+            wide,
+        };
+        set.bytes
+            .reserve_exact(size_class(handles.len() * set.width()));
         for &handle in handles {
             set.push(handle);
         }
@@ -53,7 +57,11 @@ impl HandleSet {
     /// Allocated bytes, by the allocator's size class.
     #[inline]
     pub(crate) fn heap_bytes(&self) -> usize {
-        if self.bytes.capacity() == 0 { 0 } else { size_class(self.bytes.capacity()) }
+        if self.bytes.capacity() == 0 {
+            0
+        } else {
+            size_class(self.bytes.capacity())
+        }
     }
 
     /// The handle at a position.
@@ -65,12 +73,17 @@ impl HandleSet {
         self.bytes.chunks_exact(self.width()).map(read)
     }
 
-    /// Adds a handle, which must not be in the set. Returns the growth of [`HandleSet::heap_bytes`].
+    /// Adds a handle, which must not be in the set. Returns the growth of
+    /// [`HandleSet::heap_bytes`].
     #[inline]
     pub(crate) fn push(&mut self, handle: Handle) -> usize {
         let must_widen = handle.bits() >= NARROW_MAX && !self.wide;
         let is_full = self.bytes.len() + self.width() > self.bytes.capacity();
-        let grown_bytes = if must_widen || is_full { self.make_room(must_widen) } else { 0 };
+        let grown_bytes = if must_widen || is_full {
+            self.make_room(must_widen)
+        } else {
+            0
+        };
         let bytes = handle.bits().to_le_bytes();
         // Each branch copies a constant length, which needs no call of `memcpy`.
         if self.wide {
@@ -90,13 +103,19 @@ impl HandleSet {
             self.wide = true;
             self.bytes.clear();
             self.bytes.reserve_exact(size_class(handles.len() * WIDE));
-            self.bytes.extend(handles.iter().flat_map(|handle| handle.bits().to_le_bytes()));
+            self.bytes.extend(
+                handles
+                    .iter()
+                    .flat_map(|handle| handle.bits().to_le_bytes()),
+            );
         }
         let width = self.width();
         let wanted = self.bytes.len() + width;
         if wanted > self.bytes.capacity() {
-            let grown = (self.bytes.len() + self.bytes.len() / 4).clamp(GROWTH_MIN_BYTES, Self::MAX * width);
-            self.bytes.reserve_exact(size_class(grown.max(wanted)) - self.bytes.len());
+            let grown = (self.bytes.len() + self.bytes.len() / 4)
+                .clamp(GROWTH_MIN_BYTES, Self::MAX * width);
+            self.bytes
+                .reserve_exact(size_class(grown.max(wanted)) - self.bytes.len());
         }
         self.heap_bytes() - before
     }
@@ -104,15 +123,22 @@ impl HandleSet {
     /// Removes a handle; false if it is absent.
     #[inline]
     pub(crate) fn remove(&mut self, handle: Handle) -> bool {
-        if self.wide { self.remove_of_width::<WIDE>(handle) } else { self.remove_of_width::<NARROW>(handle) }
+        if self.wide {
+            self.remove_of_width::<WIDE>(handle)
+        } else {
+            self.remove_of_width::<NARROW>(handle)
+        }
     }
 
     #[inline]
     fn remove_of_width<const WIDTH: usize>(&mut self, handle: Handle) -> bool {
         let (handles, _) = self.bytes.as_chunks::<WIDTH>();
-        // Handles differ most in their lowest byte, and `memchr` compares a whole vector register at a time.
+        // Handles differ most in their lowest byte, and `memchr` compares a whole vector register
+        // at a time.
         let candidates = memchr::memchr_iter(handle.bits() as u8, &self.bytes);
-        let found = candidates.map(|byte| byte / WIDTH).find(|&at| read(&handles[at]) == handle);
+        let found = candidates
+            .map(|byte| byte / WIDTH)
+            .find(|&at| read(&handles[at]) == handle);
         let Some(at) = found else { return false };
         let (handles, _) = self.bytes.as_chunks_mut::<WIDTH>();
         let last = handles.len() - 1;
@@ -121,17 +147,27 @@ impl HandleSet {
         true
     }
 
-    /// Whether [`HandleSet::shrink_to_fit`] would release memory: a quarter is unused, or half where size classes
-    /// are coarse.
+    /// Whether [`HandleSet::shrink_to_fit`] would release memory: a quarter is unused, or half
+    /// where size classes are coarse.
     pub(crate) fn is_sparse(&self) -> bool {
         let used = self.bytes.len();
         let room = self.bytes.capacity();
-        room > GROWTH_MIN_BYTES && used <= if room <= COARSE_BYTES { room / 2 } else { room / 4 * 3 }
+        room > GROWTH_MIN_BYTES
+            && used
+                <= if room <= COARSE_BYTES {
+                    room / 2
+                } else {
+                    room / 4 * 3
+                }
     }
 
     /// Releases capacity beyond the length's size class.
     pub(crate) fn shrink_to_fit(&mut self) {
-        let wanted = if self.bytes.is_empty() { 0 } else { size_class(self.bytes.len()) };
+        let wanted = if self.bytes.is_empty() {
+            0
+        } else {
+            size_class(self.bytes.len())
+        };
         self.bytes.shrink_to(wanted);
     }
 
@@ -209,13 +245,20 @@ mod tests {
             set.push(Handle::from_bits(number));
         }
         assert_eq!(numbers(&set), (0..256).chain(wide).collect::<Vec<u32>>());
-        assert!(set.remove(Handle::from_bits(NARROW_MAX)) && !set.remove(Handle::from_bits(NARROW_MAX)));
+        assert!(
+            set.remove(Handle::from_bits(NARROW_MAX)) && !set.remove(Handle::from_bits(NARROW_MAX))
+        );
         set.retain(|handle| handle.bits() % 2 == 1);
         assert_eq!(set.len(), 129);
         assert!(set.is_sparse());
         set.shrink_to_fit();
         assert!(set.heap_bytes() <= 640, "{}", set.heap_bytes());
-        assert_eq!(HandleSet::from_slice(&[Handle::from_bits(NARROW_MAX)]).get(0).bits(), NARROW_MAX);
+        assert_eq!(
+            HandleSet::from_slice(&[Handle::from_bits(NARROW_MAX)])
+                .get(0)
+                .bits(),
+            NARROW_MAX
+        );
         set.clear();
         assert_eq!((set.is_empty(), set.heap_bytes()), (true, 0));
     }

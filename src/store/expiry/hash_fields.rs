@@ -1,8 +1,8 @@
 //! Expiration of hash fields (HEXPIRE): an index of hashes by their next field expiration.
 //!
-//! Code that stores, edits, moves or removes an entry must update this index: [`next_field_expiry_ms`] before
-//! the change, [`FieldExpiry::update`] after it. For entries that are no hashes, this costs one look at the entry's
-//! kind.
+//! Code that stores, edits, moves or removes an entry must update this index:
+//! [`next_field_expiry_ms`] before the change, [`FieldExpiry::update`] after it. For entries that
+//! are no hashes, this costs one look at the entry's kind.
 
 use crate::entry::{self, EntryKind};
 use crate::expiry::index::ExpiryIndex;
@@ -17,7 +17,11 @@ use crate::value::{Collection, PackedEncoding, Value};
 pub(crate) fn next_field_expiry_ms(table: &EntryTable, handle: Handle) -> Option<u64> {
     let cell = table.arena.cell(handle);
     // Each write of a string comes here, and should not pay for a call.
-    if entry::kind(cell) == EntryKind::Inline { None } else { next_field_expiry_in(cell, &table.objects) }
+    if entry::kind(cell) == EntryKind::Inline {
+        None
+    } else {
+        next_field_expiry_in(cell, &table.objects)
+    }
 }
 
 fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
@@ -44,8 +48,8 @@ pub(crate) struct FieldExpiry {
 }
 
 impl FieldExpiry {
-    /// Follows an entry that was stored, edited or moved. `old_ms` is what [`next_field_expiry_ms`] returned for `old`
-    /// before the change. Returns whether the index has changed.
+    /// Follows an entry that was stored, edited or moved. `old_ms` is what [`next_field_expiry_ms`]
+    /// returned for `old` before the change. Returns whether the index has changed.
     #[inline]
     pub(crate) fn update(
         &mut self,
@@ -75,7 +79,9 @@ impl FieldExpiry {
             self.index.remove(old_ms, old);
         }
         if let Some(new_ms) = new_ms {
-            self.index.insert(new_ms, new, |handle| next_field_expiry_ms(table, handle).unwrap_or(0));
+            self.index.insert(new_ms, new, |handle| {
+                next_field_expiry_ms(table, handle).unwrap_or(0)
+            });
         }
     }
 
@@ -90,9 +96,12 @@ impl FieldExpiry {
     /// Checks the index against the used cells; for tests.
     #[cfg(test)]
     pub(crate) fn validate(&self, table: &EntryTable, handles: impl Iterator<Item = Handle>) {
-        self.index
-            .validate(|handle| next_field_expiry_ms(table, handle).expect("a field with an expiration"));
-        let with_ttl = handles.filter(|&handle| next_field_expiry_ms(table, handle).is_some()).count();
+        self.index.validate(|handle| {
+            next_field_expiry_ms(table, handle).expect("a field with an expiration")
+        });
+        let with_ttl = handles
+            .filter(|&handle| next_field_expiry_ms(table, handle).is_some())
+            .count();
         assert_eq!(with_ttl, self.index.entries());
     }
 }
@@ -121,14 +130,19 @@ mod tests {
         let shard_map = db.table.shard_map.clone();
         let key = shard_map.key(name);
         let found = db.find(&key, now_ms);
-        db.edit_value::<Hash, _>(&key, found, now_ms, |hash| EditOutcome::changed(run(hash))).expect("room").0
+        db.edit_value::<Hash, _>(&key, found, now_ms, |hash| EditOutcome::changed(run(hash)))
+            .expect("room")
+            .0
     }
 
     fn compare(db: &Db, model: &Model, now_ms: u64) {
         db.validate();
         let shard_map = db.table.shard_map.clone();
         let alive = |fields: &BTreeMap<Vec<u8>, u64>| {
-            fields.values().filter(|&&expires_at_ms| expires_at_ms > now_ms).count()
+            fields
+                .values()
+                .filter(|&&expires_at_ms| expires_at_ms > now_ms)
+                .count()
         };
         for (name, fields) in model {
             let found = db.peek(&shard_map.key(name));
@@ -150,7 +164,10 @@ mod tests {
         let found = db.find(&key, now_ms);
         let field = format!("f{}", rng.below(40)).into_bytes();
         let expires_at_ms = now_ms + 1 + rng.below(3000);
-        let limits = Thresholds { hash_max_listpack_entries: 20, ..Thresholds::default() };
+        let limits = Thresholds {
+            hash_max_listpack_entries: 20,
+            ..Thresholds::default()
+        };
         match rng.below(12) {
             0..4 => {
                 let (expiry, field_expires_at_ms) = match rng.below(3) {
@@ -158,15 +175,23 @@ mod tests {
                     _ => (FieldExpiryUpdate::Clear, u64::MAX),
                 };
                 let value = vec![b'v'; rng.below(60) as usize];
-                edit(db, &name, now_ms, |hash| hash.set(&field, &value, expiry, &limits, now_ms));
-                model.entry(name).or_default().insert(field, field_expires_at_ms);
+                edit(db, &name, now_ms, |hash| {
+                    hash.set(&field, &value, expiry, &limits, now_ms)
+                });
+                model
+                    .entry(name)
+                    .or_default()
+                    .insert(field, field_expires_at_ms);
             }
             4..6 => {
                 edit(db, &name, now_ms, |hash| {
                     let is_seen = hash.as_ref().expires_at_ms(&field, now_ms).is_some();
                     is_seen && hash.set_expiry(&field, Some(expires_at_ms))
                 });
-                if let Some(present) = model.get_mut(&name).and_then(|fields| fields.get_mut(&field)) {
+                if let Some(present) = model
+                    .get_mut(&name)
+                    .and_then(|fields| fields.get_mut(&field))
+                {
                     *present = expires_at_ms;
                 }
             }
@@ -185,14 +210,19 @@ mod tests {
                 let other = format!("key:{}", rng.below(60)).into_bytes();
                 let is_moved = rng.below(2) == 0;
                 let room = db.room().expect("room");
-                let detached = if is_moved { db.detach(&key, found, room) } else { db.copy_out(found) };
+                let detached = if is_moved {
+                    db.detach(&key, found, room)
+                } else {
+                    db.copy_out(found)
+                };
                 let fields = model.get(&name).cloned().unwrap_or_default();
                 if is_moved {
                     model.remove(&name);
                 }
                 let to = shard_map.key(&other);
                 let present = db.find(&to, now_ms);
-                db.attach(&to, present, detached.expect("a hash"), now_ms).expect("room");
+                db.attach(&to, present, detached.expect("a hash"), now_ms)
+                    .expect("room");
                 model.insert(other, fields);
             }
             10 => {
@@ -234,7 +264,9 @@ mod tests {
             db.validate();
             assert_eq!(db.hashes_with_field_ttl(), 0);
             let lasting = |fields: &&BTreeMap<Vec<u8>, u64>| {
-                fields.values().any(|&expires_at_ms| expires_at_ms == u64::MAX)
+                fields
+                    .values()
+                    .any(|&expires_at_ms| expires_at_ms == u64::MAX)
             };
             assert_eq!(db.entries(), model.values().filter(lasting).count());
         }
@@ -260,7 +292,8 @@ mod tests {
         SlotRole::new(&mut db, slot).hide();
         assert!(!ActiveExpiry::new(&mut db).expire_fields(START_MS + 2, 100));
         let events = db.observers.take_events();
-        let events: Vec<(KeyEvent, &[u8])> = events.iter().map(|(event, key)| (*event, &**key)).collect();
+        let events: Vec<(KeyEvent, &[u8])> =
+            events.iter().map(|(event, key)| (*event, &**key)).collect();
         assert_eq!(
             events,
             [
@@ -281,7 +314,13 @@ mod tests {
                 for field in 0..10 {
                     let field = format!("f{field}");
                     let expiry = FieldExpiryUpdate::At(START_MS + 10);
-                    hash.set(field.as_bytes(), b"v", expiry, &Thresholds::default(), START_MS);
+                    hash.set(
+                        field.as_bytes(),
+                        b"v",
+                        expiry,
+                        &Thresholds::default(),
+                        START_MS,
+                    );
                 }
             });
             let key = shard_map.key(&name);

@@ -1,9 +1,11 @@
-//! The expiry index: entry handles ordered by expiration time, at less than four bytes each in a small shard.
+//! The expiry index: entry handles ordered by expiration time, at less than four bytes each in a
+//! small shard.
 //!
-//! A sorted directory of small unsorted sets. A set holds all entries whose (expiration, handle) lies between its
-//! bound and the next set's bound. The entries themselves store the times, so operations that split or drain a set
-//! take a function from handle to expiration. With one TTL for all keys, the usual case, new entries always go to
-//! the last set, and the next set begins with a new millisecond. Such writes read no other entry.
+//! A sorted directory of small unsorted sets. A set holds all entries whose (expiration, handle)
+//! lies between its bound and the next set's bound. The entries themselves store the times, so
+//! operations that split or drain a set take a function from handle to expiration. With one TTL for
+//! all keys, the usual case, new entries always go to the last set, and the next set begins with a
+//! new millisecond. Such writes read no other entry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -13,7 +15,8 @@ use crate::memory::arena::Handle;
 
 /// Two neighbouring sets are merged if they hold at most this many handles together.
 const MERGE_MAX: usize = 160;
-/// Largest size of the last set, which takes handles beyond [`HandleSet::MAX`] until the millisecond changes.
+/// Largest size of the last set, which takes handles beyond [`HandleSet::MAX`] until the
+/// millisecond changes.
 const OVERFLOW_MAX: usize = 2 * HandleSet::MAX;
 /// Memory of a directory entry, including the B-tree's free space.
 const SET_OVERHEAD_BYTES: usize = 72;
@@ -29,7 +32,8 @@ pub(crate) struct ExpiryIndex {
     sets: BTreeMap<Bound, HandleSet>,
     /// Bound of the last set, so that appending needs no search.
     last: Bound,
-    /// Bound of the second set, or [`NO_BOUND`]. Eviction mostly removes the oldest entries, which so need no search either.
+    /// Bound of the second set, or [`NO_BOUND`]. Eviction mostly removes the oldest entries, which
+    /// so need no search either.
     second: Bound,
     /// No entry expires before this time, so that looking for expired entries usually reads none.
     earliest_ms: u64,
@@ -37,7 +41,8 @@ pub(crate) struct ExpiryIndex {
     latest_ms: u64,
     /// Number of entries inserted for `latest_ms`: an estimate of those for the next millisecond.
     latest_count: usize,
-    /// Where the search for the expired entries of own slots continues, as in [`ExpiryIndex::take_selected`].
+    /// Where the search for the expired entries of own slots continues, as in
+    /// [`ExpiryIndex::take_selected`].
     selected_from: Bound,
     len: usize,
     set_bytes: usize,
@@ -89,7 +94,9 @@ impl ExpiryIndex {
     /// No entry expires before this time.
     pub(crate) fn next_ms(&self) -> u64 {
         let first = self.sets.iter().find(|(_, set)| !set.is_empty());
-        first.map_or(u64::MAX, |(&(bound_ms, _), _)| bound_ms.max(self.earliest_ms))
+        first.map_or(u64::MAX, |(&(bound_ms, _), _)| {
+            bound_ms.max(self.earliest_ms)
+        })
     }
 
     /// Heap memory in bytes.
@@ -98,20 +105,31 @@ impl ExpiryIndex {
     }
 
     /// Adds an entry, which must not be in the index.
-    pub(crate) fn insert(&mut self, expires_at_ms: u64, handle: Handle, expiry_of: impl Fn(Handle) -> u64) {
+    pub(crate) fn insert(
+        &mut self,
+        expires_at_ms: u64,
+        handle: Handle,
+        expiry_of: impl Fn(Handle) -> u64,
+    ) {
         self.len += 1;
         self.earliest_ms = self.earliest_ms.min(expires_at_ms);
         let key = (expires_at_ms, handle);
         let found = if key >= self.last {
-            self.sets.last_entry().map(|last| (self.last, last.into_mut()))
+            self.sets
+                .last_entry()
+                .map(|last| (self.last, last.into_mut()))
         } else {
-            self.sets.range_mut(..=key).next_back().map(|(&bound, set)| (bound, set))
+            self.sets
+                .range_mut(..=key)
+                .next_back()
+                .map(|(&bound, set)| (bound, set))
         };
         let (bound, set) = found.expect("the first set has the lowest bound");
         if expires_at_ms > self.latest_ms {
             self.latest_ms = expires_at_ms;
             let expected = std::mem::replace(&mut self.latest_count, 1);
-            // A set that overflows wastes a part of the next size class, so the new one begins in time.
+            // A set that overflows wastes a part of the next size class, so the new one begins in
+            // time.
             if !set.is_empty() && set.len() + expected > HandleSet::MAX {
                 self.add_set((expires_at_ms, Handle::from_bits(0)), &[handle]);
                 return;
@@ -119,9 +137,13 @@ impl ExpiryIndex {
         } else if expires_at_ms == self.latest_ms {
             self.latest_count += 1;
         }
-        // Within one millisecond, a new bound would need the expirations of all handles: a cache miss for each.
-        let len_max =
-            if expires_at_ms == self.latest_ms && bound == self.last { OVERFLOW_MAX } else { HandleSet::MAX };
+        // Within one millisecond, a new bound would need the expirations of all handles: a cache
+        // miss for each.
+        let len_max = if expires_at_ms == self.latest_ms && bound == self.last {
+            OVERFLOW_MAX
+        } else {
+            HandleSet::MAX
+        };
         if set.len() < len_max {
             self.set_bytes += set.push(handle);
             return;
@@ -146,7 +168,9 @@ impl ExpiryIndex {
     pub(crate) fn remove(&mut self, expires_at_ms: u64, handle: Handle) {
         let key = (expires_at_ms, handle);
         let found = if key < self.second {
-            self.sets.first_entry().map(|first| (&FIRST, first.into_mut()))
+            self.sets
+                .first_entry()
+                .map(|first| (&FIRST, first.into_mut()))
         } else {
             self.sets.range_mut(..=key).next_back()
         };
@@ -162,7 +186,8 @@ impl ExpiryIndex {
         }
     }
 
-    /// Moves entries that expired by `now_ms` into `expired` until it holds `max`, roughly in order of expiration.
+    /// Moves entries that expired by `now_ms` into `expired` until it holds `max`, roughly in order
+    /// of expiration.
     pub(crate) fn take_expired(
         &mut self,
         now_ms: u64,
@@ -172,17 +197,25 @@ impl ExpiryIndex {
     ) {
         while expired.len() < max && self.earliest_ms <= now_ms {
             let mut bounds = self.sets.iter().filter(|(_, set)| !set.is_empty());
-            let Some((&bound, _)) = bounds.next() else { return };
+            let Some((&bound, _)) = bounds.next() else {
+                return;
+            };
             if bound.0 > now_ms {
                 return;
             }
-            // All entries of a set lie before the next bound. If that has passed, none of them needs to be read.
-            let whole = bounds.next().is_some_and(|(&(next_ms, _), _)| next_ms <= now_ms);
-            let Some(set) = self.sets.get_mut(&bound) else { return };
+            // All entries of a set lie before the next bound. If that has passed, none of them
+            // needs to be read.
+            let whole = bounds
+                .next()
+                .is_some_and(|(&(next_ms, _), _)| next_ms <= now_ms);
+            let Some(set) = self.sets.get_mut(&bound) else {
+                return;
+            };
             let room = max - expired.len();
             let before = expired.len();
             if whole && set.len() > room {
-                // The remaining handles have expired too and leave with the next call, so the set is not shrunk.
+                // The remaining handles have expired too and leave with the next call, so the set
+                // is not shrunk.
                 set.take_last(room, expired);
                 self.len -= room;
                 return;
@@ -205,7 +238,8 @@ impl ExpiryIndex {
                     }
                     !take
                 });
-                // The sets are ordered, so the earliest entry of the first one is the earliest of all.
+                // The sets are ordered, so the earliest entry of the first one is the earliest of
+                // all.
                 if !set.is_empty() {
                     self.earliest_ms = earliest_kept_ms;
                 }
@@ -219,8 +253,9 @@ impl ExpiryIndex {
         }
     }
 
-    /// Moves up to `max` expired entries that `is_selected` accepts into `expired`, from one set. The next call
-    /// continues behind the sets without such entries. Returns whether there may be more.
+    /// Moves up to `max` expired entries that `is_selected` accepts into `expired`, from one set.
+    /// The next call continues behind the sets without such entries. Returns whether there may be
+    /// more.
     ///
     /// Entries that are selected later, or that expired before they were inserted, may be missed.
     pub(crate) fn take_selected(
@@ -231,7 +266,9 @@ impl ExpiryIndex {
         is_selected: impl Fn(Handle) -> bool,
     ) -> bool {
         let Selection { from, bound, next } = self.selection(now_ms);
-        let Some(set) = self.sets.get_mut(&bound) else { return false };
+        let Some(set) = self.sets.get_mut(&bound) else {
+            return false;
+        };
         let before = expired.len();
         set.retain(|handle| {
             let is_taken = expired.len() - before < max && is_selected(handle);
@@ -245,28 +282,52 @@ impl ExpiryIndex {
         if taken > 0 {
             self.shrink(bound);
         }
-        self.selected_from = if taken == max { from } else { next.unwrap_or(from) };
+        self.selected_from = if taken == max {
+            from
+        } else {
+            next.unwrap_or(from)
+        };
         taken == max || next.is_some()
     }
 
     fn selection(&self, now_ms: u64) -> Selection {
         // The clock may have been set back.
-        let from = if self.selected_from.0 > now_ms { FIRST } else { self.selected_from };
+        let from = if self.selected_from.0 > now_ms {
+            FIRST
+        } else {
+            self.selected_from
+        };
         let bound = self.bound_of(from);
-        let next = self.sets.range((Excluded(bound), Unbounded)).next().map(|(&next, _)| next);
-        Selection { from, bound, next: next.filter(|&(expires_at_ms, _)| expires_at_ms <= now_ms) }
+        let next = self
+            .sets
+            .range((Excluded(bound), Unbounded))
+            .next()
+            .map(|(&next, _)| next);
+        Selection {
+            from,
+            bound,
+            next: next.filter(|&(expires_at_ms, _)| expires_at_ms <= now_ms),
+        }
     }
 
-    /// Looks for an expired entry that `is_selected` accepts, in one set. The next call continues as after
-    /// [`Self::take_selected`].
-    pub(crate) fn find_selected(&mut self, now_ms: u64, is_selected: impl Fn(Handle) -> bool) -> Search {
+    /// Looks for an expired entry that `is_selected` accepts, in one set. The next call continues
+    /// as after [`Self::take_selected`].
+    pub(crate) fn find_selected(
+        &mut self,
+        now_ms: u64,
+        is_selected: impl Fn(Handle) -> bool,
+    ) -> Search {
         let Selection { bound, next, .. } = self.selection(now_ms);
-        if let Some(handle) =
-            self.sets.get(&bound).and_then(|set| set.iter().find(|&handle| is_selected(handle)))
+        if let Some(handle) = self
+            .sets
+            .get(&bound)
+            .and_then(|set| set.iter().find(|&handle| is_selected(handle)))
         {
             return Search::Found(handle);
         }
-        let Some(next) = next else { return Search::Ended };
+        let Some(next) = next else {
+            return Search::Ended;
+        };
         self.selected_from = next;
         Search::Continues
     }
@@ -277,8 +338,13 @@ impl ExpiryIndex {
     }
 
     /// An entry that expired by `now_ms`, from the first non-empty set.
-    pub(crate) fn first_expired(&self, now_ms: u64, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
-        self.first_set(now_ms)?.find(|&handle| expiry_of(handle) <= now_ms)
+    pub(crate) fn first_expired(
+        &self,
+        now_ms: u64,
+        expiry_of: impl Fn(Handle) -> u64,
+    ) -> Option<Handle> {
+        self.first_set(now_ms)?
+            .find(|&handle| expiry_of(handle) <= now_ms)
     }
 
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.
@@ -298,14 +364,24 @@ impl ExpiryIndex {
         let (&(first_ms, _), _) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
         let first_ms = first_ms.max(self.earliest_ms);
         let span_ms = self.last.0.saturating_sub(first_ms).max(1);
-        let from = (first_ms + random % span_ms, Handle::from_bits((random >> 32) as u32));
-        let mut around = self.sets.range(..=from).rev().chain(self.sets.range(from..));
+        let from = (
+            first_ms + random % span_ms,
+            Handle::from_bits((random >> 32) as u32),
+        );
+        let mut around = self
+            .sets
+            .range(..=from)
+            .rev()
+            .chain(self.sets.range(from..));
         let (_, set) = around.find(|(_, set)| !set.is_empty())?;
         Some(set.get((random >> 40) as usize % set.len()))
     }
 
     fn bound_of(&self, key: Bound) -> Bound {
-        self.sets.range(..=key).next_back().map_or(FIRST, |(&bound, _)| bound)
+        self.sets
+            .range(..=key)
+            .next_back()
+            .map_or(FIRST, |(&bound, _)| bound)
     }
 
     fn add_set(&mut self, bound: Bound, handles: &[Handle]) {
@@ -318,7 +394,9 @@ impl ExpiryIndex {
 
     /// Releases unused capacity of a sparse set. Merges it into the previous set if both are small.
     fn shrink(&mut self, bound: Bound) {
-        let Some(set) = self.sets.get_mut(&bound) else { return };
+        let Some(set) = self.sets.get_mut(&bound) else {
+            return;
+        };
         self.set_bytes -= set.heap_bytes();
         set.shrink_to_fit();
         self.set_bytes += set.heap_bytes();
@@ -330,7 +408,9 @@ impl ExpiryIndex {
             }
             return;
         }
-        let Some((&before, earlier)) = self.sets.range(..bound).next_back() else { return };
+        let Some((&before, earlier)) = self.sets.range(..bound).next_back() else {
+            return;
+        };
         if len == 0 || earlier.len() + len <= MERGE_MAX {
             self.merge_into(before, bound);
         }
@@ -338,8 +418,13 @@ impl ExpiryIndex {
 
     /// Gives the range and the handles of a set to the one before it.
     fn merge_into(&mut self, before: Bound, bound: Bound) {
-        let Some(set) = self.sets.remove(&bound) else { return };
-        let earlier = self.sets.get_mut(&before).expect("the bound is that of a set");
+        let Some(set) = self.sets.remove(&bound) else {
+            return;
+        };
+        let earlier = self
+            .sets
+            .get_mut(&before)
+            .expect("the bound is that of a set");
         if earlier.is_empty() {
             if before == FIRST {
                 self.earliest_ms = self.earliest_ms.max(bound.0);
@@ -371,12 +456,21 @@ impl ExpiryIndex {
             assert!(!set.is_empty() || *bound == FIRST, "an empty set remains");
             for handle in set.iter() {
                 let key = (expiry_of(handle), handle);
-                assert!((self.earliest_ms..=self.latest_ms).contains(&key.0), "{key:?}");
-                assert!(key >= *bound && bounds.get(at + 1).is_none_or(|next| key < *next), "{key:?}");
+                assert!(
+                    (self.earliest_ms..=self.latest_ms).contains(&key.0),
+                    "{key:?}"
+                );
+                assert!(
+                    key >= *bound && bounds.get(at + 1).is_none_or(|next| key < *next),
+                    "{key:?}"
+                );
             }
         }
         assert_eq!(len, self.len);
-        assert_eq!(self.sets.values().map(HandleSet::heap_bytes).sum::<usize>(), self.set_bytes);
+        assert_eq!(
+            self.sets.values().map(HandleSet::heap_bytes).sum::<usize>(),
+            self.set_bytes
+        );
     }
 }
 
@@ -398,7 +492,8 @@ mod tests {
             if model.remove(&(expires_at_ms[number as usize], number)) {
                 expiry.remove(expires_at_ms[number as usize], handle);
             } else {
-                expires_at_ms[number as usize] = step / 4 + rng.below(if step % 3 == 0 { 1 } else { 4000 });
+                expires_at_ms[number as usize] =
+                    step / 4 + rng.below(if step % 3 == 0 { 1 } else { 4000 });
                 model.insert((expires_at_ms[number as usize], number));
                 expiry.insert(expires_at_ms[number as usize], handle, |handle| {
                     expires_at_ms[handle.bits() as usize]
@@ -407,13 +502,20 @@ mod tests {
             if step % 500 == 0 {
                 let now_ms = step / 4;
                 let mut expired = Vec::new();
-                expiry
-                    .take_expired(now_ms, 200, &mut expired, |handle| expires_at_ms[handle.bits() as usize]);
+                expiry.take_expired(now_ms, 200, &mut expired, |handle| {
+                    expires_at_ms[handle.bits() as usize]
+                });
                 for handle in &expired {
                     assert!(expires_at_ms[handle.bits() as usize] <= now_ms);
-                    assert!(model.remove(&(expires_at_ms[handle.bits() as usize], u64::from(handle.bits()))));
+                    assert!(model.remove(&(
+                        expires_at_ms[handle.bits() as usize],
+                        u64::from(handle.bits())
+                    )));
                 }
-                assert!(expired.len() == 200 || model.first().is_none_or(|&(first_ms, _)| first_ms > now_ms));
+                assert!(
+                    expired.len() == 200
+                        || model.first().is_none_or(|&(first_ms, _)| first_ms > now_ms)
+                );
                 expiry.validate(|handle| expires_at_ms[handle.bits() as usize]);
             }
         }
@@ -425,19 +527,33 @@ mod tests {
     fn selected_entries_are_taken_and_the_others_stay() {
         const ENTRIES: u32 = 20_000;
         let mut rng = Rng::seeded(12);
-        let expires_at_ms: Vec<u64> = (0..ENTRIES).map(|number| u64::from(number / 1000) * 100).collect();
+        let expires_at_ms: Vec<u64> = (0..ENTRIES)
+            .map(|number| u64::from(number / 1000) * 100)
+            .collect();
         let expiry_of = |handle: Handle| expires_at_ms[handle.bits() as usize];
         let mut expiry = ExpiryIndex::default();
         for number in 0..ENTRIES {
-            expiry.insert(expires_at_ms[number as usize], Handle::from_bits(number), expiry_of);
+            expiry.insert(
+                expires_at_ms[number as usize],
+                Handle::from_bits(number),
+                expiry_of,
+            );
         }
         for now_ms in (0..2000).step_by(50) {
-            let is_selected = |handle: Handle| handle.bits().is_multiple_of(2) && expiry_of(handle) <= now_ms;
+            let is_selected =
+                |handle: Handle| handle.bits().is_multiple_of(2) && expiry_of(handle) <= now_ms;
             let mut expired = Vec::new();
-            while expiry.take_selected(now_ms, 1 + rng.below(100) as usize, &mut expired, is_selected) {}
+            while expiry.take_selected(
+                now_ms,
+                1 + rng.below(100) as usize,
+                &mut expired,
+                is_selected,
+            ) {}
             assert!(expired.iter().all(|&handle| is_selected(handle)));
             expiry.validate(expiry_of);
-            let left = (0..ENTRIES).filter(|&number| !is_selected(Handle::from_bits(number))).count();
+            let left = (0..ENTRIES)
+                .filter(|&number| !is_selected(Handle::from_bits(number)))
+                .count();
             assert_eq!(expiry.entries(), left, "at {now_ms}");
         }
         let mut others = Vec::new();
@@ -464,9 +580,11 @@ mod tests {
     fn a_common_ttl_fills_the_sets() {
         let mut expiry = ExpiryIndex::default();
         for number in 0..100_000u32 {
-            expiry.insert(u64::from(number / 50), Handle::from_bits(number), |handle| {
-                u64::from(handle.bits() / 50)
-            });
+            expiry.insert(
+                u64::from(number / 50),
+                Handle::from_bits(number),
+                |handle| u64::from(handle.bits() / 50),
+            );
         }
         assert!(expiry.bytes() < 100_000 * 7 / 2, "{}", expiry.bytes());
     }

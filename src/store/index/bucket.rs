@@ -5,9 +5,10 @@
 //! then, with mark 2, four bytes: number of the branch in the hash slot's directory
 //! then the tags, two bytes each, up to the bucket's capacity; then the handles, four bytes each
 //! ```
-//! Tags are contiguous, so a search compares a few cache lines. The head names the bucket's owner, so buckets can
-//! be relocated. In a small cache a hash slot holds a handful of entries, and every byte of overhead matters. The
-//! head is therefore short, and small buckets have little spare capacity.
+//! Tags are contiguous, so a search compares a few cache lines. The head names the bucket's owner,
+//! so buckets can be relocated. In a small cache a hash slot holds a handful of entries, and every
+//! byte of overhead matters. The head is therefore short, and small buckets have little spare
+//! capacity.
 
 use smallvec::SmallVec;
 
@@ -24,8 +25,8 @@ const MARK_ONE: u8 = 1;
 const MARK_BRANCH: u8 = 2;
 /// Entries from which a bucket is allocated with spare capacity.
 const SPARE_ROOM_MIN: usize = 16;
-/// After removals a bucket keeps room for this part of its entries, up to the maximum. In a full cache each write
-/// removes one key and adds another, and would otherwise move both their buckets.
+/// After removals a bucket keeps room for this part of its entries, up to the maximum. In a full
+/// cache each write removes one key and adds another, and would otherwise move both their buckets.
 const CHURN_DIVISOR: usize = 4;
 const CHURN_MAX: usize = 3;
 
@@ -52,8 +53,8 @@ pub(crate) struct Bucket {
 pub(crate) enum ShrinkMode {
     /// Shrinks the bucket soon; for single removals.
     Eager,
-    /// Shrinks the bucket once more than half of it is unused; for mass removals, in which the next ones would
-    /// shrink it again.
+    /// Shrinks the bucket once more than half of it is unused; for mass removals, in which the next
+    /// ones would shrink it again.
     Lazy,
 }
 
@@ -73,7 +74,11 @@ impl BucketOwner {
     }
 
     fn head_bytes(self) -> usize {
-        if self.branch == Self::NO_BRANCH { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES }
+        if self.branch == Self::NO_BRANCH {
+            HEAD_ONE_BYTES
+        } else {
+            HEAD_BRANCH_BYTES
+        }
     }
 
     fn write(self, cell: &mut [u8]) {
@@ -89,7 +94,10 @@ impl BucketOwner {
 
 impl Bucket {
     /// An empty bucket, without memory.
-    pub(crate) const EMPTY: Self = Self { handle: Handle::NONE, len: 0 };
+    pub(crate) const EMPTY: Self = Self {
+        handle: Handle::NONE,
+        len: 0,
+    };
 
     pub(crate) fn len(self) -> usize {
         self.len as usize
@@ -112,7 +120,10 @@ impl Bucket {
         }
         let cell = arena.allocate(bytes)?;
         owner.write(arena.cell_mut(cell));
-        Ok(Self { handle: cell, len: 0 })
+        Ok(Self {
+            handle: cell,
+            len: 0,
+        })
     }
 
     /// The first entry with this tag for which `is_it` returns true: its position and handle.
@@ -129,11 +140,18 @@ impl Bucket {
     /// The bucket's bytes, without a read of them.
     #[inline(always)]
     pub(crate) fn view(self, arena: &Arena) -> BucketView<'_> {
-        BucketView { cell: if self.len == 0 { &[] } else { arena.cell(self.handle) }, len: self.len() }
+        BucketView {
+            cell: if self.len == 0 {
+                &[]
+            } else {
+                arena.cell(self.handle)
+            },
+            len: self.len(),
+        }
     }
 
-    /// Prefetches the tags and the last handle: all that a removal reads except the entry's own handle. This takes
-    /// half as many cache lines as the whole bucket.
+    /// Prefetches the tags and the last handle: all that a removal reads except the entry's own
+    /// handle. This takes half as many cache lines as the whole bucket.
     #[inline]
     pub(crate) fn prefetch_tags(self, arena: &Arena, branch: u32) {
         if self.len == 0 {
@@ -141,7 +159,11 @@ impl Bucket {
         }
         let cell = arena.cell(self.handle);
         // `branch` tells the length of the head, which is not in the cache yet.
-        let head = if branch == BucketOwner::NO_BRANCH { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES };
+        let head = if branch == BucketOwner::NO_BRANCH {
+            HEAD_ONE_BYTES
+        } else {
+            HEAD_BRANCH_BYTES
+        };
         cpu::prefetch_all(&cell[..head + 2 * self.len()]);
         let room = (cell.len() - head) / BUCKET_ENTRY_BYTES;
         cpu::prefetch_start(&cell[head + 2 * room + 4 * (self.len() - 1)]);
@@ -174,7 +196,11 @@ impl Bucket {
     }
 
     pub(crate) fn entries(self, arena: &Arena) -> impl Iterator<Item = (u16, Handle)> + '_ {
-        let cell = if self.len == 0 { &[] } else { arena.cell(self.handle) };
+        let cell = if self.len == 0 {
+            &[]
+        } else {
+            arena.cell(self.handle)
+        };
         (0..self.len()).map(|at| (tag_in(cell, at), handle_in(cell, at)))
     }
 
@@ -221,7 +247,13 @@ impl Bucket {
         Ok(())
     }
 
-    pub(crate) fn swap_remove(&mut self, arena: &mut Arena, owner: BucketOwner, at: usize, mode: ShrinkMode) {
+    pub(crate) fn swap_remove(
+        &mut self,
+        arena: &mut Arena,
+        owner: BucketOwner,
+        at: usize,
+        mode: ShrinkMode,
+    ) {
         let cell = arena.cell_mut(self.handle);
         let last = self.len() - 1;
         let head = head_of(cell);
@@ -260,15 +292,24 @@ impl BucketView<'_> {
 
     /// See [`Bucket::find`].
     #[inline(always)]
-    pub(crate) fn find(self, tag: u16, mut is_it: impl FnMut(Handle) -> bool) -> Option<(usize, Handle)> {
+    pub(crate) fn find(
+        self,
+        tag: u16,
+        mut is_it: impl FnMut(Handle) -> bool,
+    ) -> Option<(usize, Handle)> {
         let Self { cell, len } = self;
         if cell.is_empty() {
             return None;
         }
         let body = cell.get(head_of(cell)..)?;
-        let (handles, _) = body.get(2 * (body.len() / BUCKET_ENTRY_BYTES)..)?.as_chunks();
-        let handle_at =
-            |at: usize| handles.get(at).map(|bytes| Handle::from_bits(u32::from_le_bytes(*bytes)));
+        let (handles, _) = body
+            .get(2 * (body.len() / BUCKET_ENTRY_BYTES)..)?
+            .as_chunks();
+        let handle_at = |at: usize| {
+            handles
+                .get(at)
+                .map(|bytes| Handle::from_bits(u32::from_le_bytes(*bytes)))
+        };
         // A bucket of less than six entries is too short for one comparison of sixteen tags.
         if body.len() < 2 * TAGS_PER_MATCH {
             for (at, other) in body.as_chunks().0.iter().take(len).enumerate() {
@@ -284,7 +325,8 @@ impl BucketView<'_> {
             let mut hits = cpu::matches(body.get(2 * base..)?.first_chunk()?, tag);
             while hits != 0 {
                 let at = base + hits.trailing_zeros() as usize;
-                // The comparison also covers spare tags and handles, which match by chance. Hits ascend, so none is left.
+                // The comparison also covers spare tags and handles, which match by chance. Hits
+                // ascend, so none is left.
                 if at >= len {
                     return None;
                 }
@@ -300,7 +342,8 @@ impl BucketView<'_> {
     }
 }
 
-/// Rounds a capacity up. With half as many sizes, the buckets of a full cache move less often, and leave fewer free cells.
+/// Rounds a capacity up. With half as many sizes, the buckets of a full cache move less often, and
+/// leave fewer free cells.
 fn rounded_capacity(entries: usize) -> usize {
     match entries {
         0..4 => entries,
@@ -316,7 +359,11 @@ pub(crate) fn spare_capacity(entries: usize) -> usize {
 
 #[inline]
 fn head_of(cell: &[u8]) -> usize {
-    if cell[0] == MARK_ONE { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES }
+    if cell[0] == MARK_ONE {
+        HEAD_ONE_BYTES
+    } else {
+        HEAD_BRANCH_BYTES
+    }
 }
 
 #[inline]

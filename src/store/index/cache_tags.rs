@@ -1,7 +1,8 @@
 //! The tag index: the entries of each cache tag in one database of one shard.
 //!
-//! It is a sorted set with one link for each tag of each entry, also in hidden slots. A link has only the hash of
-//! the tag, and the entry has its name. So a tag needs no record of its own, and is gone with its last entry.
+//! It is a sorted set with one link for each tag of each entry, also in hidden slots. A link has
+//! only the hash of the tag, and the entry has its name. So a tag needs no record of its own, and
+//! is gone with its last entry.
 //!
 //! Invariant (`Db::validate` checks it): the links are exactly those of the entries in the arena.
 
@@ -14,7 +15,8 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::table::EntryTable;
 
-/// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a slot.
+/// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a
+/// slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TagLink {
     hash: u32,
@@ -24,7 +26,11 @@ pub(super) struct TagLink {
 
 impl TagLink {
     fn new(shard_map: &ShardMap, tag: CacheTag<'_>, slot: LocalSlot, handle: Handle) -> Self {
-        Self { hash: shard_map.hash(tag.name()) as u32, slot, handle }
+        Self {
+            hash: shard_map.hash(tag.name()) as u32,
+            slot,
+            handle,
+        }
     }
 
     /// The place before the links of a tag in a slot.
@@ -34,12 +40,19 @@ impl TagLink {
 
     /// The place behind this link.
     pub(super) fn behind(self) -> Self {
-        Self { handle: Handle::from_bits(self.handle.bits() + 1), ..self }
+        Self {
+            handle: Handle::from_bits(self.handle.bits() + 1),
+            ..self
+        }
     }
 
     /// The place behind all links of this tag and slot.
     pub(super) fn behind_slot(self) -> Self {
-        Self { slot: self.slot.next(), handle: LOWEST_HANDLE, ..self }
+        Self {
+            slot: self.slot.next(),
+            handle: LOWEST_HANDLE,
+            ..self
+        }
     }
 }
 
@@ -73,7 +86,11 @@ impl AttributeIndex {
 
     /// The first link from a place on, among those with the same hash.
     pub(super) fn next_link(&self, from: TagLink) -> Option<TagLink> {
-        self.links.range(from..).next().copied().filter(|link| link.hash == from.hash)
+        self.links
+            .range(from..)
+            .next()
+            .copied()
+            .filter(|link| link.hash == from.hash)
     }
 
     /// Adds the tags of an entry that was written or moved to the index, and counts its stale mark.
@@ -82,7 +99,8 @@ impl AttributeIndex {
         let cell = table.arena.cell(handle);
         self.stale_entries += usize::from(entry::is_marked_stale(cell));
         for tag in entry::attributes(cell).tags() {
-            self.links.insert(TagLink::new(&table.shard_map, tag, slot, handle));
+            self.links
+                .insert(TagLink::new(&table.shard_map, tag, slot, handle));
         }
     }
 
@@ -92,7 +110,8 @@ impl AttributeIndex {
         let cell = table.arena.cell(handle);
         self.stale_entries -= usize::from(entry::is_marked_stale(cell));
         for tag in entry::attributes(cell).tags() {
-            self.links.remove(&TagLink::new(&table.shard_map, tag, slot, handle));
+            self.links
+                .remove(&TagLink::new(&table.shard_map, tag, slot, handle));
         }
     }
 
@@ -104,7 +123,12 @@ impl AttributeIndex {
         for handle in used {
             marked += usize::from(entry::is_marked_stale(table.arena.cell(handle)));
             for tag in table.attributes(handle).tags() {
-                links.insert(TagLink::new(&table.shard_map, tag, table.key_hash(handle).slot, handle));
+                links.insert(TagLink::new(
+                    &table.shard_map,
+                    tag,
+                    table.key_hash(handle).slot,
+                    handle,
+                ));
             }
         }
         assert_eq!((&links, marked), (&self.links, self.stale_entries));

@@ -1,4 +1,5 @@
-//! A sample of the entries, from which the number and the size of the keys with a prefix are estimated.
+//! A sample of the entries, from which the number and the size of the keys with a prefix are
+//! estimated.
 
 use crate::keyspace::Keyspace;
 use larder_base::rng::Rng;
@@ -21,10 +22,15 @@ pub struct SampledEntry<'a> {
 }
 
 impl Keyspace {
-    /// Visits a sample of the entries that DBSIZE counts, in all databases, each under its shard's lock. Returns whether
-    /// these were all entries.
+    /// Visits a sample of the entries that DBSIZE counts, in all databases, each under its shard's
+    /// lock. Returns whether these were all entries.
     pub fn sample_entries(&self, rng: &mut Rng, mut visit: impl FnMut(SampledEntry<'_>)) -> bool {
-        let entries_of = |shard| self.lock(shard).dbs().map(|(_, db)| db.entries()).sum::<usize>();
+        let entries_of = |shard| {
+            self.lock(shard)
+                .dbs()
+                .map(|(_, db)| db.entries())
+                .sum::<usize>()
+        };
         let entries: usize = (0..self.shards()).map(entries_of).sum();
         let stride = entries.div_ceil(SAMPLED_ENTRIES).max(1);
         for shard in 0..self.shards() {

@@ -1,18 +1,21 @@
 //! The hash index of one database in one shard: hash slot → buckets → entry handles.
 //!
-//! Every hash slot has its own table. Counting and listing a slot's keys costs only what it returns, and a slot
-//! can be moved or dropped as a whole. A table is a *bucket*: a packed, unordered array of (16-bit tag, handle). A
-//! full bucket is split by the next bit of the hash, under a directory (extendible hashing, Fagin 1979). An
-//! insertion therefore moves at most `BUCKET_MAX` entries. When the directory doubles, it also copies four bytes
-//! for each directory entry.
+//! Every hash slot has its own table. Counting and listing a slot's keys costs only what it
+//! returns, and a slot can be moved or dropped as a whole. A table is a *bucket*: a packed,
+//! unordered array of (16-bit tag, handle). A full bucket is split by the next bit of the hash,
+//! under a directory (extendible hashing, Fagin 1979). An insertion therefore moves at most
+//! `BUCKET_MAX` entries. When the directory doubles, it also copies four bytes for each directory
+//! entry.
 //!
-//! Buckets live in an arena of their own, whose size classes let them grow in steps of a sixteenth. The index
-//! takes about 6.5 bytes an entry at any size, where jemalloc's classes would take 8.5.
+//! Buckets live in an arena of their own, whose size classes let them grow in steps of a sixteenth.
+//! The index takes about 6.5 bytes an entry at any size, where jemalloc's classes would take 8.5.
 //!
-//! A scan visits (slot, hash prefix, tag) in ascending order, which depends on the key alone. It returns every
-//! entry that exists throughout the scan, whatever splits or merges happen ([`super::position`]).
+//! A scan visits (slot, hash prefix, tag) in ascending order, which depends on the key alone. It
+//! returns every entry that exists throughout the scan, whatever splits or merges happen
+//! ([`super::position`]).
 //!
-//! The index stores neither keys nor hashes: operations that split buckets take a function from handle to hash.
+//! The index stores neither keys nor hashes: operations that split buckets take a function from
+//! handle to hash.
 
 use crate::cpu;
 use crate::index::bucket::{Bucket, BucketOwner, BucketView, ShrinkMode, spare_capacity};
@@ -20,7 +23,8 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::sparse_slabs::DefragState;
 
-/// Entries of a bucket before it is split; a compromise between the costs of searching and splitting.
+/// Entries of a bucket before it is split; a compromise between the costs of searching and
+/// splitting.
 const BUCKET_MAX: usize = 128;
 /// Two sibling buckets are merged if they hold at most this many entries together.
 const MERGE_MAX: usize = 64;
@@ -29,7 +33,8 @@ const SPARSE_SHARE: usize = 24;
 const SPARSE_MIN_BYTES: usize = 16 * 1024;
 /// Dependent cache lines on the way through a directory.
 const PATH_STEPS: usize = 3;
-/// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the largest arena cell.
+/// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the
+/// largest arena cell.
 pub(super) const DEPTH_MAX: u8 = 24;
 
 /// The bucket length that marks a [`SlotEntries`] as a directory.
@@ -58,8 +63,8 @@ struct EntryLocation {
     at: usize,
 }
 
-/// A change counter, with which debug builds detect the use of an entry that was found before a change. Zero-sized in
-/// release builds.
+/// A change counter, with which debug builds detect the use of an entry that was found before a
+/// change. Zero-sized in release builds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version(#[cfg(debug_assertions)] u64);
 
@@ -92,7 +97,11 @@ pub(super) struct SlotDirectory {
 
 impl SlotDirectory {
     fn at(&self, hash: u64) -> usize {
-        if self.depth == 0 { 0 } else { (hash >> (64 - self.depth)) as usize }
+        if self.depth == 0 {
+            0
+        } else {
+            (hash >> (64 - self.depth)) as usize
+        }
     }
 
     pub(super) fn branch(&self, hash: u64) -> u32 {
@@ -116,14 +125,18 @@ impl SlotDirectory {
             if branch.bucket.len() < BUCKET_MAX || branch.depth == DEPTH_MAX {
                 branch.bucket.push(
                     arena,
-                    BucketOwner { slot: key.slot, branch: number },
+                    BucketOwner {
+                        slot: key.slot,
+                        branch: number,
+                    },
                     key.tag(),
                     handle,
                 )?;
                 self.entries += 1;
                 return Ok(());
             }
-            // All entries may agree in the next bit, so the bucket of the key can be full again after a split.
+            // All entries may agree in the next bit, so the bucket of the key can be full again
+            // after a split.
             self.split(arena, key, hash_of)?;
         }
     }
@@ -139,33 +152,65 @@ impl SlotDirectory {
         let Branch { bucket: old, depth } = self.branches[number as usize];
         debug_assert!(depth < DEPTH_MAX && depth <= self.depth);
         let upper = |hash: u64| hash >> (63 - depth) & 1 == 1;
-        let sides: Vec<bool> = old.entries(arena).map(|(_, handle)| upper(hash_of(handle))).collect();
+        let sides: Vec<bool> = old
+            .entries(arena)
+            .map(|(_, handle)| upper(hash_of(handle)))
+            .collect();
         let highs = sides.iter().filter(|&&high| high).count();
-        let sibling = self.vacant.last().copied().unwrap_or(self.branches.len() as u32);
-        let low_owner = BucketOwner { slot: key.slot, branch: number };
-        let high_owner = BucketOwner { slot: key.slot, branch: sibling };
-        // Both halves are allocated before anything changes, so a full arena leaves the old bucket in place.
-        let mut low =
-            Bucket::with_room(arena, low_owner, sides.len() - highs + spare_capacity(BUCKET_MAX / 2))?;
-        let Ok(mut high) = Bucket::with_room(arena, high_owner, highs + spare_capacity(BUCKET_MAX / 2))
+        let sibling = self
+            .vacant
+            .last()
+            .copied()
+            .unwrap_or(self.branches.len() as u32);
+        let low_owner = BucketOwner {
+            slot: key.slot,
+            branch: number,
+        };
+        let high_owner = BucketOwner {
+            slot: key.slot,
+            branch: sibling,
+        };
+        // Both halves are allocated before anything changes, so a full arena leaves the old bucket
+        // in place.
+        let mut low = Bucket::with_room(
+            arena,
+            low_owner,
+            sides.len() - highs + spare_capacity(BUCKET_MAX / 2),
+        )?;
+        let Ok(mut high) =
+            Bucket::with_room(arena, high_owner, highs + spare_capacity(BUCKET_MAX / 2))
         else {
             arena.free(low.handle);
             return Err(ArenaFull);
         };
         for (at, &is_high) in sides.iter().enumerate() {
             let (tag, handle) = old.entry(arena, at);
-            let (side, owner) = if is_high { (&mut high, high_owner) } else { (&mut low, low_owner) };
+            let (side, owner) = if is_high {
+                (&mut high, high_owner)
+            } else {
+                (&mut low, low_owner)
+            };
             side.push(arena, owner, tag, handle)?;
         }
         arena.free(old.handle);
         // Only one place of the directory refers to the branch, and the halves need one each.
         if depth == self.depth {
-            self.map = self.map.iter().flat_map(|&number| [number, number]).collect();
+            self.map = self
+                .map
+                .iter()
+                .flat_map(|&number| [number, number])
+                .collect();
             self.depth += 1;
         }
-        self.branches[number as usize] = Branch { bucket: low, depth: depth + 1 };
+        self.branches[number as usize] = Branch {
+            bucket: low,
+            depth: depth + 1,
+        };
         self.vacant.pop();
-        let branch = Branch { bucket: high, depth: depth + 1 };
+        let branch = Branch {
+            bucket: high,
+            depth: depth + 1,
+        };
         match self.branches.get_mut(sibling as usize) {
             Some(vacant) => *vacant = branch,
             None => self.branches.push(branch),
@@ -193,10 +238,17 @@ impl SlotDirectory {
         if other.depth != depth || together > MERGE_MAX {
             return;
         }
-        let owner = BucketOwner { slot: key.slot, branch: number };
+        let owner = BucketOwner {
+            slot: key.slot,
+            branch: number,
+        };
         let mut merged = bucket;
         // A merge only saves memory, so a removal does not fail for lack of room.
-        if together > 0 && merged.resize(arena, owner, together + spare_capacity(together)).is_err() {
+        if together > 0
+            && merged
+                .resize(arena, owner, together + spare_capacity(together))
+                .is_err()
+        {
             return;
         }
         for at in 0..other.bucket.len() {
@@ -207,7 +259,10 @@ impl SlotDirectory {
         if other.bucket.handle != Handle::NONE {
             arena.free(other.bucket.handle);
         }
-        self.branches[number as usize] = Branch { bucket: merged, depth: depth - 1 };
+        self.branches[number as usize] = Branch {
+            bucket: merged,
+            depth: depth - 1,
+        };
         self.branches[sibling as usize].bucket = Bucket::EMPTY;
         let start = at & !(2 * span - 1);
         self.map[start..start + 2 * span].fill(number);
@@ -222,14 +277,21 @@ pub(super) struct SlotEntries {
 }
 
 impl SlotEntries {
-    const EMPTY: Self = Self { bucket: Bucket::EMPTY };
+    const EMPTY: Self = Self {
+        bucket: Bucket::EMPTY,
+    };
 
     pub(super) fn directory(self) -> Option<usize> {
         (self.bucket.len == DIRECTORY).then_some(self.bucket.handle.bits() as usize)
     }
 
     fn of_directory(number: usize) -> Self {
-        Self { bucket: Bucket { handle: Handle::from_bits(number as u32), len: DIRECTORY } }
+        Self {
+            bucket: Bucket {
+                handle: Handle::from_bits(number as u32),
+                len: DIRECTORY,
+            },
+        }
     }
 }
 
@@ -274,7 +336,8 @@ impl Index {
     #[inline]
     pub(crate) fn allocate_tables(&mut self) {
         if self.tables.is_empty() {
-            self.tables.resize(self.occupied.len() * 64, SlotEntries::EMPTY);
+            self.tables
+                .resize(self.occupied.len() * 64, SlotEntries::EMPTY);
         }
     }
 
@@ -307,12 +370,17 @@ impl Index {
             word += 1;
             bits = *self.occupied.get(word)?;
         }
-        Some(LocalSlot::from_index(word * 64 + bits.trailing_zeros() as usize))
+        Some(LocalSlot::from_index(
+            word * 64 + bits.trailing_zeros() as usize,
+        ))
     }
 
     #[inline]
     pub(super) fn table(&self, slot: LocalSlot) -> SlotEntries {
-        self.tables.get(slot.index()).copied().unwrap_or(SlotEntries::EMPTY)
+        self.tables
+            .get(slot.index())
+            .copied()
+            .unwrap_or(SlotEntries::EMPTY)
     }
 
     /// Branch number and bucket that cover a key.
@@ -353,9 +421,11 @@ impl Index {
         view
     }
 
-    /// Prefetches what [`Index::remove`] reads for these keys. Each step runs for all keys before the next one.
+    /// Prefetches what [`Index::remove`] reads for these keys. Each step runs for all keys before
+    /// the next one.
     pub(crate) fn prefetch_removals(&self, keys: &[KeyHash]) {
-        // Without directories, the buckets are small: the tags and the handles share their few cache lines.
+        // Without directories, the buckets are small: the tags and the handles share their few
+        // cache lines.
         if self.directories.is_empty() {
             for key in keys {
                 self.prefetch(*key);
@@ -375,10 +445,15 @@ impl Index {
         }
     }
 
-    /// Prefetches the directory lines that [`Index::prefetch`] reads, one of [`PATH_STEPS`] dependent steps at a time.
+    /// Prefetches the directory lines that [`Index::prefetch`] reads, one of [`PATH_STEPS`]
+    /// dependent steps at a time.
     #[inline]
     fn prefetch_path(&self, key: KeyHash, step: usize) {
-        let Some(directory) = self.table(key.slot).directory().map(|number| &self.directories[number]) else {
+        let Some(directory) = self
+            .table(key.slot)
+            .directory()
+            .map(|number| &self.directories[number])
+        else {
             return;
         };
         match step {
@@ -424,11 +499,19 @@ impl Index {
     ) -> Result<(), ArenaFull> {
         self.allocate_tables();
         self.version.advance();
-        let Self { arena, tables, directories, .. } = self;
+        let Self {
+            arena,
+            tables,
+            directories,
+            ..
+        } = self;
         let table = &mut tables[key.slot.index()];
         match table.directory() {
             None if table.bucket.len() < BUCKET_MAX => {
-                let owner = BucketOwner { slot: key.slot, branch: BucketOwner::NO_BRANCH };
+                let owner = BucketOwner {
+                    slot: key.slot,
+                    branch: BucketOwner::NO_BRANCH,
+                };
                 table.bucket.push(arena, owner, key.tag(), handle)?;
             }
             None => {
@@ -450,7 +533,10 @@ impl Index {
     /// Puts a directory above a slot's only bucket.
     fn make_directory(&mut self, key: KeyHash) -> Result<(), ArenaFull> {
         let mut bucket = self.tables[key.slot.index()].bucket;
-        let owner = BucketOwner { slot: key.slot, branch: 0 };
+        let owner = BucketOwner {
+            slot: key.slot,
+            branch: 0,
+        };
         bucket.resize(&mut self.arena, owner, bucket.len())?;
         let directory = SlotDirectory {
             map: vec![0],
@@ -486,9 +572,17 @@ impl Index {
         let place = self.locate(key, handle);
         self.version.advance();
         self.entries -= 1;
-        let Self { arena, tables, directories, .. } = self;
+        let Self {
+            arena,
+            tables,
+            directories,
+            ..
+        } = self;
         let table = &mut tables[key.slot.index()];
-        let owner = BucketOwner { slot: key.slot, branch: place.branch };
+        let owner = BucketOwner {
+            slot: key.slot,
+            branch: place.branch,
+        };
         let emptied = match table.directory() {
             None => {
                 table.bucket.swap_remove(arena, owner, place.at, mode);
@@ -499,7 +593,8 @@ impl Index {
                 directory.entries -= 1;
                 let bucket = &mut directory.branches[place.branch as usize].bucket;
                 bucket.swap_remove(arena, owner, place.at, mode);
-                // Of two buckets that fit together, one is at most half of that size. Other removals need not read the sibling.
+                // Of two buckets that fit together, one is at most half of that size. Other
+                // removals need not read the sibling.
                 if bucket.len() <= MERGE_MAX / 2 {
                     directory.merge(arena, key);
                 }
@@ -523,9 +618,12 @@ impl Index {
         let table = self.table(slot);
         let directory = table.directory().map(|number| &self.directories[number]);
         let one = directory.is_none().then_some(table.bucket);
-        let many =
-            directory.into_iter().flat_map(|directory| directory.branches.iter().map(|branch| branch.bucket));
-        one.into_iter().chain(many).flat_map(|bucket| bucket.entries(&self.arena).map(|(_, handle)| handle))
+        let many = directory
+            .into_iter()
+            .flat_map(|directory| directory.branches.iter().map(|branch| branch.bucket));
+        one.into_iter()
+            .chain(many)
+            .flat_map(|bucket| bucket.entries(&self.arena).map(|(_, handle)| handle))
     }
 
     /// A random handle of the slot, roughly uniform; `None` if the slot is empty.
@@ -548,16 +646,19 @@ impl Index {
 
     /// Bytes of free arena cells.
     pub fn reusable_bytes(&self) -> usize {
-        self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
+        self.arena
+            .touched_bytes()
+            .saturating_sub(self.arena.live_bytes())
     }
 
-    /// Whether so much memory is free that buckets should be moved together. Free memory accumulates because hash
-    /// slots grow in step and leave one size class after another.
+    /// Whether so much memory is free that buckets should be moved together. Free memory
+    /// accumulates because hash slots grow in step and leave one size class after another.
     pub(crate) fn is_sparse(&self) -> bool {
         self.reusable_bytes() > (self.arena.touched_bytes() / SPARSE_SHARE).max(SPARSE_MIN_BYTES)
     }
 
-    /// Moves a bounded number of buckets out of a sparse slab. Returns whether there was anything worth moving.
+    /// Moves a bounded number of buckets out of a sparse slab. Returns whether there was anything
+    /// worth moving.
     pub(crate) fn defrag_slice(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.moves);
         let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
@@ -576,15 +677,23 @@ impl Index {
     /// Moves a bucket within the arena; false if there is no room.
     fn relocate(&mut self, old: Handle) -> bool {
         let owner = BucketOwner::read(&self.arena, old);
-        let Self { arena, tables, directories, .. } = self;
+        let Self {
+            arena,
+            tables,
+            directories,
+            ..
+        } = self;
         let table = &mut tables[owner.slot.index()];
         let bucket = match table.directory() {
             None => &mut table.bucket,
             Some(number) => &mut directories[number].branches[owner.branch as usize].bucket,
         };
         debug_assert_eq!(bucket.handle, old);
-        // The bucket keeps its size class. Otherwise buckets of one class would start new slabs in many.
-        let room = bucket.capacity(arena).min(bucket.len() + 1 + spare_capacity(bucket.len()));
+        // The bucket keeps its size class. Otherwise buckets of one class would start new slabs in
+        // many.
+        let room = bucket
+            .capacity(arena)
+            .min(bucket.len() + 1 + spare_capacity(bucket.len()));
         bucket.resize(arena, owner, room).is_ok()
     }
 
@@ -604,18 +713,31 @@ impl Index {
                 continue;
             };
             let directory = &self.directories[number];
-            buckets +=
-                directory.branches.iter().filter(|branch| branch.bucket.handle != Handle::NONE).count();
+            buckets += directory
+                .branches
+                .iter()
+                .filter(|branch| branch.bucket.handle != Handle::NONE)
+                .count();
             for (number, branch) in directory.branches.iter().enumerate() {
                 for (tag, handle) in branch.bucket.entries(&self.arena) {
                     let hash = hash_of(handle);
                     assert_eq!(tag, hash as u16);
-                    assert_eq!(directory.branch(hash) as usize, number, "entry in the wrong branch");
+                    assert_eq!(
+                        directory.branch(hash) as usize,
+                        number,
+                        "entry in the wrong branch"
+                    );
                 }
             }
         }
         assert_eq!(entries, self.entries);
         assert_eq!(buckets, self.arena.live_count());
-        assert_eq!(self.directories.iter().map(SlotDirectory::bytes).sum::<usize>(), self.directory_bytes);
+        assert_eq!(
+            self.directories
+                .iter()
+                .map(SlotDirectory::bytes)
+                .sum::<usize>(),
+            self.directory_bytes
+        );
     }
 }

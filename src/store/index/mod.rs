@@ -1,4 +1,5 @@
-//! The ways to the entries of one database in one shard: by key, by cache tag, in order and at random.
+//! The ways to the entries of one database in one shard: by key, by cache tag, in order and at
+//! random.
 //!
 //! ```text
 //! hash_index the index from a key to its entry

@@ -1,7 +1,8 @@
 //! The order of the entries in a hash slot, and iteration over it in bounded steps.
 //!
-//! Entries are ordered by the prefix of their hash, then by their tag. A [`ScanPosition`] is a place in this
-//! order. It depends on the keys alone, so it stays valid while buckets split and merge.
+//! Entries are ordered by the prefix of their hash, then by their tag. A [`ScanPosition`] is a
+//! place in this order. It depends on the keys alone, so it stays valid while buckets split and
+//! merge.
 //!
 //! A position has [`ScanPosition::BITS`] bits, so that the cursors of SCAN stay small:
 //! ```text
@@ -9,8 +10,8 @@
 //!    5   number of bits in the prefix: the depth of the bucket where the last step ended
 //!   24   the prefix, then the tag, or as many of its first bits as fit
 //! ```
-//! Entries that agree in these bits are returned in one step. With a million keys in the slot that is one or two,
-//! with a hundred million about ten, and never more than a bucket.
+//! Entries that agree in these bits are returned in one step. With a million keys in the slot that
+//! is one or two, with a hundred million about ten, and never more than a bucket.
 
 use crate::index::bucket::Bucket;
 use crate::index::hash_index::{Branch, DEPTH_MAX, Index, SlotDirectory};
@@ -46,7 +47,8 @@ impl ScanPosition {
         u64::from(self.depth) << HASH_BITS | hash
     }
 
-    /// Returns the position for a number. Clients return these, so any number gives a valid position.
+    /// Returns the position for a number. Clients return these, so any number gives a valid
+    /// position.
     pub fn from_bits(bits: u64) -> Self {
         let depth = (bits >> HASH_BITS) as u8 & ((1 << DEPTH_BITS) - 1);
         if depth > DEPTH_MAX {
@@ -55,7 +57,11 @@ impl ScanPosition {
         let kept = kept_tag_bits(depth);
         let prefix = (bits >> kept) as u32 & ((1 << depth) - 1);
         let tag = (bits & ((1 << kept) - 1)) << (TAG_BITS - kept);
-        Self { prefix, depth, tag: tag as u16 }
+        Self {
+            prefix,
+            depth,
+            tag: tag as u16,
+        }
     }
 }
 
@@ -65,8 +71,8 @@ fn kept_tag_bits(depth: u8) -> u32 {
 }
 
 impl Index {
-    /// Appends about `count` entries of the slot to `found`, from `from` on, and at least one if any is left.
-    /// Returns the next position, or `None` at the slot's end.
+    /// Appends about `count` entries of the slot to `found`, from `from` on, and at least one if
+    /// any is left. Returns the next position, or `None` at the slot's end.
     pub fn scan(
         &self,
         slot: LocalSlot,
@@ -79,13 +85,18 @@ impl Index {
             // The scan began in a directory that has since been merged away, so it starts over.
             let tag = if from.depth == 0 { from.tag } else { 0 };
             let tag = scan_bucket(&self.arena, table.bucket, 0, tag, count, found)?;
-            return Some(ScanPosition { prefix: 0, depth: 0, tag });
+            return Some(ScanPosition {
+                prefix: 0,
+                depth: 0,
+                tag,
+            });
         };
         scan_directory(&self.arena, &self.directories[number], from, count, found)
     }
 
-    /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind this bucket, or
-    /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
+    /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind
+    /// this bucket, or `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each
+    /// key whether a walk has passed it.
     pub(crate) fn scan_whole_bucket(
         &self,
         slot: LocalSlot,
@@ -93,7 +104,10 @@ impl Index {
         found: &mut Vec<Handle>,
     ) -> Option<u64> {
         let table = self.table(slot);
-        let mut branch = Branch { bucket: table.bucket, depth: 0 };
+        let mut branch = Branch {
+            bucket: table.bucket,
+            depth: 0,
+        };
         if let Some(number) = table.directory() {
             let directory = &self.directories[number];
             branch = directory.branches[directory.branch(hash) as usize];
@@ -104,8 +118,9 @@ impl Index {
     }
 }
 
-/// Collects about `count` entries with tags from `from` on. It never splits a group whose tags agree in the bits
-/// that a position holds at the bucket's depth. Returns the first tag of the next group.
+/// Collects about `count` entries with tags from `from` on. It never splits a group whose tags
+/// agree in the bits that a position holds at the bucket's depth. Returns the first tag of the next
+/// group.
 fn scan_bucket(
     arena: &Arena,
     bucket: Bucket,
@@ -116,14 +131,18 @@ fn scan_bucket(
 ) -> Option<u16> {
     let dropped = TAG_BITS - kept_tag_bits(depth);
     let group = |tag: u16| u32::from(tag) >> dropped;
-    let mut rest: Vec<(u16, Handle)> = bucket.entries(arena).filter(|&(tag, _)| tag >= from).collect();
+    let mut rest: Vec<(u16, Handle)> = bucket
+        .entries(arena)
+        .filter(|&(tag, _)| tag >= from)
+        .collect();
     rest.sort_unstable();
     let cut = match rest.get(count.max(1) - 1) {
         Some(&(last, _)) => rest.partition_point(|&(tag, _)| group(tag) <= group(last)),
         None => rest.len(),
     };
     found.extend(rest[..cut].iter().map(|&(_, handle)| handle));
-    rest.get(cut).map(|&(tag, _)| (group(tag) << dropped) as u16)
+    rest.get(cut)
+        .map(|&(tag, _)| (group(tag) << dropped) as u16)
 }
 
 fn scan_directory(
@@ -135,16 +154,31 @@ fn scan_directory(
 ) -> Option<ScanPosition> {
     let wanted = found.len() + count.max(1);
     // The left-aligned prefix is the lowest hash that the scan has not covered.
-    let mut hash = if from.depth == 0 { 0 } else { u64::from(from.prefix) << (64 - from.depth) };
+    let mut hash = if from.depth == 0 {
+        0
+    } else {
+        u64::from(from.prefix) << (64 - from.depth)
+    };
     let mut from = Some(from);
     loop {
         let branch = &directory.branches[directory.branch(hash) as usize];
         // If the branch was merged since, the scan has not covered its other half below this tag.
-        let tag = from.take().filter(|from| branch.depth >= from.depth).map_or(0, |from| from.tag);
-        let prefix = if branch.depth == 0 { 0 } else { (hash >> (64 - branch.depth)) as u32 };
+        let tag = from
+            .take()
+            .filter(|from| branch.depth >= from.depth)
+            .map_or(0, |from| from.tag);
+        let prefix = if branch.depth == 0 {
+            0
+        } else {
+            (hash >> (64 - branch.depth)) as u32
+        };
         let left = wanted - found.len();
         if let Some(tag) = scan_bucket(arena, branch.bucket, branch.depth, tag, left, found) {
-            return Some(ScanPosition { prefix, depth: branch.depth, tag });
+            return Some(ScanPosition {
+                prefix,
+                depth: branch.depth,
+                tag,
+            });
         }
         let next = u64::from(prefix) + 1;
         if branch.depth == 0 || next >> branch.depth != 0 {
@@ -152,7 +186,11 @@ fn scan_directory(
         }
         hash = next << (64 - branch.depth);
         if found.len() >= wanted {
-            return Some(ScanPosition { prefix: next as u32, depth: branch.depth, tag: 0 });
+            return Some(ScanPosition {
+                prefix: next as u32,
+                depth: branch.depth,
+                tag: 0,
+            });
         }
     }
 }
@@ -167,13 +205,19 @@ mod tests {
         let mut rng = Rng::seeded(5);
         for _ in 0..10_000 {
             let position = ScanPosition::from_bits(rng.next_u64());
-            assert!(position.depth <= DEPTH_MAX && u64::from(position.prefix) < 1 << position.depth);
+            assert!(
+                position.depth <= DEPTH_MAX && u64::from(position.prefix) < 1 << position.depth
+            );
             assert!(position.to_bits() < 1 << ScanPosition::BITS);
             assert_eq!(ScanPosition::from_bits(position.to_bits()), position);
         }
         for depth in 0..=DEPTH_MAX {
             let tag = (u32::from(u16::MAX) << (TAG_BITS - kept_tag_bits(depth))) as u16;
-            let last = ScanPosition { prefix: (1 << depth) - 1, depth, tag };
+            let last = ScanPosition {
+                prefix: (1 << depth) - 1,
+                depth,
+                tag,
+            };
             assert_eq!(ScanPosition::from_bits(last.to_bits()), last);
         }
         assert_eq!(ScanPosition::default().to_bits(), 0);

@@ -1,12 +1,14 @@
-//! Batched prefetching: loads the cache lines that a batch of commands will read, so that their cache misses
-//! overlap.
+//! Batched prefetching: loads the cache lines that a batch of commands will read, so that their
+//! cache misses overlap.
 //!
-//! A look-up is a chain of dependent cache lines, but look-ups of different commands are independent. Each step
-//! therefore runs for all keys of the batch before the next one: index bucket, entry, and as far as
-//! [`PrefetchDepth`] asks, the object and its contents. With a pipeline of 16, this cuts the CPU time of an RPOP
-//! from 1.53 to 1.26 µs, and of a SISMEMBER from 1.79 to 1.30 µs.
+//! A look-up is a chain of dependent cache lines, but look-ups of different commands are
+//! independent. Each step therefore runs for all keys of the batch before the next one: index
+//! bucket, entry, and as far as [`PrefetchDepth`] asks, the object and its contents. With a
+//! pipeline of 16, this cuts the CPU time of an RPOP from 1.53 to 1.26 µs, and of a SISMEMBER from
+//! 1.79 to 1.30 µs.
 //!
-//! Prefetching never waits. It takes one shared lock for all steps of a key, and skips a shard that a writer holds.
+//! Prefetching never waits. It takes one shared lock for all steps of a key, and skips a shard that
+//! a writer holds.
 
 use crate::db::{Db, Found};
 use crate::entry::{self, EntryKind};
@@ -64,7 +66,10 @@ impl PrefetchTarget {
         slot: Slot::FIRST,
         shard: 0,
         is_hot: true,
-        hashed: KeyHash { slot: LocalSlot::FIRST, hash: 0 },
+        hashed: KeyHash {
+            slot: LocalSlot::FIRST,
+            hash: 0,
+        },
         member_hash: 0,
         entry: Handle::NONE,
     };
@@ -72,9 +77,24 @@ impl PrefetchTarget {
     /// A key of a database.
     #[inline(always)]
     pub fn new(db: usize, key: &Key<'_>, is_hot: bool) -> Self {
-        let Key { bytes, slot, shard, hashed, .. } = *key;
+        let Key {
+            bytes,
+            slot,
+            shard,
+            hashed,
+            ..
+        } = *key;
         let address = bytes.as_ptr().addr();
-        Self { address, length: bytes.len(), db, slot, shard, hashed, is_hot, ..Self::NONE }
+        Self {
+            address,
+            length: bytes.len(),
+            db,
+            slot,
+            shard,
+            hashed,
+            is_hot,
+            ..Self::NONE
+        }
     }
 
     #[inline]
@@ -97,8 +117,20 @@ impl PrefetchTarget {
     /// The key with its probable entry. `bytes` must equal those that the target was made for.
     #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        let Self { slot, shard, hashed, entry, .. } = *self;
-        Key { bytes, slot, shard, hashed, probable_entry: entry }
+        let Self {
+            slot,
+            shard,
+            hashed,
+            entry,
+            ..
+        } = *self;
+        Key {
+            bytes,
+            slot,
+            shard,
+            hashed,
+            probable_entry: entry,
+        }
     }
 
     /// Notes the key's entry, at which the next look-up begins.
@@ -135,7 +167,8 @@ impl Keyspace {
     }
 }
 
-/// Prefetches the index buckets of a batch, and then the probable entries, which it notes in the targets.
+/// Prefetches the index buckets of a batch, and then the probable entries, which it notes in the
+/// targets.
 pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) {
     let mut buckets = [BucketView::default(); PREFETCHED_KEYS_MAX];
     for ((target, part), bucket) in targets.iter().zip(parts).zip(&mut buckets) {
@@ -159,7 +192,12 @@ pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) 
 
 #[inline(never)]
 fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: PrefetchDepth) {
-    let held = || targets.iter().zip(parts).filter_map(|(target, part)| Some((target, (*part)?)));
+    let held = || {
+        targets
+            .iter()
+            .zip(parts)
+            .filter_map(|(target, part)| Some((target, (*part)?)))
+    };
     let mut has_more = false;
     for (target, db) in held() {
         if let Some(number) = probable_object(db, target) {
@@ -172,19 +210,27 @@ fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: Pr
             break;
         }
         for (target, db) in held() {
-            let object = probable_object(db, target).and_then(|number| db.table.objects.get(number));
+            let object =
+                probable_object(db, target).and_then(|number| db.table.objects.get(number));
             has_more |= match (object.map(|object| &object.value), depth) {
                 (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
-                (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
+                (Some(Value::Set(set)), PrefetchDepth::Member) => {
+                    set.prefetch(target.member_hash, step)
+                }
                 _ => false,
             };
         }
     }
 }
 
-/// The number of the object of a target's probable entry; `None` if there is no such entry, or it has no object.
+/// The number of the object of a target's probable entry; `None` if there is no such entry, or it
+/// has no object.
 #[inline]
 fn probable_object(db: &Db, target: &PrefetchTarget) -> Option<u32> {
-    let cell = db.table.arena.peek(target.entry).filter(|cell| entry::kind(cell) == EntryKind::Object)?;
+    let cell = db
+        .table
+        .arena
+        .peek(target.entry)
+        .filter(|cell| entry::kind(cell) == EntryKind::Object)?;
     Some(entry::object_number(cell))
 }

@@ -1,7 +1,7 @@
 //! The store's part of PURGE: removes the matching keys of a database in bounded steps.
 //!
-//! A walk visits slots in ascending order, and the buckets of a slot by their hashes. So it meets every entry that
-//! exists throughout the walk, whatever happens between two steps.
+//! A walk visits slots in ascending order, and the buckets of a slot by their hashes. So it meets
+//! every entry that exists throughout the walk, whatever happens between two steps.
 
 use crate::attributes::CacheTag;
 use crate::db::Db;
@@ -12,8 +12,8 @@ use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
 use larder_base::glob;
 
-/// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
-/// 20 µs.
+/// A step ends with the bucket in which it has examined this many entries. If it removes them all,
+/// that takes about 20 µs.
 const ENTRIES_PER_STEP: usize = 128;
 /// Keys with a tag that a step removes. They lie far apart, so each takes longer.
 const TAGGED_PER_STEP: usize = 32;
@@ -49,8 +49,8 @@ pub struct PurgeVisitor<S, R> {
 }
 
 impl PurgeTarget {
-    /// Stops the fills that began before a purge. Call it before the first step: a fill is then either refused, or
-    /// early enough to be removed.
+    /// Stops the fills that began before a purge. Call it before the first step: a fill is then
+    /// either refused, or early enough to be removed.
     pub fn revoke_fills(&self, db: &mut Db) {
         let mut fill_leases = db.fill_leases();
         match self {
@@ -72,11 +72,20 @@ impl PurgeTarget {
         now_ms: u64,
         visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<PurgeCursor> {
-        let from = PurgeCursor { has_begun: true, ..from };
-        let mut step = PurgeStep { db, now_ms, visitor };
+        let from = PurgeCursor {
+            has_begun: true,
+            ..from
+        };
+        let mut step = PurgeStep {
+            db,
+            now_ms,
+            visitor,
+        };
         match self {
             Self::Prefix(prefix) => step.purge_matching(|key| key.starts_with(prefix), from),
-            Self::Pattern(pattern) => step.purge_matching(|key| glob::matches(pattern, key, false), from),
+            Self::Pattern(pattern) => {
+                step.purge_matching(|key| glob::matches(pattern, key, false), from)
+            }
             Self::Tags(tags) => {
                 let slot = match CacheTag::new(tags.get(from.tag)?) {
                     Some(tag) => step.purge_tag(tag, from.slot, TAGGED_PER_STEP),
@@ -84,7 +93,11 @@ impl PurgeTarget {
                 };
                 let next = match slot {
                     Some(slot) => PurgeCursor { slot, ..from },
-                    None => PurgeCursor { tag: from.tag + 1, slot: LocalSlot::FIRST, ..from },
+                    None => PurgeCursor {
+                        tag: from.tag + 1,
+                        slot: LocalSlot::FIRST,
+                        ..from
+                    },
                 };
                 (next.tag < tags.len()).then_some(next)
             }
@@ -109,14 +122,23 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
         while examined < ENTRIES_PER_STEP {
             let slot = self.db.table.index.next_occupied(next.slot)?;
             let hash = if slot == next.slot { next.hash } else { 0 };
-            next = PurgeCursor { slot: slot.next(), hash: 0, ..next };
+            next = PurgeCursor {
+                slot: slot.next(),
+                hash: 0,
+                ..next
+            };
             if !(self.visitor.enter_slot)(slot) {
                 examined += 1;
                 continue;
             }
             let mut handles = std::mem::take(&mut self.db.handle_buffer);
             handles.clear();
-            if let Some(hash) = self.db.table.index.scan_whole_bucket(slot, hash, &mut handles) {
+            if let Some(hash) = self
+                .db
+                .table
+                .index
+                .scan_whole_bucket(slot, hash, &mut handles)
+            {
                 next = PurgeCursor { slot, hash, ..next };
             }
             // A bucket may be empty.
@@ -132,14 +154,21 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
         Some(next)
     }
 
-    /// Removes about `max` entries with a tag, also stale ones, from the visible slots that the visitor enters.
-    /// It begins at the slot `from`, and returns the slot for the next call, or `None` at the end.
-    pub(crate) fn purge_tag(&mut self, tag: CacheTag<'_>, from: LocalSlot, max: usize) -> Option<LocalSlot> {
+    /// Removes about `max` entries with a tag, also stale ones, from the visible slots that the
+    /// visitor enters. It begins at the slot `from`, and returns the slot for the next call, or
+    /// `None` at the end.
+    pub(crate) fn purge_tag(
+        &mut self,
+        tag: CacheTag<'_>,
+        from: LocalSlot,
+        max: usize,
+    ) -> Option<LocalSlot> {
         let mut next = TagLink::start(&self.db.table.shard_map, tag, from);
         let mut examined = 0;
         let mut has_removed = false;
-        // The next call starts at the beginning of a slot, because defragmentation changes handles. So this one must
-        // not end among the links of another tag with the same hash, unless it has made progress.
+        // The next call starts at the beginning of a slot, because defragmentation changes handles.
+        // So this one must not end among the links of another tag with the same hash, unless it has
+        // made progress.
         while examined < max || (!has_removed && next.slot == from) {
             examined += 1;
             let link = self.db.attribute_index.next_link(next)?;
@@ -148,7 +177,13 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
                 continue;
             }
             next = link.behind();
-            if self.db.table.attributes(link.handle).tags().any(|own| own == tag) {
+            if self
+                .db
+                .table
+                .attributes(link.handle)
+                .tags()
+                .any(|own| own == tag)
+            {
                 self.purge_entry(link.slot, link.handle);
                 has_removed = true;
             }
@@ -156,12 +191,15 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
         Some(next.slot)
     }
 
-    /// Removes an entry as DEL does. A stale one is removed too, and so is an expired one, because a replica's clock
-    /// may be late.
+    /// Removes an entry as DEL does. A stale one is removed too, and so is an expired one, because
+    /// a replica's clock may be late.
     fn purge_entry(&mut self, slot: LocalSlot, handle: Handle) {
         let table = &self.db.table;
         let key = table.key(handle);
-        let hashed = KeyHash { slot, hash: table.shard_map.hash(key) };
+        let hashed = KeyHash {
+            slot,
+            hash: table.shard_map.hash(key),
+        };
         if table.is_fresh(handle, self.now_ms) {
             (self.visitor.on_removed)(key);
         }

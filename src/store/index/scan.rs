@@ -1,8 +1,9 @@
-//! Iteration over a database in a stable order and in bounded steps, for SCAN, KEYS and slot listings, and random keys.
+//! Iteration over a database in a stable order and in bounded steps, for SCAN, KEYS and slot
+//! listings, and random keys.
 //!
-//! The order (slot, then [position](crate::index::position)) depends on the key alone. An entry that exists
-//! throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks, splits or merges. Hidden slots
-//! are skipped. Scans never remove entries, not even expired ones.
+//! The order (slot, then [position](crate::index::position)) depends on the key alone. An entry
+//! that exists throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks,
+//! splits or merges. Hidden slots are skipped. Scans never remove entries, not even expired ones.
 
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
@@ -32,8 +33,9 @@ pub struct KeyScanner<'a> {
 }
 
 impl KeyScanner<'_> {
-    /// Visits about `count` entries from `from` on, without expired ones and those of other types than `wanted`.
-    /// Returns the next position (`None` at the end) and the number of examined entries.
+    /// Visits about `count` entries from `from` on, without expired ones and those of other types
+    /// than `wanted`. Returns the next position (`None` at the end) and the number of examined
+    /// entries.
     pub fn scan(
         &mut self,
         from: ScanCursor,
@@ -54,8 +56,8 @@ impl KeyScanner<'_> {
         (next, seen)
     }
 
-    /// Like [`Self::scan`], but visits only the slot of `from`. If it has no visible entries, it visits none and
-    /// returns the next slot that has.
+    /// Like [`Self::scan`], but visits only the slot of `from`. If it has no visible entries, it
+    /// visits none and returns the next slot that has.
     pub fn scan_slot(
         &mut self,
         from: ScanCursor,
@@ -64,17 +66,29 @@ impl KeyScanner<'_> {
         wanted: Option<ValueType>,
         mut visit: impl FnMut(&[u8]),
     ) -> (Option<ScanCursor>, usize) {
-        let Some(slot) = self.observers.next_visible_slot(&self.table.index, from.slot) else {
+        let Some(slot) = self
+            .observers
+            .next_visible_slot(&self.table.index, from.slot)
+        else {
             return (None, 0);
         };
         if slot != from.slot {
-            return (Some(ScanCursor { slot, position: ScanPosition::default() }), 0);
+            return (
+                Some(ScanCursor {
+                    slot,
+                    position: ScanPosition::default(),
+                }),
+                0,
+            );
         }
         let handles = &mut *self.handles;
         handles.clear();
         let next = match self.table.index.scan(slot, from.position, count, handles) {
             Some(position) => ScanCursor { slot, position },
-            None => ScanCursor { slot: slot.next(), position: ScanPosition::default() },
+            None => ScanCursor {
+                slot: slot.next(),
+                position: ScanPosition::default(),
+            },
         };
         self.table.prefetch_keys(handles);
         for &handle in handles.iter() {
@@ -98,7 +112,8 @@ pub struct KeySampler<'a> {
 impl<'a> KeySampler<'a> {
     /// A random entry, roughly uniform. It may have expired.
     fn random_entry(self, rng: &mut Rng) -> Option<Handle> {
-        self.table.random_handle(rng, |slot| !self.observers.is_hidden(slot))
+        self.table
+            .random_handle(rng, |slot| !self.observers.is_hidden(slot))
     }
 
     /// The expiration of a random entry, roughly uniform over all entries; `None` if it has none.
@@ -106,15 +121,19 @@ impl<'a> KeySampler<'a> {
         self.table.expires_at_ms(self.random_entry(rng)?)
     }
 
-    /// A random key that has not expired, roughly uniform. `None` if the database is empty or only expired entries
-    /// were drawn.
+    /// A random key that has not expired, roughly uniform. `None` if the database is empty or only
+    /// expired entries were drawn.
     pub fn random_key(self, rng: &mut Rng, now_ms: u64) -> Option<&'a [u8]> {
         let mut drawn = (0..RANDOM_TRIES).filter_map(|_| self.random_entry(rng));
-        Some(self.table.key(drawn.find(|&handle| self.table.is_fresh(handle, now_ms))?))
+        Some(
+            self.table
+                .key(drawn.find(|&handle| self.table.is_fresh(handle, now_ms))?),
+        )
     }
 
-    /// Draws one in `stride` entries, or with a stride of 1 up to `slot_max` of each slot. Each slot contributes in
-    /// proportion to its entries, because the keys of one hash tag may be most of the database.
+    /// Draws one in `stride` entries, or with a stride of 1 up to `slot_max` of each slot. Each
+    /// slot contributes in proportion to its entries, because the keys of one hash tag may be most
+    /// of the database.
     pub(super) fn sample(self, stride: usize, slot_max: usize, rng: &mut Rng) -> Vec<Handle> {
         let mut passed = rng.below(stride as u64) as usize;
         let mut handles = Vec::new();
@@ -123,10 +142,13 @@ impl<'a> KeySampler<'a> {
             from = slot.next();
             passed += self.table.index.slot_len(slot);
             if stride == 1 {
-                self.table.index.scan(slot, ScanPosition::default(), slot_max, &mut handles);
+                self.table
+                    .index
+                    .scan(slot, ScanPosition::default(), slot_max, &mut handles);
             } else {
                 handles.extend(
-                    (0..passed / stride).filter_map(|_| self.table.index.sample(slot, rng.next_u64())),
+                    (0..passed / stride)
+                        .filter_map(|_| self.table.index.sample(slot, rng.next_u64())),
                 );
             }
             passed %= stride;
@@ -155,18 +177,32 @@ mod tests {
             let name = number.to_string();
             let key = shard_map.key(name.as_bytes());
             if (slots / 2..slots / 2 + slots / 10).contains(&key.hashed.slot.index()) {
-                let new = NewString { bytes: b"value", raw: false };
-                db.set_string(&key, None, new, ExpiryUpdate::Clear, 0).expect("room");
+                let new = NewString {
+                    bytes: b"value",
+                    raw: false,
+                };
+                db.set_string(&key, None, new, ExpiryUpdate::Clear, 0)
+                    .expect("room");
             }
         }
         let mut rng = Rng::seeded(2);
         let mut drawn = HashMap::new();
         for _ in 0..DRAWS {
-            let slot =
-                shard_map.key(db.sampler().random_key(&mut rng, 0).expect("there are keys")).hashed.slot;
+            let slot = shard_map
+                .key(
+                    db.sampler()
+                        .random_key(&mut rng, 0)
+                        .expect("there are keys"),
+                )
+                .hashed
+                .slot;
             *drawn.entry(slot).or_insert(0) += 1;
         }
         let most = drawn.values().max().copied().unwrap_or(DRAWS);
-        assert!(drawn.len() > 1000 && most < DRAWS / 50, "{} slots, one {most} times", drawn.len());
+        assert!(
+            drawn.len() > 1000 && most < DRAWS / 50,
+            "{} slots, one {most} times",
+            drawn.len()
+        );
     }
 }

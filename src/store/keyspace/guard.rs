@@ -1,4 +1,5 @@
-//! The locks of a shard: exclusive for nearly all commands, and shared for reads that change nothing.
+//! The locks of a shard: exclusive for nearly all commands, and shared for reads that change
+//! nothing.
 
 use std::ops::{Deref, DerefMut};
 use std::thread::panicking;
@@ -10,7 +11,8 @@ use crate::observe::invalidation::ModifiedKeys;
 use crate::shard::Shard;
 use larder_base::lock::{RwLockReadGuard, RwLockWriteGuard};
 
-/// An exclusively locked shard. Its release publishes the shard's memory usage and drops removed values.
+/// An exclusively locked shard. Its release publishes the shard's memory usage and drops removed
+/// values.
 #[derive(Debug)]
 pub struct ShardGuard<'a> {
     pub(crate) keyspace: &'a Keyspace,
@@ -32,7 +34,14 @@ impl<'a> ShardGuard<'a> {
         shard: RwLockWriteGuard<'a, Shard>,
     ) -> Self {
         let was_panicking = panicking();
-        Self { keyspace, shared, shard: Some(shard), number, exact: false, was_panicking }
+        Self {
+            keyspace,
+            shared,
+            shard: Some(shard),
+            number,
+            exact: false,
+            was_panicking,
+        }
     }
 
     pub fn number(&self) -> usize {
@@ -44,14 +53,18 @@ impl Deref for ShardGuard<'_> {
     type Target = Shard;
     #[inline]
     fn deref(&self) -> &Shard {
-        self.shard.as_deref().expect("a guard holds its shard until its release")
+        self.shard
+            .as_deref()
+            .expect("a guard holds its shard until its release")
     }
 }
 
 impl DerefMut for ShardGuard<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Shard {
-        self.shard.as_deref_mut().expect("a guard holds its shard until its release")
+        self.shard
+            .as_deref_mut()
+            .expect("a guard holds its shard until its release")
     }
 }
 
@@ -70,8 +83,9 @@ impl Drop for ShardGuard<'_> {
 }
 
 impl ShardGuard<'_> {
-    /// Publishes the shard's memory usage while it stays locked, and returns its growth in bytes. Removed values are dropped
-    /// at once, because a script could replace them faster than the background thread drops them.
+    /// Publishes the shard's memory usage while it stays locked, and returns its growth in bytes.
+    /// Removed values are dropped at once, because a script could replace them faster than the
+    /// background thread drops them.
     pub fn publish_usage(&mut self) -> i64 {
         self.publish_growth(&mut Vec::new())
     }
@@ -165,7 +179,10 @@ mod tests {
         let keyspace = Keyspace::new(ShardMap::new(1), Policy::NoEviction, 0, 1, 0);
         let shard = keyspace.lock(1);
         let line = from_ref(shard.shared).addr();
-        for address in [from_ref(&shard.touched_dbs).addr(), from_ref(&shard.dbs[0]).addr()] {
+        for address in [
+            from_ref(&shard.touched_dbs).addr(),
+            from_ref(&shard.dbs[0]).addr(),
+        ] {
             assert!(address - line < 64, "{}", address - line);
         }
     }

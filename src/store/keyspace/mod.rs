@@ -1,13 +1,14 @@
 //! The keyspace: all shards with their locks, and their maintenance.
 //!
-//! A thread that waits for several shard locks takes them in ascending order. Eviction for a write runs before the
-//! write takes its lock, so it can evict from another shard without holding two locks.
+//! A thread that waits for several shard locks takes them in ascending order. Eviction for a write
+//! runs before the write takes its lock, so it can evict from another shard without holding two
+//! locks.
 //!
-//! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
-//! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. The totals are
-//! in the [`Ledger`]. Database 0 has
-//! its tables from the start, and an emptied database keeps them. A limit set relative to an empty keyspace is
-//! therefore entirely available to entries.
+//! Memory: a shard publishes its usage when its lock is released. It corrects the total over all
+//! shards only once it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom
+//! share a cache line. The totals are in the [`Ledger`]. Database 0 has its tables from the start,
+//! and an emptied database keeps them. A limit set relative to an empty keyspace is therefore
+//! entirely available to entries.
 //!
 //! - [`guard`]: the exclusive and the shared lock of a shard
 //! - `rounds`: the choice of the shard to evict from
@@ -15,7 +16,9 @@
 pub mod guard;
 pub(crate) mod rounds;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering,
+};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -78,10 +81,11 @@ enum DeferredDrop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
     None,
-    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is urgent.
+    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is
+    /// urgent.
     Housekeeping,
-    /// Expired entries, memory above the limit, or sparse slabs just below it. Without this work, writers must
-    /// soon free the memory themselves.
+    /// Expired entries, memory above the limit, or sparse slabs just below it. Without this work,
+    /// writers must soon free the memory themselves.
     MemoryPressure,
 }
 
@@ -125,7 +129,8 @@ pub struct Keyspace {
     /// The task that waits for the next of these shards.
     pub(super) log_waker: Mutex<Option<Waker>>,
     copy_losses: Arc<AtomicU64>,
-    /// For each slot, [how often it has left this node](Keyspace::slot_losses). It is allocated at the first loss.
+    /// For each slot, [how often it has left this node](Keyspace::slot_losses). It is allocated at
+    /// the first loss.
     pub(super) slot_losses: OnceLock<Box<[AtomicU32]>>,
     /// Number of the slot that a snapshot has saved in part; `u16::MAX` for none.
     open_slot: AtomicU16,
@@ -137,9 +142,15 @@ pub struct Keyspace {
 pub struct OutOfMemory;
 
 impl Keyspace {
-    /// Creates a keyspace, and the thread that drops large values. Expirations are stored relative to `now_ms`
-    /// (Unix ms): those within 49 days take a byte less than later ones.
-    pub fn new(shard_map: ShardMap, policy: Policy, limit_bytes: u64, seed: u64, now_ms: u64) -> Self {
+    /// Creates a keyspace, and the thread that drops large values. Expirations are stored relative
+    /// to `now_ms` (Unix ms): those within 49 days take a byte less than later ones.
+    pub fn new(
+        shard_map: ShardMap,
+        policy: Policy,
+        limit_bytes: u64,
+        seed: u64,
+        now_ms: u64,
+    ) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
         let copy_losses = Arc::default();
         let eras = Eras::of_shards(&shard_map);
@@ -234,13 +245,23 @@ impl Keyspace {
     /// Locks a shard; `None` if its lock is taken.
     pub fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
         let shared = &self.shards[shard];
-        Some(ShardGuard::new(self, shard, shared, shared.shard.try_write()?))
+        Some(ShardGuard::new(
+            self,
+            shard,
+            shared,
+            shared.shard.try_write()?,
+        ))
     }
 
     /// Locks a shard; `None` if its lock stays taken for this long.
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
         let shared = &self.shards[shard];
-        Some(ShardGuard::new(self, shard, shared, shared.shard.try_write_for(limit)?))
+        Some(ShardGuard::new(
+            self,
+            shard,
+            shared,
+            shared.shard.try_write_for(limit)?,
+        ))
     }
 
     /// As [`Self::lock`], for reads that change nothing. They do not exclude each other.
@@ -249,18 +270,21 @@ impl Keyspace {
         SharedGuard::new(shard, self.shards[shard].shard.read())
     }
 
-    /// Reserves shards for a long script that does not hold their locks all the time. Expiry and eviction pause
-    /// there, and commands that find the reservation under the shard's lock retry later (`command::execute`). The caller
-    /// must hold the shards' locks, and none of them may be reserved.
+    /// Reserves shards for a long script that does not hold their locks all the time. Expiry and
+    /// eviction pause there, and commands that find the reservation under the shard's lock retry
+    /// later (`command::execute`). The caller must hold the shards' locks, and none of them may be
+    /// reserved.
     pub fn reserve_shards(&self, shards: ShardSet) {
         self.reserved_shards.add(shards);
-        self.reserved_count.fetch_add(shards.into_iter().count(), Ordering::Relaxed);
+        self.reserved_count
+            .fetch_add(shards.into_iter().count(), Ordering::Relaxed);
     }
 
     /// Ends a reservation. The caller must hold the shards' locks.
     pub fn end_reservation(&self, shards: ShardSet) {
         let ended = self.reserved_shards.take(shards);
-        self.reserved_count.fetch_sub(ended.into_iter().count(), Ordering::Relaxed);
+        self.reserved_count
+            .fetch_sub(ended.into_iter().count(), Ordering::Relaxed);
     }
 
     /// The reserved shards; exact for shards whose locks the caller holds.
@@ -289,11 +313,15 @@ impl Keyspace {
     /// Is ready when [`Self::take_logged_shards`] has a shard. For one task.
     pub fn poll_logged_shards(&self, cx: &mut Context<'_>) -> Poll<()> {
         *self.log_waker.lock() = Some(cx.waker().clone());
-        if self.logged_shards.load().is_empty() { Poll::Pending } else { Poll::Ready(()) }
+        if self.logged_shards.load().is_empty() {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     }
 
-    /// Takes one bit for each database in which a large flush or a panic has removed copies of other nodes' slots. The
-    /// bit is set under the shard's lock.
+    /// Takes one bit for each database in which a large flush or a panic has removed copies of
+    /// other nodes' slots. The bit is set under the shard's lock.
     pub fn take_copy_losses(&self) -> u64 {
         self.copy_losses.swap(0, Ordering::AcqRel)
     }
@@ -303,13 +331,15 @@ impl Keyspace {
         self.copy_losses.load(Ordering::Acquire) != 0
     }
 
-    /// The slot that a snapshot has saved in part. Only writes to it may have to [wait](Db::delays_write).
+    /// The slot that a snapshot has saved in part. Only writes to it may have to
+    /// [wait](Db::delays_write).
     pub fn open_slot(&self) -> Option<Slot> {
         Slot::new(self.open_slot.load(Ordering::Relaxed))
     }
 
     pub(super) fn set_open_slot(&self, slot: Option<Slot>) {
-        self.open_slot.store(slot.map_or(u16::MAX, Slot::number), Ordering::Relaxed);
+        self.open_slot
+            .store(slot.map_or(u16::MAX, Slot::number), Ordering::Relaxed);
     }
 
     /// The shards of all databases.
@@ -317,15 +347,24 @@ impl Keyspace {
         ShardSet::of_range(0..self.shards.len())
     }
 
-    /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
+    /// Resident bytes of all entries and their structures, including free cells. Exact while no
+    /// command writes.
     pub fn used_bytes(&self) -> u64 {
-        let in_shards: i64 = self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum();
+        let in_shards: i64 = self
+            .shards
+            .iter()
+            .map(|shared| shared.used.load(Ordering::Relaxed))
+            .sum();
         in_shards.max(0) as u64 + self.compression.bytes()
     }
 
     /// Bytes of free cells, which new entries fill first. Exact while no command writes.
     pub fn reusable_bytes(&self) -> u64 {
-        self.shards.iter().map(|shared| shared.reusable.load(Ordering::Relaxed)).sum::<i64>().max(0) as u64
+        self.shards
+            .iter()
+            .map(|shared| shared.reusable.load(Ordering::Relaxed))
+            .sum::<i64>()
+            .max(0) as u64
     }
 
     pub fn policy(&self) -> Policy {
@@ -336,8 +375,10 @@ impl Keyspace {
     pub fn set_policy(&self, policy: Policy) {
         let mut current = self.policy.lock();
         *current = policy;
-        self.evicts.store(policy != Policy::NoEviction, Ordering::Relaxed);
-        self.evicts_any_key.store(policy.is_allkeys(), Ordering::Relaxed);
+        self.evicts
+            .store(policy != Policy::NoEviction, Ordering::Relaxed);
+        self.evicts_any_key
+            .store(policy.is_allkeys(), Ordering::Relaxed);
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
@@ -363,8 +404,8 @@ impl Keyspace {
         self.active_expire.store(on, Ordering::Relaxed);
     }
 
-    /// Sets how long a replica keeps the expired keys of its primary's slots. It must be longer than a change
-    /// takes from the primary to an in-sync replica.
+    /// Sets how long a replica keeps the expired keys of its primary's slots. It must be longer
+    /// than a change takes from the primary to an in-sync replica.
     pub fn set_expiry_delay_ms(&self, delay_ms: u64) {
         self.expiry_delay_ms.store(delay_ms, Ordering::Relaxed);
     }
@@ -386,7 +427,8 @@ impl Keyspace {
 
     /// Drops a removed value, on the background thread if it is large.
     pub(crate) fn drop_object(&self, object: Object) {
-        // Writes can evict large strings faster than a busy machine runs that thread, and one allocation is freed quickly.
+        // Writes can evict large strings faster than a busy machine runs that thread, and one
+        // allocation is freed quickly.
         let is_urgent = matches!(object.value, Value::Str(_)) && self.drops_pending() > 0;
         if object.heap_bytes() > BACKGROUND_DROP_BYTES && !is_urgent {
             self.drop_later(DeferredDrop::Object(object));
@@ -396,7 +438,9 @@ impl Keyspace {
     fn drop_later(&self, dropped: DeferredDrop) {
         self.drops_pending.fetch_add(1, Ordering::Relaxed);
         // If the queue is full, the calling thread drops the value itself.
-        if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) = self.dropper.try_send(dropped) {
+        if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) =
+            self.dropper.try_send(dropped)
+        {
             self.drops_pending.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -416,22 +460,26 @@ impl Keyspace {
         }
     }
 
-    /// Memory usage that counts towards the limit: resident bytes without the free cells that count as available.
+    /// Memory usage that counts towards the limit: resident bytes without the free cells that count
+    /// as available.
     pub fn counted_bytes(&self) -> u64 {
         self.ledger.data_bytes().max(0).cast_unsigned()
     }
 
     /// Highest value of [`Keyspace::counted_bytes`] at any maintenance tick.
     pub fn peak_bytes(&self) -> u64 {
-        self.peak.fetch_max(self.counted_bytes(), Ordering::Relaxed).max(self.counted_bytes())
+        self.peak
+            .fetch_max(self.counted_bytes(), Ordering::Relaxed)
+            .max(self.counted_bytes())
     }
 
-    /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few times per
-    /// second.
+    /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few
+    /// times per second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         // With another limit, the copies would take about the same share.
         let budget = self.ledger.budget();
-        let room_bytes = self.limit_bytes() as f64 * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
+        let room_bytes =
+            self.limit_bytes() as f64 * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
         let real = RealCache {
             limit_bytes: self.limit_bytes(),
             policy: self.policy(),
@@ -442,14 +490,16 @@ impl Keyspace {
         self.curve.tick(real, now_ms);
     }
 
-    /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild, sweep and
-    /// defragmentation. Returns the kind of work that remains.
+    /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue
+    /// rebuild, sweep and defragmentation. Returns the kind of work that remains.
     pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> Backlog {
         // A long command must not stop the worker that only maintains its shard.
-        let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else { return Backlog::None };
+        let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
+            return Backlog::None;
+        };
         let is_reserved = self.is_reserved(shard);
-        let is_active =
-            self.active_expire.load(Ordering::Relaxed) && !self.keeps_expired.load(Ordering::Relaxed);
+        let is_active = self.active_expire.load(Ordering::Relaxed)
+            && !self.keeps_expired.load(Ordering::Relaxed);
         let expire = may_remove && !is_reserved && is_active;
         let mut removals = false;
         let mut housekeeping = false;
@@ -458,21 +508,32 @@ impl Keyspace {
             if db.observers.has_replica_slots() {
                 let delay_ms = self.expiry_delay_ms.load(Ordering::Relaxed);
                 removals |= expire && self.expire_by_role(db, now_ms, delay_ms);
-                removals |=
-                    expire && ActiveExpiry::new(db).expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
+                removals |= expire
+                    && ActiveExpiry::new(db).expire_fields_by_role(
+                        now_ms,
+                        delay_ms,
+                        FIELDS_PER_SLICE,
+                    );
             } else if expire {
-                removals |= ActiveExpiry::new(db).expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
+                removals |=
+                    ActiveExpiry::new(db).expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
                 removals |= ActiveExpiry::new(db).expire_fields(now_ms, FIELDS_PER_SLICE);
             }
             housekeeping |= db.fill_leases().forget_slice(now_ms);
             housekeeping |= Evictor::new(db).rebuild_queues_slice();
         }
         housekeeping |= self.sweep_slice(&mut guard);
-        // During mass removals, most entries that defragmentation would move are about to be removed.
+        // During mass removals, most entries that defragmentation would move are about to be
+        // removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
-        // In a full cache, the next writes fill the free cells, as long as these count as available.
-        let is_worthwhile = if is_tight { self.ledger.is_fragmented() } else { !in_burst };
+        // In a full cache, the next writes fill the free cells, as long as these count as
+        // available.
+        let is_worthwhile = if is_tight {
+            self.ledger.is_fragmented()
+        } else {
+            !in_burst
+        };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
         self.rounds.report_surplus(&guard);
         drop(guard);
@@ -484,12 +545,15 @@ impl Keyspace {
         }
     }
 
-    /// A slice of expiry that keeps the entries of replica slots for `delay_ms` more. Returns whether more remain.
+    /// A slice of expiry that keeps the entries of replica slots for `delay_ms` more. Returns
+    /// whether more remain.
     fn expire_by_role(&self, db: &mut Db, now_ms: u64, delay_ms: u64) -> bool {
         let live_bytes = |db: &Db| (db.used_bytes() - db.reusable_bytes()) as i64;
         let before = live_bytes(db);
-        let expired = ActiveExpiry::new(db).expire(now_ms.saturating_sub(delay_ms), EXPIRED_PER_SLICE);
-        // These are copies, because the node's own entries have gone earlier. Their arrival has raised the level.
+        let expired =
+            ActiveExpiry::new(db).expire(now_ms.saturating_sub(delay_ms), EXPIRED_PER_SLICE);
+        // These are copies, because the node's own entries have gone earlier. Their arrival has
+        // raised the level.
         if expired > 0 && self.follows_copies() {
             self.ledger.follow_copies(live_bytes(db) - before);
         }
@@ -509,32 +573,59 @@ impl Keyspace {
 
     /// As [`Self::removals`], but `None` while a long command holds a shard.
     pub fn removals_unless_busy(&self) -> Option<RemovalStats> {
-        let mut shards = (0..self.shards.len()).map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
-        shards.try_fold(RemovalStats::default(), |sum, shard| Some(sum + shard?.removals()))
+        let mut shards =
+            (0..self.shards.len()).map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
+        shards.try_fold(RemovalStats::default(), |sum, shard| {
+            Some(sum + shard?.removals())
+        })
     }
 
-    /// Number of entries of a database, including expired ones that were not removed yet, without those of hidden
-    /// slots.
+    /// Number of entries of a database, including expired ones that were not removed yet, without
+    /// those of hidden slots.
     pub fn entries(&self, db: usize) -> usize {
         self.map_of(db)
             .database_shards()
-            .map(|shard| self.lock(shard).existing_db_mut(db).map_or(0, |db| db.entries()))
+            .map(|shard| {
+                self.lock(shard)
+                    .existing_db_mut(db)
+                    .map_or(0, |db| db.entries())
+            })
             .sum()
     }
 
     /// As [`Self::entries`], but `None` while a long command holds a shard.
     pub fn entries_unless_busy(&self, db: usize) -> Option<u64> {
-        let shards =
-            self.map_of(db).database_shards().map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
-        shards.map(|shard| Some(shard?.existing_db_mut(db).map_or(0, |db| db.entries() as u64))).sum()
+        let shards = self
+            .map_of(db)
+            .database_shards()
+            .map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
+        shards
+            .map(|shard| {
+                Some(
+                    shard?
+                        .existing_db_mut(db)
+                        .map_or(0, |db| db.entries() as u64),
+                )
+            })
+            .sum()
     }
 
     /// Publishes a shard's change of memory usage. The caller must hold its lock.
     #[inline]
     pub(super) fn publish(&self, shared: &SharedShard, delta: MemoryUsage, exact: bool) {
         for (sum, own, unpublished, delta) in [
-            (&self.ledger.totals.used, &shared.used, &shared.used_unpublished, delta.bytes),
-            (&self.ledger.totals.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
+            (
+                &self.ledger.totals.used,
+                &shared.used,
+                &shared.used_unpublished,
+                delta.bytes,
+            ),
+            (
+                &self.ledger.totals.reusable,
+                &shared.reusable,
+                &shared.reusable_unpublished,
+                delta.reusable,
+            ),
         ] {
             // Only the lock's holder writes these, so separate loads and stores suffice.
             own.store(own.load(Ordering::Relaxed) + delta, Ordering::Relaxed);
@@ -551,15 +642,17 @@ impl Keyspace {
 
 fn spawn_dropper(pending: Arc<AtomicUsize>) -> SyncSender<DeferredDrop> {
     let (sender, receiver) = sync_channel::<DeferredDrop>(DROP_QUEUE_MAX);
-    let spawned = std::thread::Builder::new().name("larder-drop".into()).spawn(move || {
-        for dropped in receiver {
-            match dropped {
-                DeferredDrop::Db(db) => drop(db),
-                DeferredDrop::Object(object) => drop(object),
+    let spawned = std::thread::Builder::new()
+        .name("larder-drop".into())
+        .spawn(move || {
+            for dropped in receiver {
+                match dropped {
+                    DeferredDrop::Db(db) => drop(db),
+                    DeferredDrop::Object(object) => drop(object),
+                }
+                pending.fetch_sub(1, Ordering::Relaxed);
             }
-            pending.fetch_sub(1, Ordering::Relaxed);
-        }
-    });
+        });
     // If the thread cannot start, the receiver is gone, and callers drop values themselves.
     drop(spawned);
     sender

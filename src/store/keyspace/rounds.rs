@@ -1,17 +1,21 @@
-//! The choice of the shard to evict from. It follows the worth of keys, however unevenly hash tags spread them.
+//! The choice of the shard to evict from. It follows the worth of keys, however unevenly hash tags
+//! spread them.
 //!
-//! The small queues of all shards advance at the same pace, and so do the main queues. An entry therefore has about
-//! the same time to be accessed in every shard, as if there were one pair of queues. No clock is needed for that: in
-//! each *round* of a queue, every shard has a *quota* of an eighth of the bytes in its queue. Each entry that
-//! eviction examines counts, whether it stays or not. So a shard of hot keys spends its quota and loses nothing. The
-//! next round begins once all shards have spent theirs. Replica slots are in no queue, and add nothing to a quota.
+//! The small queues of all shards advance at the same pace, and so do the main queues. An entry
+//! therefore has about the same time to be accessed in every shard, as if there were one pair of
+//! queues. No clock is needed for that: in each *round* of a queue, every shard has a *quota* of an
+//! eighth of the bytes in its queue. Each entry that eviction examines counts, whether it stays or
+//! not. So a shard of hot keys spends its quota and loses nothing. The next round begins once all
+//! shards have spent theirs. Replica slots are in no queue, and add nothing to a quota.
 //!
-//! A writer evicts in its own shard while the quota lasts, and writes no shared state. Then the share of all small
-//! queues together selects the queue, and the writer turns to a shard that has some quota left for it.
+//! A writer evicts in its own shard while the quota lasts, and writes no shared state. Then the
+//! share of all small queues together selects the queue, and the writer turns to a shard that has
+//! some quota left for it.
 //!
-//! The other policies use only the rounds of the small queue, with quotas for all evictable entries. Random eviction
-//! thus takes the same part of every shard. For `volatile-ttl`, a round also has a *deadline*, and only entries that
-//! expire by then are evicted. Each shard proposes one for the next round, and the earliest wins.
+//! The other policies use only the rounds of the small queue, with quotas for all evictable
+//! entries. Random eviction thus takes the same part of every shard. For `volatile-ttl`, a round
+//! also has a *deadline*, and only entries that expire by then are evicted. Each shard proposes one
+//! for the next round, and the earliest wins.
 //!
 //! The shared state is only a hint. A race may cost a shard one round, or grant it one more.
 
@@ -26,7 +30,8 @@ use crate::keyspace::guard::ShardGuard;
 use crate::shard::Shard;
 use crate::shard_set::{AtomicShardSet, ShardSet};
 
-/// Rounds in which eviction passes once through a queue. With more, writers would leave their own shard more often.
+/// Rounds in which eviction passes once through a queue. With more, writers would leave their own
+/// shard more often.
 const ROUNDS_PER_PASS: i64 = 8;
 
 /// The present rounds of both queues; see the module.
@@ -75,24 +80,36 @@ impl Rounds {
 
     /// Publishes how far a shard's small queues are from their share.
     pub(crate) fn report_surplus(&self, shard: &ShardGuard<'_>) {
-        let surplus: f64 = shard.dbs().map(|(_, db)| db.eviction.queues.small_surplus_bytes()).sum();
-        let surplus = if shard.policy.uses_queues() { surplus as i64 } else { 0 };
-        self.reports[shard.number()].small_surplus_bytes.store(surplus, Ordering::Relaxed);
+        let surplus: f64 = shard
+            .dbs()
+            .map(|(_, db)| db.eviction.queues.small_surplus_bytes())
+            .sum();
+        let surplus = if shard.policy.uses_queues() {
+            surplus as i64
+        } else {
+            0
+        };
+        self.reports[shard.number()]
+            .small_surplus_bytes
+            .store(surplus, Ordering::Relaxed);
     }
 
     fn reports_of(&self, shards: ShardSet) -> impl Iterator<Item = &Report> {
         shards.into_iter().map(|shard| &self.reports[shard])
     }
 
-    /// Those of some shards that have quota left for a queue. Begins the next round if there are none.
+    /// Those of some shards that have quota left for a queue. Begins the next round if there are
+    /// none.
     fn unspent(&self, queue: usize, shards: ShardSet) -> ShardSet {
         let unspent = shards.without(self.spent[queue].load());
         if !unspent.is_empty() {
             return unspent;
         }
-        let proposals =
-            self.reports_of(shards).map(|report| report.proposed_deadline_ms.load(Ordering::Relaxed));
-        self.deadline_ms.store(proposals.min().unwrap_or(0), Ordering::Relaxed);
+        let proposals = self
+            .reports_of(shards)
+            .map(|report| report.proposed_deadline_ms.load(Ordering::Relaxed));
+        self.deadline_ms
+            .store(proposals.min().unwrap_or(0), Ordering::Relaxed);
         self.numbers[queue].fetch_add(1, Ordering::Relaxed);
         self.spent[queue].take(ShardSet::ALL);
         shards
@@ -131,10 +148,19 @@ impl Rounds {
     /// Notes that a shard has nothing more to evict from a queue in this round.
     fn mark_spent(&self, shard: &mut ShardGuard<'_>, queue: usize, stop: Option<Stop>) {
         if shard.policy == Policy::VolatileTtl {
-            // The deadline must admit the victim that the shard has refused, or the next round would evict nothing.
-            let refused_ms = if let Some(Stop::Deadline(expires_at_ms)) = stop { expires_at_ms } else { 0 };
-            let proposed_ms = shard.early_expiry_ms().map_or(u64::MAX, |early_ms| early_ms.max(refused_ms));
-            self.reports[shard.number()].proposed_deadline_ms.store(proposed_ms, Ordering::Relaxed);
+            // The deadline must admit the victim that the shard has refused, or the next round
+            // would evict nothing.
+            let refused_ms = if let Some(Stop::Deadline(expires_at_ms)) = stop {
+                expires_at_ms
+            } else {
+                0
+            };
+            let proposed_ms = shard
+                .early_expiry_ms()
+                .map_or(u64::MAX, |early_ms| early_ms.max(refused_ms));
+            self.reports[shard.number()]
+                .proposed_deadline_ms
+                .store(proposed_ms, Ordering::Relaxed);
         }
         self.spent[queue].insert(shard.number());
     }
@@ -145,17 +171,31 @@ impl Shard {
     fn renew_quota(&mut self, queue: usize, round: u64) {
         let queued = self.dbs().map(|(_, db)| db.eviction.queues.queued_bytes());
         let uses_queues = self.policy.uses_queues();
-        let queued = queued.map(|bytes| if uses_queues { bytes[queue] } else { bytes[SMALL] + bytes[MAIN] });
+        let queued = queued.map(|bytes| {
+            if uses_queues {
+                bytes[queue]
+            } else {
+                bytes[SMALL] + bytes[MAIN]
+            }
+        });
         let queued_bytes = queued.sum::<usize>() as i64;
         // The debt of a huge entry protects the others for one pass at most.
         let debt = self.quotas[queue].bytes.clamp(-queued_bytes, 0);
         // The quota is never 0, because the queues may lack entries during their rebuild.
-        self.quotas[queue] = Quota { round, bytes: debt + queued_bytes / ROUNDS_PER_PASS + 1 };
+        self.quotas[queue] = Quota {
+            round,
+            bytes: debt + queued_bytes / ROUNDS_PER_PASS + 1,
+        };
     }
 
-    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
+    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was
+    /// found.
     fn early_expiry_ms(&mut self) -> Option<u64> {
-        self.dbs.iter_mut().flatten().filter_map(|db| Evictor::new(db).early_expiry_ms(&mut self.rng)).min()
+        self.dbs
+            .iter_mut()
+            .flatten()
+            .filter_map(|db| Evictor::new(db).early_expiry_ms(&mut self.rng))
+            .min()
     }
 }
 
@@ -178,7 +218,14 @@ impl<'a> VictimSearch<'a> {
     #[inline]
     pub(crate) fn new(keyspace: &'a Keyspace, own: usize) -> Self {
         let busy = keyspace.reserved_shards();
-        Self { keyspace, own, is_own_spent: false, busy, empty: [ShardSet::EMPTY; 2], hot: ShardSet::EMPTY }
+        Self {
+            keyspace,
+            own,
+            is_own_spent: false,
+            busy,
+            empty: [ShardSet::EMPTY; 2],
+            hot: ShardSet::EMPTY,
+        }
     }
 
     /// Whether the search has skipped busy shards.
@@ -186,10 +233,11 @@ impl<'a> VictimSearch<'a> {
         !self.busy.is_empty()
     }
 
-    /// Does one slice of work to free `bytes`. Returns the bytes of the evicted entries, or `None` if no shard has an
-    /// evictable one. `lock` returns `None` for a busy shard.
+    /// Does one slice of work to free `bytes`. Returns the bytes of the evicted entries, or `None`
+    /// if no shard has an evictable one. `lock` returns `None` for a busy shard.
     ///
-    /// A slice that finds only accessed entries evicts one of them if it `is_last`, or if no other shard is left.
+    /// A slice that finds only accessed entries evicts one of them if it `is_last`, or if no other
+    /// shard is left.
     #[inline]
     pub(crate) fn run_slice(
         &mut self,
@@ -200,7 +248,10 @@ impl<'a> VictimSearch<'a> {
         let keyspace = self.keyspace;
         let mut examined = 0;
         loop {
-            let mut slice = EvictionSlice { examined, ..EvictionSlice::default() };
+            let mut slice = EvictionSlice {
+                examined,
+                ..EvictionSlice::default()
+            };
             let mut number = self.own;
             if self.is_own_spent || self.busy.contains(self.own) {
                 let queue = self.next_queue()?;
@@ -208,14 +259,16 @@ impl<'a> VictimSearch<'a> {
                 slice.queue = Some(queue);
             }
             let mut shard = match lock(number) {
-                // A script may have reserved the shard since the search began. Only the lock's holder knows for sure.
+                // A script may have reserved the shard since the search began. Only the lock's
+                // holder knows for sure.
                 Some(shard) if !keyspace.is_reserved(number) => shard,
                 _ => {
                     self.busy.insert(number);
                     continue;
                 }
             };
-            // The caller reads the totals next, and would evict again for bytes that were not published.
+            // The caller reads the totals next, and would evict again for bytes that were not
+            // published.
             shard.exact = true;
             // Excess free cells are recovered by emptying slabs, not by evicting more.
             if keyspace.ledger.is_fragmented() && shard.defrag_if_sparse() {
@@ -225,8 +278,11 @@ impl<'a> VictimSearch<'a> {
                 drop(shard);
                 return self.clear_slice(number, bytes, lock);
             }
-            slice.spares_accessed =
-                !is_last && !self.open_shards().without(self.hot | ShardSet::of(number)).is_empty();
+            slice.spares_accessed = !is_last
+                && !self
+                    .open_shards()
+                    .without(self.hot | ShardSet::of(number))
+                    .is_empty();
             let queue = slice.queue;
             let freed = keyspace.rounds.evict(&mut shard, bytes, &mut slice);
             if queue.is_some() || slice.evicted == 0 {
@@ -240,7 +296,8 @@ impl<'a> VictimSearch<'a> {
         }
     }
 
-    /// As [`Self::run_slice`], while the [eras](crate::eviction::eras) of the shard `first` are being cleared.
+    /// As [`Self::run_slice`], while the [eras](crate::eviction::eras) of the shard `first` are
+    /// being cleared.
     #[cold]
     fn clear_slice(
         &mut self,
@@ -275,9 +332,15 @@ impl<'a> VictimSearch<'a> {
         Some(0)
     }
 
-    /// Records what a slice has shown about a shard. `queue` is the one that the search had selected, if any.
+    /// Records what a slice has shown about a shard. `queue` is the one that the search had
+    /// selected, if any.
     #[cold]
-    fn note_outcome(&mut self, shard: &mut ShardGuard<'_>, queue: Option<usize>, slice: &EvictionSlice) {
+    fn note_outcome(
+        &mut self,
+        shard: &mut ShardGuard<'_>,
+        queue: Option<usize>,
+        slice: &EvictionSlice,
+    ) {
         let rounds = &self.keyspace.rounds;
         let number = shard.number();
         rounds.report_surplus(shard);
@@ -309,25 +372,40 @@ impl<'a> VictimSearch<'a> {
     /// The shards that may have a victim.
     #[inline]
     fn open_shards(&self) -> ShardSet {
-        self.keyspace.all_shards().without(self.busy | self.empty[SMALL] & self.empty[MAIN])
+        self.keyspace
+            .all_shards()
+            .without(self.busy | self.empty[SMALL] & self.empty[MAIN])
     }
 
-    /// The queue to evict from, as S3-FIFO would choose it over all shards; `None` if no shard has a victim.
+    /// The queue to evict from, as S3-FIFO would choose it over all shards; `None` if no shard has
+    /// a victim.
     #[cold]
     fn next_queue(&self) -> Option<usize> {
         let open = self.open_shards();
         let reports = self.keyspace.rounds.reports_of(open);
-        let surplus: i64 = reports.map(|report| report.small_surplus_bytes.load(Ordering::Relaxed)).sum();
-        let order = if surplus >= 0 { [SMALL, MAIN] } else { [MAIN, SMALL] };
-        order.into_iter().find(|&queue| !open.without(self.empty[queue]).is_empty())
+        let surplus: i64 = reports
+            .map(|report| report.small_surplus_bytes.load(Ordering::Relaxed))
+            .sum();
+        let order = if surplus >= 0 {
+            [SMALL, MAIN]
+        } else {
+            [MAIN, SMALL]
+        };
+        order
+            .into_iter()
+            .find(|&queue| !open.without(self.empty[queue]).is_empty())
     }
 
-    /// The first shard from the writer's on that has quota left for the queue of [`Self::next_queue`].
+    /// The first shard from the writer's on that has quota left for the queue of
+    /// [`Self::next_queue`].
     #[cold]
     fn next_shard(&self, queue: usize) -> Option<usize> {
         let open = self.open_shards().without(self.empty[queue]);
         let cold = open.without(self.hot);
-        self.keyspace.rounds.unspent(queue, if cold.is_empty() { open } else { cold }).next_from(self.own)
+        self.keyspace
+            .rounds
+            .unspent(queue, if cold.is_empty() { open } else { cold })
+            .next_from(self.own)
     }
 }
 
@@ -346,8 +424,12 @@ mod tests {
 
     const VALUE: [u8; 4096] = [b'v'; 4096];
     const HOUR_MS: u64 = 3_600_000;
-    const QUEUE_POLICIES: [Policy; 4] =
-        [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileLru, Policy::VolatileLfu];
+    const QUEUE_POLICIES: [Policy; 4] = [
+        Policy::AllkeysLru,
+        Policy::AllkeysLfu,
+        Policy::VolatileLru,
+        Policy::VolatileLfu,
+    ];
 
     /// A keyspace with room for 6,000 to 8,000 keys.
     fn cache(shard_bits: u32, policy: Policy) -> Keyspace {
@@ -361,8 +443,17 @@ mod tests {
         for number in numbers {
             let name = format!("{prefix}{number}");
             let shard = keyspace.shard_map().key(name.as_bytes()).shard;
-            keyspace.reclaimer(shard).before_write(VALUE.len()).expect("a key can be evicted");
-            set(keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::At(START_MS + ttl_ms + number), START_MS);
+            keyspace
+                .reclaimer(shard)
+                .before_write(VALUE.len())
+                .expect("a key can be evicted");
+            set(
+                keyspace,
+                name.as_bytes(),
+                &VALUE,
+                ExpiryUpdate::At(START_MS + ttl_ms + number),
+                START_MS,
+            );
         }
     }
 
@@ -381,7 +472,8 @@ mod tests {
         hits
     }
 
-    /// Reads 3,000 hot keys and adds 1,000 cold ones, twelve times. Returns the number of hot keys that are left.
+    /// Reads 3,000 hot keys and adds 1,000 cold ones, twelve times. Returns the number of hot keys
+    /// that are left.
     fn hot_keys_left(keyspace: &Keyspace, hot: &str, cold: &str) -> usize {
         write(keyspace, hot, 0..3000, HOUR_MS);
         for step in 0..12 {
@@ -397,7 +489,11 @@ mod tests {
         for shard_bits in [3, 6] {
             for policy in QUEUE_POLICIES {
                 let keyspace = cache(shard_bits, policy);
-                assert_eq!(hot_keys_left(&keyspace, "{hot}", "cold"), 3000, "{policy:?}, {shard_bits} bits");
+                assert_eq!(
+                    hot_keys_left(&keyspace, "{hot}", "cold"),
+                    3000,
+                    "{policy:?}, {shard_bits} bits"
+                );
             }
         }
     }
@@ -407,7 +503,11 @@ mod tests {
         for shard_bits in [3, 6] {
             for policy in QUEUE_POLICIES {
                 let keyspace = cache(shard_bits, policy);
-                assert_eq!(hot_keys_left(&keyspace, "hot", "{cold}"), 3000, "{policy:?}, {shard_bits} bits");
+                assert_eq!(
+                    hot_keys_left(&keyspace, "hot", "{cold}"),
+                    3000,
+                    "{policy:?}, {shard_bits} bits"
+                );
             }
         }
     }
@@ -452,7 +552,13 @@ mod tests {
         keyspace.set_replica_slot(slot_of(b"{copy}"), true);
         for number in 0..3000 {
             for name in [format!("{{copy}}{number}"), format!("own{number}")] {
-                set(&keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::Clear, START_MS + 10 * number);
+                set(
+                    &keyspace,
+                    name.as_bytes(),
+                    &VALUE,
+                    ExpiryUpdate::Clear,
+                    START_MS + 10 * number,
+                );
             }
         }
         take_over(&keyspace, "{copy}");
@@ -474,7 +580,11 @@ mod tests {
         }
         write(&keyspace, "new", 0..4500, HOUR_MS);
         let left = tags.map(|tag| read(&keyspace, tag, 0..1500));
-        assert!(left.iter().all(|keys| *keys < 1200 && keys.abs_diff(left[0]) < 150), "{left:?}");
+        assert!(
+            left.iter()
+                .all(|keys| *keys < 1200 && keys.abs_diff(left[0]) < 150),
+            "{left:?}"
+        );
     }
 
     #[test]
@@ -508,7 +618,11 @@ mod tests {
 
     #[test]
     fn a_writer_usually_evicts_in_its_own_shard() {
-        for policy in [Policy::AllkeysLru, Policy::AllkeysRandom, Policy::VolatileTtl] {
+        for policy in [
+            Policy::AllkeysLru,
+            Policy::AllkeysRandom,
+            Policy::VolatileTtl,
+        ] {
             let keyspace = keyspace(3, policy, 1);
             keyspace.set_limit_bytes(8 << 20);
             let foreign_locks = Cell::new(0);

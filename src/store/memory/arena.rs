@@ -1,35 +1,41 @@
 //! Slab allocator for entries: slabs of 4 to 512 KiB, each divided into cells of one size class.
 //!
-//! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of 50–400 bytes
-//! than all other overhead. Classes here are one byte apart up to 512 bytes, at most 0.8 % up to 4 KiB, and 6.3 %
-//! above. A cell is named by a [`Handle`] of four bytes (slab and cell number). Index, queues and expiry index
-//! therefore pay four bytes for a reference, and all code is bounds-checked and safe.
+//! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of
+//! 50–400 bytes than all other overhead. Classes here are one byte apart up to 512 bytes, at most
+//! 0.8 % up to 4 KiB, and 6.3 % above. A cell is named by a [`Handle`] of four bytes (slab and cell
+//! number). Index, queues and expiry index therefore pay four bytes for a reference, and all code
+//! is bounds-checked and safe.
 //!
-//! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a new slab is
-//! about an eighth of its class's total size at most, and its cells leave little of it unused. An entry may use a cell
-//! that is up to a sixteenth too large ([`is_good_fit`]). It then fills a free cell of a neighbouring class before new
-//! memory is touched, and small changes of size need no move. Slabs of the finest classes are allocated only for sizes
-//! that are common here. Otherwise sizes up to 6 % apart share a class, because hundreds of half-empty slabs would cost more.
+//! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a
+//! new slab is about an eighth of its class's total size at most, and its cells leave little of it
+//! unused. An entry may use a cell that is up to a sixteenth too large ([`is_good_fit`]). It then
+//! fills a free cell of a neighbouring class before new memory is touched, and small changes of
+//! size need no move. Slabs of the finest classes are allocated only for sizes that are common
+//! here. Otherwise sizes up to 6 % apart share a class, because hundreds of half-empty slabs would
+//! cost more.
 //!
-//! Invariants: a slab holds cells of one class, and `live` counts its used cells. Every slab with a free cell is
-//! in its class's `partial` list exactly once, except a retired slab, which is being emptied. A class's `free`
-//! counts the free cells of the slabs in that list. The first byte of a cell is 0 if and only if the cell is free
-//! (it contains the entry's kind bits).
+//! Invariants: a slab holds cells of one class, and `live` counts its used cells. Every slab with a
+//! free cell is in its class's `partial` list exactly once, except a retired slab, which is being
+//! emptied. A class's `free` counts the free cells of the slabs in that list. The first byte of a
+//! cell is 0 if and only if the cell is free (it contains the entry's kind bits).
 
 use crate::cpu;
 use larder_base::rng::Rng;
 
-/// Size of the largest slab. Slabs of half this size cost a byte more for each entry of 1 KB, in their unusable ends.
+/// Size of the largest slab. Slabs of half this size cost a byte more for each entry of 1 KB, in
+/// their unusable ends.
 const SLAB_BYTES: usize = 512 * 1024;
-/// Size of the smallest slab. Smaller ones would only move the waste into the general allocator's pages.
+/// Size of the smallest slab. Smaller ones would only move the waste into the general allocator's
+/// pages.
 const SLAB_BYTES_MIN: usize = 4096;
-/// A slab with fewer cells, or below `LARGE_SLAB_BYTES`, grows until its unusable end is at most this share of it.
+/// A slab with fewer cells, or below `LARGE_SLAB_BYTES`, grows until its unusable end is at most
+/// this share of it.
 const FEW_CELLS: usize = 8;
 const END_SHARE: usize = 32;
 /// A new slab has the total size of the class's slabs divided by this.
 const CLASS_SHARE: usize = 8;
-/// The same for slabs above this size. They must fit into the free cells that a full cache may have, or defragmentation
-/// would move entries all the time without releasing a slab.
+/// The same for slabs above this size. They must fit into the free cells that a full cache may
+/// have, or defragmentation would move entries all the time without releasing a slab.
 const LARGE_SLAB_BYTES: usize = 32 * 1024;
 const LARGE_SLAB_SHARE: usize = 64;
 /// Largest entry in a slab; larger values become objects.
@@ -127,7 +133,8 @@ pub(crate) const fn class_bytes(class: usize) -> usize {
 /// Whether an entry of `bytes` may use a cell of `cell_bytes` without too much waste.
 #[inline]
 pub(crate) const fn is_good_fit(cell_bytes: usize, bytes: usize) -> bool {
-    bytes <= cell_bytes && (cell_bytes - bytes <= cell_bytes / SLACK_SHARE || cell_bytes == CELL_BYTES_MIN)
+    bytes <= cell_bytes
+        && (cell_bytes - bytes <= cell_bytes / SLACK_SHARE || cell_bytes == CELL_BYTES_MIN)
 }
 
 /// The larger classes whose cells fit an entry of `bytes`.
@@ -136,8 +143,8 @@ fn larger_classes(class: usize, bytes: usize) -> impl Iterator<Item = usize> {
         .take_while(move |&class| is_good_fit(class_bytes(class), bytes))
 }
 
-/// A slab size near `bytes` that leaves a small unusable end. A small slab grows by whole pages. A large one shrinks
-/// to the best allocator class above half of `bytes`.
+/// A slab size near `bytes` that leaves a small unusable end. A small slab grows by whole pages. A
+/// large one shrinks to the best allocator class above half of `bytes`.
 fn slab_bytes_for(cell_bytes: usize, mut bytes: usize) -> usize {
     if bytes < LARGE_SLAB_BYTES.max(FEW_CELLS * cell_bytes) {
         // One page holds four cells of 830 bytes, and a fifth of it would be lost.
@@ -151,7 +158,11 @@ fn slab_bytes_for(cell_bytes: usize, mut bytes: usize) -> usize {
         return bytes;
     }
     let waste = |bytes: &usize| (bytes % cell_bytes) * SLAB_BYTES / bytes;
-    (5..=8).rev().map(|steps| steps * step).min_by_key(waste).unwrap_or(bytes)
+    (5..=8)
+        .rev()
+        .map(|steps| steps * step)
+        .min_by_key(waste)
+        .unwrap_or(bytes)
 }
 
 #[derive(Debug, Default)]
@@ -202,8 +213,8 @@ struct Class {
     bytes: usize,
 }
 
-/// The size classes that ever had a slab. Most have none, and a full table would cost as much as a thousand
-/// entries.
+/// The size classes that ever had a slab. Most have none, and a full table would cost as much as a
+/// thousand entries.
 #[derive(Debug, Default)]
 struct Classes {
     /// Position in `used` for each class, or [`NO_CLASS`]; empty before the first slab.
@@ -281,8 +292,8 @@ impl Arena {
         self.slabs.resize_with(SLABS_MAX, Slab::default);
     }
 
-    /// Allocates a cell for `bytes`, with undefined contents. The caller must set the first byte to a non-zero
-    /// value.
+    /// Allocates a cell for `bytes`, with undefined contents. The caller must set the first byte to
+    /// a non-zero value.
     pub(crate) fn allocate(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
         debug_assert!(bytes <= CELL_BYTES_MAX, "a larger value is an object");
         let number = match self.slab_for(bytes) {
@@ -319,24 +330,30 @@ impl Arena {
         Ok(Handle::new(number, cell))
     }
 
-    /// The class whose untouched memory an entry of `bytes` may use: its own if the size is common, else a coarser
-    /// one.
+    /// The class whose untouched memory an entry of `bytes` may use: its own if the size is common,
+    /// else a coarser one.
     fn class_to_fill(&self, bytes: usize) -> usize {
         let own = class_of(bytes);
         let step = (bytes.next_power_of_two() / 2 / COARSE_STEPS).max(1);
         let coarse = class_of(bytes.next_multiple_of(step));
         let held = |class: usize| self.classes.get(class).map_or(0, |class| class.bytes);
         // The coarse class counts, too, because a size lives there until it is common.
-        let common = held(own).max(held(coarse)) >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
+        let common =
+            held(own).max(held(coarse)) >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
         if common { own } else { coarse }
     }
 
-    /// A slab with a free cell for `bytes`. Freed cells of the own class and its neighbours come before untouched
-    /// memory.
+    /// A slab with a free cell for `bytes`. Freed cells of the own class and its neighbours come
+    /// before untouched memory.
     #[inline]
     fn slab_for(&self, bytes: usize) -> Option<u32> {
         let own_class = class_of(bytes);
-        let newest = |class: usize| self.classes.get(class).and_then(|class| class.partial.last()).copied();
+        let newest = |class: usize| {
+            self.classes
+                .get(class)
+                .and_then(|class| class.partial.last())
+                .copied()
+        };
         let own = newest(own_class);
         if own.is_some_and(|number| self.slabs[number as usize].has_freed_cell()) {
             return own;
@@ -366,7 +383,8 @@ impl Arena {
         let empty = slab.live == 0;
         let listed = slab.partial_index != NOT_PARTIAL;
         let class = slab.class as usize;
-        // A slab that is neither full nor listed is retired. Its free cells must not count, because no entry may use them.
+        // A slab that is neither full nor listed is retired. Its free cells must not count, because
+        // no entry may use them.
         if was_full {
             self.enter_partial(number);
         } else if listed {
@@ -386,14 +404,16 @@ impl Arena {
         &slab.data[at..at + cell_bytes]
     }
 
-    /// The bytes of a cell whose handle may be stale. The cell may hold another entry by now; `None` if it is
-    /// free.
+    /// The bytes of a cell whose handle may be stale. The cell may hold another entry by now;
+    /// `None` if it is free.
     #[inline]
     pub fn peek(&self, handle: Handle) -> Option<&[u8]> {
         let slab = self.slabs.get(handle.slab())?;
         let cell_bytes = slab.cell_bytes as usize;
         let at = handle.cell() * cell_bytes;
-        slab.data.get(at..at + cell_bytes).filter(|cell| cell[0] != 0)
+        slab.data
+            .get(at..at + cell_bytes)
+            .filter(|cell| cell[0] != 0)
     }
 
     /// As [`Arena::peek`], for writing.
@@ -402,14 +422,21 @@ impl Arena {
         let slab = self.slabs.get_mut(handle.slab())?;
         let cell_bytes = slab.cell_bytes as usize;
         let at = handle.cell() * cell_bytes;
-        slab.data.get_mut(at..at + cell_bytes).filter(|cell| cell[0] != 0)
+        slab.data
+            .get_mut(at..at + cell_bytes)
+            .filter(|cell| cell[0] != 0)
     }
 
-    /// Prefetches the start of a cell whose handle may be stale. Unlike [`Arena::peek`], it does not wait for the cell.
+    /// Prefetches the start of a cell whose handle may be stale. Unlike [`Arena::peek`], it does
+    /// not wait for the cell.
     #[inline]
     pub fn prefetch(&self, handle: Handle) {
         let start = |slab: &Slab| handle.cell() * slab.cell_bytes as usize;
-        if let Some(first) = self.slabs.get(handle.slab()).and_then(|slab| slab.data.get(start(slab))) {
+        if let Some(first) = self
+            .slabs
+            .get(handle.slab())
+            .and_then(|slab| slab.data.get(start(slab)))
+        {
             cpu::prefetch_start(first);
         }
     }
@@ -433,9 +460,10 @@ impl Arena {
         self.classes.used.len()
     }
 
-    /// Finds the sparsest of up to `looked_at` slabs of the nth used class, starting at a position given by `turn`. Returns
-    /// its number, its used cells and its ever used cells. Considers only slabs whose entries fit into free cells
-    /// elsewhere, and slabs so sparse that smaller new ones would save memory.
+    /// Finds the sparsest of up to `looked_at` slabs of the nth used class, starting at a position
+    /// given by `turn`. Returns its number, its used cells and its ever used cells. Considers only
+    /// slabs whose entries fit into free cells elsewhere, and slabs so sparse that smaller new ones
+    /// would save memory.
     pub(crate) fn sparsest(
         &self,
         nth: usize,
@@ -446,7 +474,13 @@ impl Arena {
         (0..looked_at.min(class.partial.len()))
             .map(|step| class.partial[(turn + step) % class.partial.len()] as usize)
             .filter(|&number| self.can_be_emptied(&self.slabs[number]))
-            .map(|number| (number, self.slabs[number].live as usize, self.slabs[number].bump as usize))
+            .map(|number| {
+                (
+                    number,
+                    self.slabs[number].live as usize,
+                    self.slabs[number].bump as usize,
+                )
+            })
             .min_by_key(|&(_, live, cells)| live * 1024 / cells)
     }
 
@@ -460,20 +494,24 @@ impl Arena {
             return false;
         }
         let free = self.classes.get(class).map_or(0, |class| class.free);
-        // `free` includes the free cells of this slab. So the other slabs then have room for all of its entries.
+        // `free` includes the free cells of this slab. So the other slabs then have room for all of
+        // its entries.
         if free >= slab.cells as usize || (sparse && slab.touched_bytes() > 2 * SLAB_BYTES_MIN) {
             return true;
         }
         let holes = larger_classes(class, slab.cell_bytes as usize)
             .filter_map(|class| self.classes.get(class))
             .filter(|class| {
-                class.partial.last().is_some_and(|&number| self.slabs[number as usize].has_freed_cell())
+                class
+                    .partial
+                    .last()
+                    .is_some_and(|&number| self.slabs[number as usize].has_freed_cell())
             });
         free + holes.map(|class| class.free).sum::<usize>() >= slab.cells as usize
     }
 
-    /// Retires a slab: it leaves its class's list, so that no new entry is stored there while it is being
-    /// emptied.
+    /// Retires a slab: it leaves its class's list, so that no new entry is stored there while it is
+    /// being emptied.
     pub fn retire(&mut self, slab: usize) {
         if self.slabs[slab].partial_index != NOT_PARTIAL {
             self.leave_partial(slab as u32);
@@ -489,7 +527,8 @@ impl Arena {
         }
     }
 
-    /// A random used cell of one of a few random slabs, which count by their used cells. `None` if these are empty.
+    /// A random used cell of one of a few random slabs, which count by their used cells. `None` if
+    /// these are empty.
     pub fn sample(&self, rng: &mut Rng) -> Option<Handle> {
         const SLABS_DRAWN: usize = 8;
         let mut chosen = None;
@@ -504,7 +543,9 @@ impl Arena {
         }
         let slab = chosen?;
         let from = rng.below(u64::from(self.slabs[slab].bump)) as usize;
-        self.used_cells(slab, from).chain(self.used_cells(slab, 0)).next()
+        self.used_cells(slab, from)
+            .chain(self.used_cells(slab, 0))
+            .next()
     }
 
     /// The used cells of `slab` from cell number `from` on, ascending.
@@ -512,11 +553,16 @@ impl Arena {
         let own = &self.slabs[slab];
         let cell_bytes = own.cell_bytes as usize;
         (from..own.bump as usize)
-            .filter(move |cell| own.data.get(cell * cell_bytes).is_some_and(|&kind| kind != 0))
+            .filter(move |cell| {
+                own.data
+                    .get(cell * cell_bytes)
+                    .is_some_and(|&kind| kind != 0)
+            })
             .map(move |cell| Handle::new(slab as u32, cell as u16))
     }
 
-    /// The byte at `offset` of each cell of `slab` from cell number `from` on, whether it is used or not.
+    /// The byte at `offset` of each cell of `slab` from cell number `from` on, whether it is used
+    /// or not.
     pub(crate) fn header_bytes(
         &self,
         slab: usize,
@@ -544,7 +590,8 @@ impl Arena {
         let share = (held / CLASS_SHARE).min(LARGE_SLAB_BYTES.max(held / LARGE_SLAB_SHARE));
         // A handle has only `CELL_BITS` for the number of a cell.
         let most = SLAB_BYTES.min(cell_bytes << CELL_BITS);
-        let slab_bytes = slab_bytes_for(cell_bytes, most.min(1 << share.max(SLAB_BYTES_MIN).ilog2()));
+        let slab_bytes =
+            slab_bytes_for(cell_bytes, most.min(1 << share.max(SLAB_BYTES_MIN).ilog2()));
         let slab = Slab {
             data: Vec::with_capacity(slab_bytes),
             cell_bytes: cell_bytes as u16,
@@ -609,28 +656,47 @@ impl Arena {
         let mut live = 0;
         let mut live_bytes = 0;
         let mut touched = 0;
-        for (number, slab) in self.slabs.iter().enumerate().filter(|(_, slab)| slab.is_allocated()) {
+        for (number, slab) in self
+            .slabs
+            .iter()
+            .enumerate()
+            .filter(|(_, slab)| slab.is_allocated())
+        {
             let used = self.used_cells(number, 0).count();
             assert_eq!(used, slab.live as usize);
             assert!(used > 0, "an empty slab keeps its memory");
-            assert!(retired == Some(number) || slab.is_full() == (slab.partial_index == NOT_PARTIAL));
+            assert!(
+                retired == Some(number) || slab.is_full() == (slab.partial_index == NOT_PARTIAL)
+            );
             assert!(slab.data.capacity() <= SLAB_BYTES && slab.bump <= slab.cells);
             live += used;
             live_bytes += used * slab.cell_bytes as usize;
             touched += slab.touched_bytes();
         }
-        assert_eq!((live, live_bytes, touched), (self.live_count, self.live_bytes, self.touched_bytes));
-        for (number, class) in (0..CLASS_COUNT).filter_map(|number| Some((number, self.classes.get(number)?)))
+        assert_eq!(
+            (live, live_bytes, touched),
+            (self.live_count, self.live_bytes, self.touched_bytes)
+        );
+        for (number, class) in
+            (0..CLASS_COUNT).filter_map(|number| Some((number, self.classes.get(number)?)))
         {
             let mut free = 0;
             for (at, &slab) in class.partial.iter().enumerate() {
                 let slab = &self.slabs[slab as usize];
-                assert_eq!((slab.class as usize, slab.partial_index as usize), (number, at));
+                assert_eq!(
+                    (slab.class as usize, slab.partial_index as usize),
+                    (number, at)
+                );
                 free += slab.free_cells();
             }
             assert_eq!(free, class.free);
             let own = |slab: &&Slab| slab.class as usize == number && slab.is_allocated();
-            let bytes: usize = self.slabs.iter().filter(own).map(|slab| slab.data.capacity()).sum();
+            let bytes: usize = self
+                .slabs
+                .iter()
+                .filter(own)
+                .map(|slab| slab.data.capacity())
+                .sum();
             assert_eq!(bytes, class.bytes);
         }
     }
@@ -638,7 +704,9 @@ impl Arena {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arena, CELL_BYTES_MAX, CLASS_COUNT, SLAB_BYTES, class_bytes, class_of, is_good_fit};
+    use super::{
+        Arena, CELL_BYTES_MAX, CLASS_COUNT, SLAB_BYTES, class_bytes, class_of, is_good_fit,
+    };
     use larder_base::rng::Rng;
 
     #[test]
@@ -648,8 +716,14 @@ mod tests {
             assert!(class < CLASS_COUNT);
             let slack = class_bytes(class) - bytes;
             let share = if bytes > 4096 { 16 } else { 128 };
-            assert!(bytes <= 16 || slack == 0 || slack * share <= bytes, "{bytes} wastes {slack}");
-            assert!(class == 0 || class_bytes(class - 1) < bytes, "{bytes} would fit a smaller class");
+            assert!(
+                bytes <= 16 || slack == 0 || slack * share <= bytes,
+                "{bytes} wastes {slack}"
+            );
+            assert!(
+                class == 0 || class_bytes(class - 1) < bytes,
+                "{bytes} would fit a smaller class"
+            );
         }
     }
 
@@ -660,7 +734,11 @@ mod tests {
         let mut held = Vec::new();
         for step in 0..20_000 {
             if rng.below(if step < 10_000 { 3 } else { 1 } + 1) > 0 || held.is_empty() {
-                let bytes = 1 + rng.below(if step % 2 == 0 { CELL_BYTES_MAX as u64 } else { 60 }) as usize;
+                let bytes = 1 + rng.below(if step % 2 == 0 {
+                    CELL_BYTES_MAX as u64
+                } else {
+                    60
+                }) as usize;
                 let handle = arena.allocate(bytes).unwrap();
                 assert!(
                     is_good_fit(arena.cell(handle).len(), bytes),

@@ -1,13 +1,14 @@
 //! The memory of the databases 1 to 15 on a cluster node.
 //!
-//! A database cannot spread over more nodes, so without a bound it would displace the node's hash slots and the copies of
-//! other nodes' slots. Yet it may use memory that they leave free, as on a single server. So the databases of a node,
-//! including their copies, may always fill a *share* of `maxmemory`. They may exceed it while the node has room, and while
-//! no replica reports that it is full.
+//! A database cannot spread over more nodes, so without a bound it would displace the node's hash
+//! slots and the copies of other nodes' slots. Yet it may use memory that they leave free, as on a
+//! single server. So the databases of a node, including their copies, may always fill a *share* of
+//! `maxmemory`. They may exceed it while the node has room, and while no replica reports that it is
+//! full.
 //!
-//! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts in that database alone,
-//! or fails if the policy finds no victim there. Otherwise all shards take part in eviction alike
-//! (`keyspace/rounds.rs`).
+//! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts
+//! in that database alone, or fails if the policy finds no victim there. Otherwise all shards take
+//! part in eviction alike (`keyspace/rounds.rs`).
 
 use std::sync::atomic::Ordering;
 
@@ -19,15 +20,19 @@ impl Keyspace {
     /// Whether a write to a database must evict first.
     #[inline]
     pub fn is_full_for(&self, db: usize) -> bool {
-        self.ledger.is_full() || db != 0 && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
+        self.ledger.is_full()
+            || db != 0 && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
     }
 
-    /// Bytes of the database with this slot on a cluster node, without free cells. It takes no lock.
+    /// Bytes of the database with this slot on a cluster node, without free cells. It takes no
+    /// lock.
     pub fn database_bytes(&self, slot: Slot) -> u64 {
-        self.live_bytes(self.shard_map().shard_of(slot)).cast_unsigned()
+        self.live_bytes(self.shard_map().shard_of(slot))
+            .cast_unsigned()
     }
 
-    /// As [`Self::database_bytes`], for the databases 1 to 15 together, whether the node owns or replicates them.
+    /// As [`Self::database_bytes`], for the databases 1 to 15 together, whether the node owns or
+    /// replicates them.
     pub fn all_databases_bytes(&self) -> u64 {
         (self.shard_map().hash_shards()..self.shards())
             .map(|shard| self.live_bytes(shard).cast_unsigned())
@@ -52,15 +57,22 @@ impl Keyspace {
             return 0;
         }
         // Beyond their share, the databases leave room in which the other keys can grow.
-        let live_bytes = self.used_bytes().saturating_sub(self.reusable_bytes()).cast_signed();
+        let live_bytes = self
+            .used_bytes()
+            .saturating_sub(self.reusable_bytes())
+            .cast_signed();
         let beyond_room = live_bytes - budget.level.min(budget.limit - budget.last_eighth());
         // A small database must not lose keys because its neighbour is too large.
-        let used_databases = database_shards.filter(|&other| self.live_bytes(other) > 0).count().max(1);
+        let used_databases = database_shards
+            .filter(|&other| self.live_bytes(other) > 0)
+            .count()
+            .max(1);
         let beyond_own_part = self.live_bytes(shard) - budget.share() / used_databases as i64;
         beyond_share.min(beyond_room).min(beyond_own_part).max(0)
     }
 
-    /// Evicts in a shard for at most `slices`, while its database has outgrown the node. The caller must hold no lock.
+    /// Evicts in a shard for at most `slices`, while its database has outgrown the node. The caller
+    /// must hold no lock.
     ///
     /// # Errors
     /// The database has no entry that may be evicted.
@@ -69,8 +81,11 @@ impl Keyspace {
             return Ok(());
         }
         self.require_compression();
-        let sweep =
-            || self.sweep_for(shard, slices, &|| self.outgrown_bytes(shard), &|other| Some(self.lock(other)));
+        let sweep = || {
+            self.sweep_for(shard, slices, &|| self.outgrown_bytes(shard), &|other| {
+                Some(self.lock(other))
+            })
+        };
         if self.compression.spares_keys() && sweep() {
             return Ok(());
         }
@@ -89,7 +104,11 @@ impl Keyspace {
             if slice.evicted == 0 && !slice.is_exhausted() {
                 drop(guard);
                 let has_swept = self.hurry_sweep() && sweep();
-                return if has_swept || self.outgrown_bytes(shard) == 0 { Ok(()) } else { Err(OutOfMemory) };
+                return if has_swept || self.outgrown_bytes(shard) == 0 {
+                    Ok(())
+                } else {
+                    Err(OutOfMemory)
+                };
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Defragmentation of a database: moves entries and index buckets out of sparse slabs, in bounded slices.
+//! Defragmentation of a database: moves entries and index buckets out of sparse slabs, in bounded
+//! slices.
 
 use crate::compression::sweep::Sweeper;
 use crate::db::Db;
@@ -19,9 +20,10 @@ impl<'a> Defragmenter<'a> {
         Self { db }
     }
 
-    /// Moves a bounded number of entries or index buckets out of a sparse slab, whose memory is then released or
-    /// serves another size class. Entries are included only if `entries` is true. Returns whether there was
-    /// anything worth moving. Both kinds take turns, so neither waits for the end of the other.
+    /// Moves a bounded number of entries or index buckets out of a sparse slab, whose memory is
+    /// then released or serves another size class. Entries are included only if `entries` is true.
+    /// Returns whether there was anything worth moving. Both kinds take turns, so neither waits for
+    /// the end of the other.
     pub(crate) fn defrag_slice(&mut self, entries: bool) -> bool {
         self.db.defrag_index_next = !self.db.defrag_index_next;
         let index = self.db.table.index.is_sparse();
@@ -34,18 +36,27 @@ impl<'a> Defragmenter<'a> {
 
     fn defrag_entries(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.db.handle_buffer);
-        let worthwhile = self.db.defrag.next_moves(&mut self.db.table.arena, &mut moves);
+        let worthwhile = self
+            .db
+            .defrag
+            .next_moves(&mut self.db.table.arena, &mut moves);
         let mut moved_all = true;
         let mut converted_bytes = 0;
         for &handle in &moves {
-            let moved = if converted_bytes < CONVERTED_BYTES_MAX { self.relocate(handle) } else { None };
+            let moved = if converted_bytes < CONVERTED_BYTES_MAX {
+                self.relocate(handle)
+            } else {
+                None
+            };
             let Some(new) = moved else {
                 moved_all = false;
                 break;
             };
             converted_bytes += Sweeper::new(self.db).follow_move(new);
         }
-        self.db.defrag.finish_slice(&mut self.db.table.arena, moved_all);
+        self.db
+            .defrag
+            .finish_slice(&mut self.db.table.arena, moved_all);
         self.db.handle_buffer = moves;
         worthwhile
     }
@@ -74,9 +85,12 @@ impl<'a> Defragmenter<'a> {
         db.field_expiry.update(&db.table, old, fields_ms, new);
         db.table.index.replace(hashed, old, new);
         let footprint = db.table.footprint(new);
-        db.eviction.queues.relocated(&db.table.arena, new, footprint_before, footprint);
+        db.eviction
+            .queues
+            .relocated(&db.table.arena, new, footprint_before, footprint);
         // A queue rebuild may already have passed the entry's new slab.
-        db.eviction.update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
+        db.eviction
+            .update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
         db.table.arena.free(old);
         Some(new)
     }

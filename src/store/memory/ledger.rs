@@ -1,6 +1,8 @@
-//! The ledger: the accounts of a server's memory, which all threads share. [`Budget`] has the rules.
+//! The ledger: the accounts of a server's memory, which all threads share. [`Budget`] has the
+//! rules.
 //!
-//! The accounts are separate atomics. A race may misjudge one step of eviction, which the next write or tick corrects.
+//! The accounts are separate atomics. A race may misjudge one step of eviction, which the next
+//! write or tick corrects.
 
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,7 +30,8 @@ pub struct Ledger {
     stray: AtomicI64,
     clients: AtomicI64,
     in_flight: AtomicI64,
-    /// Free cells that count as available under any limit, because they are not worth defragmenting.
+    /// Free cells that count as available under any limit, because they are not worth
+    /// defragmenting.
     free_cells_min: i64,
     /// The largest debt that another node has reported since the last tick.
     pressure: AtomicI64,
@@ -39,7 +42,10 @@ pub struct Ledger {
 
 impl Ledger {
     pub(crate) fn new(free_cells_min: usize) -> Self {
-        Self { free_cells_min: free_cells_min as i64, ..Self::default() }
+        Self {
+            free_cells_min: free_cells_min as i64,
+            ..Self::default()
+        }
     }
 
     /// The present state of all accounts.
@@ -73,13 +79,23 @@ impl Ledger {
     /// See [`Budget::data`].
     #[inline]
     pub(crate) fn data_bytes(&self) -> i64 {
-        self.totals.used.load(Relaxed) - self.totals.reusable.load(Relaxed).min(self.free_cells_max())
+        self.totals.used.load(Relaxed)
+            - self
+                .totals
+                .reusable
+                .load(Relaxed)
+                .min(self.free_cells_max())
     }
 
     #[inline]
     fn free_cells_max(&self) -> i64 {
         let limit = self.limit.load(Relaxed);
-        Budget { limit, ..Budget::default() }.free_cells_max().max(self.free_cells_min)
+        Budget {
+            limit,
+            ..Budget::default()
+        }
+        .free_cells_max()
+        .max(self.free_cells_min)
     }
 
     /// Whether there are more free cells than count as available.
@@ -122,32 +138,48 @@ impl Ledger {
 
     /// Keeps the writes of clients from evicting for the bytes of a load.
     pub(crate) fn lend(&self, bytes: i64) {
-        self.level.fetch_max(self.budget().level_after_load(bytes), Relaxed);
+        self.level
+            .fetch_max(self.budget().level_after_load(bytes), Relaxed);
     }
 
     /// Applies [`Budget::level_after_change`].
     pub(crate) fn follow_copies(&self, growth_bytes: i64) {
         let budget = self.budget();
-        self.level.fetch_add(budget.level_after_change(growth_bytes) - budget.level, Relaxed);
+        self.level.fetch_add(
+            budget.level_after_change(growth_bytes) - budget.level,
+            Relaxed,
+        );
     }
 
-    /// Records this node's [debt](Budget::debt) at another node. The data stops growing until a tick has passed without one.
+    /// Records this node's [debt](Budget::debt) at another node. The data stops growing until a
+    /// tick has passed without one.
     pub fn add_pressure(&self, bytes: u64) {
         if bytes == 0 {
             return;
         }
         let data = self.data_bytes();
-        if self.pressure.fetch_max(i64::try_from(bytes).unwrap_or(data).min(data), Relaxed) == 0 {
-            self.level.fetch_min(self.budget().level_without_growth(), Relaxed);
+        if self
+            .pressure
+            .fetch_max(i64::try_from(bytes).unwrap_or(data).min(data), Relaxed)
+            == 0
+        {
+            self.level
+                .fetch_min(self.budget().level_without_growth(), Relaxed);
         }
     }
 
-    /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from one thread, ten times a second.
+    /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from
+    /// one thread, ten times a second.
     pub fn tick(&self, budget: Budget, situation: Situation) {
         let adjustment = budget.adjust(situation, self.pressure.swap(0, Relaxed));
         // A new limit or a load may have changed the level in between, and is more recent.
-        if self.level.compare_exchange(budget.level, adjustment.level, Relaxed, Relaxed).is_ok() {
-            self.drain_goal.store(budget.data - adjustment.drain, Relaxed);
+        if self
+            .level
+            .compare_exchange(budget.level, adjustment.level, Relaxed, Relaxed)
+            .is_ok()
+        {
+            self.drain_goal
+                .store(budget.data - adjustment.drain, Relaxed);
             self.drain.store(adjustment.drain, Relaxed);
         }
     }
@@ -156,8 +188,15 @@ impl Ledger {
     pub(crate) fn due_bytes(&self) -> i64 {
         let budget = self.budget();
         // The growth of copies is drained by the timer, which knows whose debt it is.
-        let max = if budget.copies == 0 { budget.level.min(budget.data_max()) } else { budget.data_max() };
-        let drain = self.drain.load(Relaxed).min(budget.data - self.drain_goal.load(Relaxed));
+        let max = if budget.copies == 0 {
+            budget.level.min(budget.data_max())
+        } else {
+            budget.data_max()
+        };
+        let drain = self
+            .drain
+            .load(Relaxed)
+            .min(budget.data - self.drain_goal.load(Relaxed));
         drain.max(budget.data - max)
     }
 
@@ -167,7 +206,8 @@ impl Ledger {
         if drained > 0 {
             self.drain.fetch_sub(drained, Relaxed);
             let level = self.level.load(Relaxed) - drained;
-            self.level.fetch_min(level.max(self.drain_goal.load(Relaxed)), Relaxed);
+            self.level
+                .fetch_min(level.max(self.drain_goal.load(Relaxed)), Relaxed);
         }
     }
 }

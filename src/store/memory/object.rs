@@ -1,5 +1,5 @@
-//! Objects: values outside their entry's cell. These are long strings, larger collections, and all values under
-//! keys above 255 bytes.
+//! Objects: values outside their entry's cell. These are long strings, larger collections, and all
+//! values under keys above 255 bytes.
 
 use crate::cpu;
 use crate::memory::size_class::{allocated_bytes, size_class};
@@ -57,7 +57,8 @@ const PAGE_OBJECTS: usize = u64::BITS as usize;
 
 #[derive(Debug, Default)]
 struct Page {
-    /// The places in the order of their numbers. A new page has [`PAGE_OBJECTS`], and an empty one has none.
+    /// The places in the order of their numbers. A new page has [`PAGE_OBJECTS`], and an empty one
+    /// has none.
     objects: Vec<Option<Object>>,
     /// One bit for each number whose place was dropped when the page shrank.
     dropped: u64,
@@ -73,7 +74,11 @@ impl Page {
     #[inline]
     fn position(&self, number: u32) -> Option<usize> {
         let at = number as usize % PAGE_OBJECTS;
-        if self.dropped == 0 { Some(at) } else { self.position_after_shrinking(at) }
+        if self.dropped == 0 {
+            Some(at)
+        } else {
+            self.position_after_shrinking(at)
+        }
     }
 
     #[cold]
@@ -101,7 +106,9 @@ impl Page {
             return;
         }
         self.dropped &= !(1 << (number as usize % PAGE_OBJECTS));
-        let position = self.position(number).expect("the place is no longer dropped");
+        let position = self
+            .position(number)
+            .expect("the place is no longer dropped");
         self.objects.reserve_exact(1);
         self.objects.insert(position, None);
     }
@@ -123,7 +130,8 @@ impl Page {
     }
 }
 
-/// Objects by number; numbers are reused. The table grows and shrinks in pages, so growth copies almost nothing.
+/// Objects by number; numbers are reused. The table grows and shrinks in pages, so growth copies
+/// almost nothing.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectTable {
     pages: Vec<Page>,
@@ -178,7 +186,8 @@ impl ObjectTable {
         Some(object)
     }
 
-    /// Edits an object in place. Returns the result of `edit`, and the object's size before and after.
+    /// Edits an object in place. Returns the result of `edit`, and the object's size before and
+    /// after.
     #[inline]
     pub(crate) fn edit<R>(
         &mut self,
@@ -219,7 +228,8 @@ impl ObjectTable {
         }
     }
 
-    /// Shrinks sparse pages, and moves pages and objects to new memory. All objects keep their numbers.
+    /// Shrinks sparse pages, and moves pages and objects to new memory. All objects keep their
+    /// numbers.
     pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
         relocator.each(self.pages.len(), |relocator, number| {
             let page = &mut self.pages[number];
@@ -227,9 +237,11 @@ impl ObjectTable {
             page.shrink_if_sparse();
             self.bytes += page.heap_bytes();
             relocator.vec(&mut page.objects);
-            relocator.each(page.objects.len(), |relocator, at| match &mut page.objects[at] {
-                Some(object) => object.relocate(relocator),
-                None => Ok(()),
+            relocator.each(page.objects.len(), |relocator, at| {
+                match &mut page.objects[at] {
+                    Some(object) => object.relocate(relocator),
+                    None => Ok(()),
+                }
             })
         })
     }
@@ -237,10 +249,24 @@ impl ObjectTable {
     /// Recounts everything; for tests.
     #[cfg(test)]
     pub(crate) fn validate(&self, entries: usize) {
-        let held: Vec<&Object> = self.pages.iter().flat_map(|page| page.objects.iter().flatten()).collect();
-        assert_eq!((held.len(), self.next_number as usize - self.vacant.len()), (entries, entries));
+        let held: Vec<&Object> = self
+            .pages
+            .iter()
+            .flat_map(|page| page.objects.iter().flatten())
+            .collect();
+        assert_eq!(
+            (held.len(), self.next_number as usize - self.vacant.len()),
+            (entries, entries)
+        );
         let page_bytes: usize = self.pages.iter().map(Page::heap_bytes).sum();
-        assert_eq!(held.iter().map(|object| object.heap_bytes()).sum::<usize>() + page_bytes, self.bytes);
-        assert!(self.pages.iter().all(|page| page.len > 0 || page.heap_bytes() == 0));
+        assert_eq!(
+            held.iter().map(|object| object.heap_bytes()).sum::<usize>() + page_bytes,
+            self.bytes
+        );
+        assert!(
+            self.pages
+                .iter()
+                .all(|page| page.len > 0 || page.heap_bytes() == 0)
+        );
     }
 }

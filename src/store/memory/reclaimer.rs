@@ -1,7 +1,9 @@
-//! Frees memory for those who take it from the [ledger](super::ledger). It first compresses, and then evicts.
+//! Frees memory for those who take it from the [ledger](super::ledger). It first compresses, and
+//! then evicts.
 //!
-//! The work of each call is bounded by the bytes that it is for. If that bound is reached first, the taker proceeds, and later
-//! writes and maintenance free the rest. The caller of each method must hold no lock.
+//! The work of each call is bounded by the bytes that it is for. If that bound is reached first,
+//! the taker proceeds, and later writes and maintenance free the rest. The caller of each method
+//! must hold no lock.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +15,8 @@ use larder_base::budget::{SMALL_WRITE_BYTES, UNLIMITED};
 /// Slices of eviction that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;
 const SLICE_BYTES: usize = 256;
-/// Victims are evicted in batches, so that their cache misses overlap. A batch has at most the limit divided by this.
+/// Victims are evicted in batches, so that their cache misses overlap. A batch has at most the
+/// limit divided by this.
 const BATCH_DIVISOR: i64 = 8192;
 /// The multiplier of Fibonacci hashing.
 const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -38,7 +41,10 @@ impl Keyspace {
     /// The reclaimer for a write to `shard`, where the search for victims begins.
     #[inline]
     pub fn reclaimer(&self, shard: usize) -> Reclaimer<'_> {
-        Reclaimer { keyspace: self, shard }
+        Reclaimer {
+            keyspace: self,
+            shard,
+        }
     }
 }
 
@@ -46,7 +52,8 @@ impl<'a> Reclaimer<'a> {
     /// Makes room for a client's write that will add about `wanted_bytes`.
     ///
     /// # Errors
-    /// No entry may be evicted, or none of the write's own database if that has outgrown a cluster node.
+    /// No entry may be evicted, or none of the write's own database if that has outgrown a cluster
+    /// node.
     pub fn before_write(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let Self { keyspace, shard } = self;
         if shard >= keyspace.shard_map().hash_shards() {
@@ -54,46 +61,73 @@ impl<'a> Reclaimer<'a> {
         }
         let wanted = signed(wanted_bytes);
         let goal = keyspace.ledger.budget().goal_before_write(wanted);
-        if self.down_to(goal, wanted_bytes, |victim| Some(keyspace.lock(victim))).is_ok() {
+        if self
+            .down_to(goal, wanted_bytes, |victim| Some(keyspace.lock(victim)))
+            .is_ok()
+        {
             return Ok(());
         }
         // As in Redis, `noeviction` refuses only the write after the one that passes the limit.
         let wanted = if keyspace.evicts() { wanted } else { 0 };
-        let is_admitted = keyspace.ledger.budget().admits_without_victim(wanted, keyspace.evicts_any_key());
-        if is_admitted { Ok(()) } else { Err(OutOfMemory) }
+        let is_admitted = keyspace
+            .ledger
+            .budget()
+            .admits_without_victim(wanted, keyspace.evicts_any_key());
+        if is_admitted {
+            Ok(())
+        } else {
+            Err(OutOfMemory)
+        }
     }
 
-    /// Frees what a request has added without asking first. If no key may be evicted, the next write gets the error.
+    /// Frees what a request has added without asking first. If no key may be evicted, the next
+    /// write gets the error.
     pub fn after_write(self, added_bytes: usize) {
         let budget = self.keyspace.ledger.budget();
         let added = signed(added_bytes);
         self.keyspace.tolerate_excess(added);
         let lock = |victim| Some(self.keyspace.lock(victim));
-        let _ = self.down_to(budget.goal_after_write(added), added.min(budget.limit) as usize, lock);
+        let _ = self.down_to(
+            budget.goal_after_write(added),
+            added.min(budget.limit) as usize,
+            lock,
+        );
     }
 
-    /// Brings the ledger below the ceiling after the requests and replies in flight have grown. Returns the bytes of the victims.
+    /// Brings the ledger below the ceiling after the requests and replies in flight have grown.
+    /// Returns the bytes of the victims.
     ///
     /// # Errors
     /// No entry may be evicted.
     pub fn for_clients(self) -> Result<i64, OutOfMemory> {
         let budget = self.keyspace.ledger.budget();
-        let wanted = (budget.data - budget.data_max()).min(budget.in_flight).clamp(0, budget.limit);
-        self.down_to(budget.data_max(), wanted as usize, |victim| self.try_lock(victim))
+        let wanted = (budget.data - budget.data_max())
+            .min(budget.in_flight)
+            .clamp(0, budget.limit);
+        self.down_to(budget.data_max(), wanted as usize, |victim| {
+            self.try_lock(victim)
+        })
     }
 
-    /// Makes room for a change that no client waits for. It evicts only when the overdraft is used up.
+    /// Makes room for a change that no client waits for. It evicts only when the overdraft is used
+    /// up.
     ///
     /// # Errors
     /// It is, and no entry may be evicted.
     pub fn before_change(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let budget = self.keyspace.ledger.budget();
-        let wanted = if self.keyspace.evicts() { signed(wanted_bytes) } else { 0 };
+        let wanted = if self.keyspace.evicts() {
+            signed(wanted_bytes)
+        } else {
+            0
+        };
         let goal = budget.limit + budget.overdraft() - wanted;
-        self.down_to(goal, wanted_bytes, |victim| self.try_lock(victim)).map(drop)
+        self.down_to(goal, wanted_bytes, |victim| self.try_lock(victim))
+            .map(drop)
     }
 
-    /// As [`Self::before_change`], for keys that arrive in bulk. Until the timer drains them, no write evicts for them either.
+    /// As [`Self::before_change`], for keys that arrive in bulk. Until the timer drains them, no
+    /// write evicts for them either.
     ///
     /// # Errors
     /// As [`Self::before_change`].
@@ -114,7 +148,9 @@ impl<'a> Reclaimer<'a> {
         }
         let goal = keyspace.ledger.data_bytes() - due_bytes;
         let freed = self.down_to(goal, 0, |victim| self.try_lock(victim));
-        freed.map(|bytes| keyspace.ledger.record_drained(bytes)).is_ok()
+        freed
+            .map(|bytes| keyspace.ledger.record_drained(bytes))
+            .is_ok()
     }
 
     /// Background work skips the shards that a long command has locked.
@@ -122,8 +158,8 @@ impl<'a> Reclaimer<'a> {
         self.keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT)
     }
 
-    /// Reduces the data to `goal` for a taker of `wanted_bytes`, and returns the bytes of the victims. `lock` returns `None` for a
-    /// busy shard.
+    /// Reduces the data to `goal` for a taker of `wanted_bytes`, and returns the bytes of the
+    /// victims. `lock` returns `None` for a busy shard.
     pub(crate) fn down_to(
         self,
         goal: i64,
@@ -141,12 +177,19 @@ impl<'a> Reclaimer<'a> {
         }
         let slices = slices_for(wanted_bytes);
         keyspace.require_compression();
-        if keyspace.compression.spares_keys() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock) {
+        if keyspace.compression.spares_keys()
+            && keyspace.sweep_for(shard, slices, &excess_bytes, &lock)
+        {
             return Ok(0);
         }
         let without_victim = || {
-            let has_swept = keyspace.hurry_sweep() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock);
-            if has_swept || excess_bytes() <= 0 { Ok(0) } else { Err(OutOfMemory) }
+            let has_swept =
+                keyspace.hurry_sweep() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock);
+            if has_swept || excess_bytes() <= 0 {
+                Ok(0)
+            } else {
+                Err(OutOfMemory)
+            }
         };
         if !keyspace.evicts() {
             return without_victim();
@@ -161,7 +204,8 @@ impl<'a> Reclaimer<'a> {
             }
             match search.run_slice(bytes + batch_bytes, slices_left == 0, &lock) {
                 Some(bytes) => freed += bytes,
-                // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
+                // A busy shard may have evictable keys. The write proceeds, and a later eviction
+                // frees the memory.
                 None if search.has_skipped_shards() => break,
                 None => return without_victim(),
             }
@@ -169,14 +213,22 @@ impl<'a> Reclaimer<'a> {
         Ok(freed)
     }
 
-    /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay
-    /// evenly spread, and the next writes fill them before defragmentation has to move any entry.
+    /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins
+    /// there. So the free cells stay evenly spread, and the next writes fill them before
+    /// defragmentation has to move any entry.
     fn fuller_shard(self) -> usize {
-        let Self { keyspace, shard: own } = self;
+        let Self {
+            keyspace,
+            shard: own,
+        } = self;
         let shards = keyspace.shard_map().hash_shards();
         let reusable = keyspace.ledger.totals.reusable.load(Ordering::Relaxed);
         let other = (reusable.cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32) as usize % shards;
         let free_bytes = |shard: usize| keyspace.shards[shard].reusable.load(Ordering::Relaxed);
-        if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) { other } else { own }
+        if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) {
+            other
+        } else {
+            own
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Defragmentation: selects the cells to move out of sparse slabs, so that their memory is released or serves
-//! another size class. The arena's owner moves them, because it knows all references.
+//! Defragmentation: selects the cells to move out of sparse slabs, so that their memory is released
+//! or serves another size class. The arena's owner moves them, because it knows all references.
 
 use super::arena::{Arena, Handle};
 
@@ -12,8 +12,9 @@ const MOVES_MAX: usize = 64;
 const BURST_SHARE: usize = 32;
 const BURST_MS: u64 = 1_000;
 
-/// Detects mass removals, such as the purge of migrated slots. Defragmentation pauses during a burst: the
-/// remaining entries of a sparse slab are likely to be removed soon, and moving them would be wasted work.
+/// Detects mass removals, such as the purge of migrated slots. Defragmentation pauses during a
+/// burst: the remaining entries of a sparse slab are likely to be removed soon, and moving them
+/// would be wasted work.
 #[derive(Debug, Default)]
 pub(crate) struct DeletionBurst {
     since_ms: u64,
@@ -22,14 +23,18 @@ pub(crate) struct DeletionBurst {
 }
 
 impl DeletionBurst {
-    /// Whether a burst is in progress. Must be called regularly; a burst ends one to two seconds after its last
-    /// removals.
+    /// Whether a burst is in progress. Must be called regularly; a burst ends one to two seconds
+    /// after its last removals.
     pub(crate) fn is_ongoing(&mut self, entries: usize, now_ms: u64) -> bool {
         let falls = entries < self.entries - self.entries / BURST_SHARE;
         if now_ms.abs_diff(self.since_ms) < BURST_MS {
             return falls || self.was_ongoing;
         }
-        *self = Self { since_ms: now_ms, entries, was_ongoing: falls };
+        *self = Self {
+            since_ms: now_ms,
+            entries,
+            was_ongoing: falls,
+        };
         falls
     }
 }
@@ -53,14 +58,17 @@ impl DefragState {
     pub(crate) fn next_moves(&mut self, arena: &mut Arena, moves: &mut Vec<Handle>) -> bool {
         moves.clear();
         self.is_last_slice = false;
-        let Some((slab, from)) = self.source else { return self.choose_slab(arena) };
+        let Some((slab, from)) = self.source else {
+            return self.choose_slab(arena);
+        };
         moves.extend(arena.used_cells(slab, from).take(MOVES_MAX));
         self.is_last_slice = moves.len() < MOVES_MAX;
         self.source = Some((slab, moves.last().map_or(from, |handle| handle.cell() + 1)));
         true
     }
 
-    /// Ends a slice. If not all cells could be moved, or at the slab's end, the next slice chooses another slab.
+    /// Ends a slice. If not all cells could be moved, or at the slab's end, the next slice chooses
+    /// another slab.
     pub(crate) fn finish_slice(&mut self, arena: &mut Arena, moved_all: bool) {
         if let Some((slab, _)) = self.source
             && (self.is_last_slice || !moved_all)
@@ -83,7 +91,9 @@ impl DefragState {
         for _ in 0..arena.used_classes() {
             self.class = (self.class + 1) % arena.used_classes();
             let sparsest = arena.sparsest(self.class, self.first_slab, SLABS_SAMPLED);
-            let Some((slab, live, cells)) = sparsest else { continue };
+            let Some((slab, live, cells)) = sparsest else {
+                continue;
+            };
             if best.is_none_or(|(_, least, of)| live * of < least * cells) {
                 best = Some((slab, live, cells));
             }
@@ -93,7 +103,9 @@ impl DefragState {
             }
         }
         self.first_slab = self.first_slab.wrapping_add(SLABS_SAMPLED);
-        let Some((slab, _, _)) = best else { return false };
+        let Some((slab, _, _)) = best else {
+            return false;
+        };
         arena.retire(slab);
         self.source = Some((slab, 0));
         true
@@ -108,7 +120,10 @@ mod tests {
     fn a_burst_ends_when_removals_stop() {
         let mut burst = DeletionBurst::default();
         assert!(!burst.is_ongoing(1000, 10 * BURST_MS));
-        assert!(!burst.is_ongoing(980, 10 * BURST_MS + 1), "a few removals are normal");
+        assert!(
+            !burst.is_ongoing(980, 10 * BURST_MS + 1),
+            "a few removals are normal"
+        );
         assert!(burst.is_ongoing(900, 10 * BURST_MS + 2));
         assert!(burst.is_ongoing(900, 11 * BURST_MS));
         assert!(burst.is_ongoing(900, 12 * BURST_MS - 1));

@@ -1,4 +1,5 @@
-//! Memory and removal statistics of a database. Every figure is a sum of counters; nothing iterates over entries.
+//! Memory and removal statistics of a database. Every figure is a sum of counters; nothing iterates
+//! over entries.
 
 /// Removals since a database was created, for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,13 +45,19 @@ impl std::ops::Sub for RemovalStats {
 impl std::ops::Add for MemoryUsage {
     type Output = Self;
     fn add(self, other: Self) -> Self {
-        Self { bytes: self.bytes + other.bytes, reusable: self.reusable + other.reusable }
+        Self {
+            bytes: self.bytes + other.bytes,
+            reusable: self.reusable + other.reusable,
+        }
     }
 }
 
 impl std::ops::Sub for MemoryUsage {
     type Output = Self;
     fn sub(self, other: Self) -> Self {
-        Self { bytes: self.bytes - other.bytes, reusable: self.reusable - other.reusable }
+        Self {
+            bytes: self.bytes - other.bytes,
+            reusable: self.reusable - other.reusable,
+        }
     }
 }

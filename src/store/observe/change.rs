@@ -14,7 +14,11 @@ pub(crate) enum KeyState {
 impl KeyState {
     /// The state of an existing entry with this expiration.
     pub(crate) fn of(expires_at_ms: Option<u64>) -> Self {
-        if expires_at_ms.is_some() { Self::Volatile } else { Self::Persistent }
+        if expires_at_ms.is_some() {
+            Self::Volatile
+        } else {
+            Self::Persistent
+        }
     }
 }
 
@@ -27,7 +31,8 @@ pub(crate) enum Edit {
     Expiry,
     /// Elements of a collection changed in place.
     Elements,
-    /// As `Elements`, or the removal of a stale entry, without effect on WATCH and client-side caching.
+    /// As `Elements`, or the removal of a stale entry, without effect on WATCH and client-side
+    /// caching.
     Unwatched,
     /// Bytes of a string changed in place: offset and length.
     Range(usize, usize),
@@ -36,7 +41,8 @@ pub(crate) enum Edit {
 /// The reason for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A command, a record of another node, or a purge. The end of a hash field's TTL counts as such an edit, too.
+    /// A command, a record of another node, or a purge. The end of a hash field's TTL counts as
+    /// such an edit, too.
     Write,
     /// The key's TTL or its stale window has ended.
     Expiry,

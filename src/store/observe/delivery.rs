@@ -1,5 +1,6 @@
-//! Delivery of keyspace events and modified keys. Commands take them from their shards. A background task takes
-//! what other background work leaves there (events) or in the keyspace (modified keys).
+//! Delivery of keyspace events and modified keys. Commands take them from their shards. A
+//! background task takes what other background work leaves there (events) or in the keyspace
+//! (modified keys).
 
 use crate::db::Db;
 use crate::keyspace::Keyspace;
@@ -20,13 +21,23 @@ impl Shard {
     /// Takes the recorded events with their database numbers.
     pub fn take_events(&mut self) -> Vec<ShardEvent> {
         let events_of = |(number, db): (usize, &mut Option<Box<Db>>)| {
-            let events = db.as_mut().map_or_else(Vec::new, |db| db.observers.take_events());
-            events.into_iter().map(move |(kind, key)| ShardEvent { db: number, kind, key })
+            let events = db
+                .as_mut()
+                .map_or_else(Vec::new, |db| db.observers.take_events());
+            events.into_iter().map(move |(kind, key)| ShardEvent {
+                db: number,
+                kind,
+                key,
+            })
         };
-        (self.first_db..).zip(&mut self.dbs).flat_map(events_of).collect()
+        (self.first_db..)
+            .zip(&mut self.dbs)
+            .flat_map(events_of)
+            .collect()
     }
 
-    /// Limits the events that wait for the next command or background task. Returns whether there are any.
+    /// Limits the events that wait for the next command or background task. Returns whether there
+    /// are any.
     pub(crate) fn trim_events(&mut self) -> bool {
         let mut has_events = false;
         for db in self.dbs.iter_mut().flatten() {
@@ -45,10 +56,15 @@ impl Shard {
         }
     }
 
-    /// Moves the keys modified since the lock was taken into `into`. All databases share one list, as in Redis.
+    /// Moves the keys modified since the lock was taken into `into`. All databases share one list,
+    /// as in Redis.
     #[inline]
     pub fn take_modified_keys(&mut self, into: &mut ModifiedKeys) {
-        let mut touched = if self.modified_keys_enabled { self.touched_dbs } else { 0 };
+        let mut touched = if self.modified_keys_enabled {
+            self.touched_dbs
+        } else {
+            0
+        };
         while touched != 0 {
             let number = touched.trailing_zeros() as usize;
             touched &= touched - 1;

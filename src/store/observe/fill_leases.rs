@@ -1,13 +1,16 @@
-//! The fill leases of one database in one shard: for each key, the client that loads its value from the source.
+//! The fill leases of one database in one shard: for each key, the client that loads its value from
+//! the source.
 //!
-//! GETLEASE and GUARD open fill leases, and `command::cache` decides what they mean for a reply. This table sees to it that
-//! each write or deletion of the key ends the fill lease. Expiry and eviction do not, because they say nothing about the
-//! source. The table exists only while it has fill leases, counts as used memory, and is not replicated.
+//! GETLEASE and GUARD open fill leases, and `command::cache` decides what they mean for a reply.
+//! This table sees to it that each write or deletion of the key ends the fill lease. Expiry and
+//! eviction do not, because they say nothing about the source. The table exists only while it has
+//! fill leases, counts as used memory, and is not replicated.
 //!
-//! A fill lease stays in the table for a while after its end, because GUARD learns from the requests that follow.
+//! A fill lease stays in the table for a while after its end, because GUARD learns from the
+//! requests that follow.
 //!
-//! Bounds: `FillLeases::open` for the fill leases, and `PURGED_TAGS_MAX`. To forget a fill lease is safe: a fill with its token
-//! is refused, and no reader waits for it.
+//! Bounds: `FillLeases::open` for the fill leases, and `PURGED_TAGS_MAX`. To forget a fill lease is
+//! safe: a fill with its token is refused, and no reader waits for it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,9 +21,11 @@ use ahash::RandomState;
 const FILL_LEASE_BYTES: usize = 320;
 /// A share may have this part of the table's memory even if the others leave none.
 const SHARE_PARTS_MAX: usize = 16;
-/// The oldest fill leases of a full share among which a connection looks for one of its own to give up.
+/// The oldest fill leases of a full share among which a connection looks for one of its own to give
+/// up.
 const SEARCHED_FILL_LEASES_MAX: usize = 64;
-/// Purged tags that a table remembers. Fills with tags are refused if their fill lease is older than all of them.
+/// Purged tags that a table remembers. Fills with tags are refused if their fill lease is older
+/// than all of them.
 const PURGED_TAGS_MAX: usize = 4096;
 /// Time for which a fill lease without a fill is remembered after its end.
 const UNFILLED_MEMORY_MS: u64 = 10_000;
@@ -45,8 +50,8 @@ pub struct Period {
 }
 
 impl Period {
-    /// Whether the period lasts at this time. Workers read the clock at different moments, so a time shortly before the
-    /// start counts. A clock that is set back further ends the period.
+    /// Whether the period lasts at this time. Workers read the clock at different moments, so a
+    /// time shortly before the start counts. A clock that is set back further ends the period.
     pub fn lasts(self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.start_ms) < self.length_ms
     }
@@ -84,7 +89,8 @@ pub struct FillLeaseTerms {
 enum FillLeaseState {
     /// The key has not changed since the grant. The time of the fill lease may be over.
     Unfilled,
-    /// Only unconditional SETs have followed. Clients that have missed together all write, so each of these is a fill.
+    /// Only unconditional SETs have followed. Clients that have missed together all write, so each
+    /// of these is a fill.
     Filled,
     /// Any other write or a deletion has followed, or UNLEASE.
     Ended,
@@ -106,12 +112,14 @@ pub enum Evidence {
 #[derive(Clone, Copy, Debug)]
 pub struct FillLease {
     pub terms: FillLeaseTerms,
-    /// As the period of the terms, for the last client that has missed the key. Those that do not wait load it, too.
+    /// As the period of the terms, for the last client that has missed the key. Those that do not
+    /// wait load it, too.
     pub last_load: Period,
     /// Unix ms since which the key has been loaded. A slow load outlasts several fill leases.
     pub loading_since_ms: u64,
     pub evidence: Evidence,
-    /// Number of readers under GUARD that have begun to wait, and the sum of their times of arrival after the start.
+    /// Number of readers under GUARD that have begun to wait, and the sum of their times of arrival
+    /// after the start.
     pub waiters: u64,
     pub arrivals_ms: u64,
     /// Those of them whose wait has ended.
@@ -127,29 +135,44 @@ impl FillLease {
         self.state == FillLeaseState::Unfilled && self.terms.period.lasts(now_ms)
     }
 
-    /// Whether a miss has opened the fill lease, and the key has not changed since. The time of the fill lease may be over.
+    /// Whether a miss has opened the fill lease, and the key has not changed since. The time of the
+    /// fill lease may be over.
     pub fn is_unfilled_miss(&self) -> bool {
         self.terms.grant == Grant::Miss && self.state == FillLeaseState::Unfilled
     }
 
     /// Whether a write without a token is a fill.
     pub fn accepts_unconditional_fill(&self, now_ms: u64) -> bool {
-        !self.share().has_tokens && self.state != FillLeaseState::Ended && self.last_load.lasts(now_ms)
+        !self.share().has_tokens
+            && self.state != FillLeaseState::Ended
+            && self.last_load.lasts(now_ms)
     }
 
-    /// Records that the write which has just ended the fill lease was an unconditional fill. Further ones may follow.
+    /// Records that the write which has just ended the fill lease was an unconditional fill.
+    /// Further ones may follow.
     pub fn record_unconditional_fill(&mut self) {
         self.state = FillLeaseState::Filled;
     }
 
     /// Whether the fill lease still matters. The table may keep one for longer.
     pub fn is_remembered(&self, now_ms: u64) -> bool {
-        let memory_ms = if self.is_unfilled_miss() { UNFILLED_MEMORY_MS } else { 0 };
-        Period { length_ms: self.last_load.length_ms + memory_ms, ..self.last_load }.lasts(now_ms)
+        let memory_ms = if self.is_unfilled_miss() {
+            UNFILLED_MEMORY_MS
+        } else {
+            0
+        };
+        Period {
+            length_ms: self.last_load.length_ms + memory_ms,
+            ..self.last_load
+        }
+        .lasts(now_ms)
     }
 
     fn share(&self) -> ShareId {
-        ShareId { user: self.terms.user, has_tokens: matches!(self.terms.grant, Grant::Token(_)) }
+        ShareId {
+            user: self.terms.user,
+            has_tokens: matches!(self.terms.grant, Grant::Token(_)),
+        }
     }
 }
 
@@ -183,7 +206,8 @@ pub(super) struct FillLeases {
     /// Memory of all shares.
     bytes: usize,
     last_serial: u64,
-    /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the fill leases that it revokes.
+    /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the
+    /// fill leases that it revokes.
     purged_tags: VecDeque<PurgedTag>,
     /// Serial of the last tag that `purged_tags` has dropped.
     dropped_tag_serial: u64,
@@ -207,14 +231,24 @@ impl FillLeases {
     }
 
     pub(super) fn keys_where(&self, matches: impl Fn(&[u8]) -> bool) -> Vec<Arc<[u8]>> {
-        self.by_key.keys().filter(|key| matches(key)).cloned().collect()
+        self.by_key
+            .keys()
+            .filter(|key| matches(key))
+            .cloned()
+            .collect()
     }
 
     /// Opens a fill lease, which replaces the last one of the key.
     ///
-    /// A share may have as much memory as is still free of `bytes_max`, so a flood leaves half of it to others. Beyond
-    /// that, a new fill lease displaces old ones of its own share, and never those of another.
-    pub(super) fn open(&mut self, key: &[u8], terms: FillLeaseTerms, bytes_max: usize) -> &mut FillLease {
+    /// A share may have as much memory as is still free of `bytes_max`, so a flood leaves half of
+    /// it to others. Beyond that, a new fill lease displaces old ones of its own share, and never
+    /// those of another.
+    pub(super) fn open(
+        &mut self,
+        key: &[u8],
+        terms: FillLeaseTerms,
+        bytes_max: usize,
+    ) -> &mut FillLease {
         self.remove(key);
         let fill_lease = FillLease {
             terms,
@@ -240,21 +274,39 @@ impl FillLeases {
 
     /// The key of a fill lease that must go before a new one is added, if there is one.
     fn displaced_by(&self, new: &FillLease, bytes_max: usize) -> Option<Arc<[u8]>> {
-        let allowed_bytes = bytes_max.saturating_sub(self.bytes).max(bytes_max / SHARE_PARTS_MAX);
-        let share = self.shares.get(&new.share()).filter(|share| share.bytes >= allowed_bytes)?;
-        // Many applications have only one user, so a connection that floods the table pays for that itself.
+        let allowed_bytes = bytes_max
+            .saturating_sub(self.bytes)
+            .max(bytes_max / SHARE_PARTS_MAX);
+        let share = self
+            .shares
+            .get(&new.share())
+            .filter(|share| share.bytes >= allowed_bytes)?;
+        // Many applications have only one user, so a connection that floods the table pays for that
+        // itself.
         let mut oldest = share.by_serial.values().take(SEARCHED_FILL_LEASES_MAX);
-        let own = oldest.find(|key| self.get(key).is_some_and(|old| old.terms.holder == new.terms.holder));
+        let own = oldest.find(|key| {
+            self.get(key)
+                .is_some_and(|old| old.terms.holder == new.terms.holder)
+        });
         own.or(share.by_serial.values().next()).cloned()
     }
 
     /// Removes some of the fill leases that no longer matter. Returns whether there may be more.
     pub(super) fn forget_slice(&mut self, now_ms: u64) -> bool {
-        let is_old =
-            |key: &&Arc<[u8]>| self.get(key).is_some_and(|fill_lease| !fill_lease.is_remembered(now_ms));
+        let is_old = |key: &&Arc<[u8]>| {
+            self.get(key)
+                .is_some_and(|fill_lease| !fill_lease.is_remembered(now_ms))
+        };
         let mut forgotten = Vec::new();
         for share in self.shares.values() {
-            forgotten.extend(share.by_serial.values().take(FORGOTTEN_PER_SLICE).take_while(is_old).cloned());
+            forgotten.extend(
+                share
+                    .by_serial
+                    .values()
+                    .take(FORGOTTEN_PER_SLICE)
+                    .take_while(is_old)
+                    .cloned(),
+            );
         }
         for key in &forgotten {
             self.remove(key);
@@ -265,7 +317,10 @@ impl FillLeases {
     /// Ends a fill lease, and forgets it unless readers have waited for it.
     pub(super) fn close(&mut self, key: &[u8]) {
         self.end(key);
-        if self.get(key).is_some_and(|fill_lease| fill_lease.waiters == 0) {
+        if self
+            .get(key)
+            .is_some_and(|fill_lease| fill_lease.waiters == 0)
+        {
             self.remove(key);
         }
     }
@@ -282,14 +337,20 @@ impl FillLeases {
 
     /// Whether the tag with this hash may have been purged since a fill lease was opened.
     pub(super) fn is_purged_since(&self, fill_lease: &FillLease, hash: u64) -> bool {
-        let mut later = self.purged_tags.iter().rev().take_while(|purged| purged.serial > fill_lease.serial);
+        let mut later = self
+            .purged_tags
+            .iter()
+            .rev()
+            .take_while(|purged| purged.serial > fill_lease.serial);
         self.dropped_tag_serial > fill_lease.serial || later.any(|purged| purged.hash == hash)
     }
 
     /// Ends the fill lease of a key that is written or deleted. Returns whether the key has one.
     #[inline(never)]
     pub(super) fn end(&mut self, key: &[u8]) -> bool {
-        let Some(fill_lease) = self.by_key.get_mut(key) else { return false };
+        let Some(fill_lease) = self.by_key.get_mut(key) else {
+            return false;
+        };
         fill_lease.state = FillLeaseState::Ended;
         true
     }
@@ -307,8 +368,12 @@ impl FillLeases {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        let Some(fill_lease) = self.by_key.remove(key) else { return };
-        let Some(share) = self.shares.get_mut(&fill_lease.share()) else { return };
+        let Some(fill_lease) = self.by_key.remove(key) else {
+            return;
+        };
+        let Some(share) = self.shares.get_mut(&fill_lease.share()) else {
+            return;
+        };
         share.by_serial.remove(&fill_lease.serial);
         share.bytes -= FILL_LEASE_BYTES + key.len();
         self.bytes -= FILL_LEASE_BYTES + key.len();

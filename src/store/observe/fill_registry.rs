@@ -1,4 +1,5 @@
-//! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
+//! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the
+//! clients that wait for them.
 
 use crate::key::ShardMap;
 use crate::observe::fill_leases::{FillLease, FillLeaseTerms, FillLeases};
@@ -29,15 +30,26 @@ impl<'a> FillRegistry<'a> {
         self.observers.get_mut()?.fill_leases.as_mut()?.get_mut(key)
     }
 
-    /// Opens a fill lease, which replaces the last one of the key. A key above [`FILL_LEASE_KEY_BYTES_MAX`] gets none.
-    /// `bytes_max` is `Keyspace::fill_leases_bytes_max`.
-    pub fn open(self, key: &[u8], terms: FillLeaseTerms, bytes_max: usize) -> Option<&'a mut FillLease> {
+    /// Opens a fill lease, which replaces the last one of the key. A key above
+    /// [`FILL_LEASE_KEY_BYTES_MAX`] gets none. `bytes_max` is `Keyspace::fill_leases_bytes_max`.
+    pub fn open(
+        self,
+        key: &[u8],
+        terms: FillLeaseTerms,
+        bytes_max: usize,
+    ) -> Option<&'a mut FillLease> {
         if key.len() > FILL_LEASE_KEY_BYTES_MAX {
             return None;
         }
         *self.has_changed = true;
         let bytes_max = bytes_max / self.shard_map.database_shards().len();
-        Some(self.observers.activate().fill_leases.get_or_insert_default().open(key, terms, bytes_max))
+        Some(
+            self.observers
+                .activate()
+                .fill_leases
+                .get_or_insert_default()
+                .open(key, terms, bytes_max),
+        )
     }
 
     /// Revokes the fill lease of a key that a client deletes.
@@ -70,7 +82,8 @@ impl<'a> FillRegistry<'a> {
         }
     }
 
-    /// Records the purge of a tag, so that the holders of all open fill leases cannot fill their keys with a value that has it.
+    /// Records the purge of a tag, so that the holders of all open fill leases cannot fill their
+    /// keys with a value that has it.
     pub(crate) fn revoke_tagged(&mut self, tag: &[u8]) {
         let hash = self.shard_map.hash(tag);
         if let Some(table) = self.table() {
@@ -80,14 +93,19 @@ impl<'a> FillRegistry<'a> {
 
     /// Whether a tag may have been purged since a fill lease of this database was opened.
     pub fn is_purged_since(&self, fill_lease: &FillLease, tag: &[u8]) -> bool {
-        let table = self.observers.get().and_then(|observers| observers.fill_leases.as_ref());
+        let table = self
+            .observers
+            .get()
+            .and_then(|observers| observers.fill_leases.as_ref());
         table.is_none_or(|table| table.is_purged_since(fill_lease, self.shard_map.hash(tag)))
     }
 
-    /// Removes some of the fill leases that no longer matter, and the table with its last one. Returns whether there may be
-    /// more.
+    /// Removes some of the fill leases that no longer matter, and the table with its last one.
+    /// Returns whether there may be more.
     pub(crate) fn forget_slice(&mut self, now_ms: u64) -> bool {
-        let Some(table) = self.table() else { return false };
+        let Some(table) = self.table() else {
+            return false;
+        };
         let has_more = table.forget_slice(now_ms);
         if table.is_empty() {
             self.observers.activate().fill_leases = None;

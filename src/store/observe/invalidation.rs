@@ -1,14 +1,15 @@
 //! Names of modified keys, for the invalidation messages of client-side caching.
 //!
-//! While enabled ([`crate::shard::Shard::set_modified_keys_enabled`]), each change of a key in a visible
-//! slot is recorded: by commands, expiry, eviction or a slot's purge. Commands take the names under the shards'
-//! locks. The release of a lock moves remaining names to the keyspace, so none is lost.
+//! While enabled ([`crate::shard::Shard::set_modified_keys_enabled`]), each change of a key in a
+//! visible slot is recorded: by commands, expiry, eviction or a slot's purge. Commands take the
+//! names under the shards' locks. The release of a lock moves remaining names to the keyspace, so
+//! none is lost.
 //!
-//! Each name carries a sequence number of its thread, by which the changes of one command in several shards can be
-//! ordered.
+//! Each name carries a sequence number of its thread, by which the changes of one command in
+//! several shards can be ordered.
 //!
-//! A list that would exceed [`MODIFIED_KEYS_MAX_BYTES`] drops its names and reports an overflow: any key may have
-//! changed.
+//! A list that would exceed [`MODIFIED_KEYS_MAX_BYTES`] drops its names and reports an overflow:
+//! any key may have changed.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,8 @@ use larder_base::lock::Mutex;
 
 /// Largest size of one list, including `HEAD_BYTES` for every name.
 const MODIFIED_KEYS_MAX_BYTES: usize = 4 << 20;
-/// Header of a name: its length, whether the server itself changed the key, and the sequence number.
+/// Header of a name: its length, whether the server itself changed the key, and the sequence
+/// number.
 const HEAD_BYTES: usize = 8;
 /// Larger buffers are released when they are emptied.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
@@ -106,7 +108,11 @@ impl ModifiedKeys {
             let head = u64::from_le_bytes(*head);
             let (key, behind) = behind.split_at_checked((head as u32 >> 1) as usize)?;
             rest = behind;
-            Some(ModifiedKey { key, by_server: head & 1 != 0, sequence: (head >> 32) as u32 })
+            Some(ModifiedKey {
+                key,
+                by_server: head & 1 != 0,
+                sequence: (head >> 32) as u32,
+            })
         })
     }
 }
@@ -149,8 +155,12 @@ mod tests {
     use crate::keyspace::Keyspace;
 
     fn names(modified: &ModifiedKeys) -> Vec<(String, bool)> {
-        let shown =
-            |change: ModifiedKey<'_>| (String::from_utf8_lossy(change.key).into_owned(), change.by_server);
+        let shown = |change: ModifiedKey<'_>| {
+            (
+                String::from_utf8_lossy(change.key).into_owned(),
+                change.by_server,
+            )
+        };
         modified.iter().map(shown).collect()
     }
 
@@ -166,9 +176,16 @@ mod tests {
         assert!(other.is_empty());
         assert_eq!(
             names(&modified),
-            [("a".into(), false), (String::new(), true), ("long name".into(), false)]
+            [
+                ("a".into(), false),
+                (String::new(), true),
+                ("long name".into(), false)
+            ]
         );
-        assert!(modified.iter().is_sorted_by_key(|change| change.sequence), "one thread's changes");
+        assert!(
+            modified.iter().is_sorted_by_key(|change| change.sequence),
+            "one thread's changes"
+        );
         modified.clear();
         assert!(modified.is_empty());
     }
@@ -180,7 +197,9 @@ mod tests {
         for _ in 0..4 {
             modified.push(&key, false);
         }
-        assert!(modified.is_overflowed() && !modified.is_empty() && modified.iter().next().is_none());
+        assert!(
+            modified.is_overflowed() && !modified.is_empty() && modified.iter().next().is_none()
+        );
         modified.push(b"k", false);
         assert!(modified.is_overflowed());
         let mut sum = ModifiedKeys::default();
@@ -192,7 +211,19 @@ mod tests {
         let key = keyspace.shard_map().key(key);
         let mut shard = keyspace.lock(key.shard);
         let found = shard.db(db).find(&key, now_ms);
-        shard.db(db).set_string(&key, found, NewString { bytes: b"v", raw: false }, expiry, now_ms).unwrap();
+        shard
+            .db(db)
+            .set_string(
+                &key,
+                found,
+                NewString {
+                    bytes: b"v",
+                    raw: false,
+                },
+                expiry,
+                now_ms,
+            )
+            .unwrap();
     }
 
     #[test]
@@ -208,12 +239,23 @@ mod tests {
         set(&keyspace, 0, b"a", ExpiryUpdate::At(2_000), 1_000);
         assert!(keyspace.has_modified_keys());
         let modified = keyspace.take_modified_keys();
-        assert_eq!(names(&modified), [("a".into(), false), ("b".into(), false), ("a".into(), false)]);
+        assert_eq!(
+            names(&modified),
+            [
+                ("a".into(), false),
+                ("b".into(), false),
+                ("a".into(), false)
+            ]
+        );
         assert!(!keyspace.has_modified_keys());
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, 2_000, true);
         }
-        assert_eq!(names(&keyspace.take_modified_keys()), [("a".into(), true)], "it expired");
+        assert_eq!(
+            names(&keyspace.take_modified_keys()),
+            [("a".into(), true)],
+            "it expired"
+        );
         let key = keyspace.shard_map().key(b"before");
         let mut taken = ModifiedKeys::default();
         {
@@ -226,7 +268,10 @@ mod tests {
         assert!(!keyspace.has_modified_keys(), "it was taken under the lock");
         keyspace.hide_slot(key.slot);
         set(&keyspace, 0, b"before", ExpiryUpdate::Clear, 1_000);
-        assert!(!keyspace.has_modified_keys(), "no client sees a hidden slot");
+        assert!(
+            !keyspace.has_modified_keys(),
+            "no client sees a hidden slot"
+        );
         keyspace.show_slot(key.slot);
         for shard in 0..keyspace.shards() {
             keyspace.lock(shard).set_modified_keys_enabled(false);

@@ -1,8 +1,9 @@
-//! Observers of key changes: WATCH, blocked clients, keyspace events, client-side caching and replication.
+//! Observers of key changes: WATCH, blocked clients, keyspace events, client-side caching and
+//! replication.
 //!
-//! All observers receive the same [`change::Change`] under the shard's lock. Only replicas and slot migrations read
-//! it from the log. WATCH must know of a change before the lock is released, and no local observer needs the value,
-//! which the log has to copy.
+//! All observers receive the same [`change::Change`] under the shard's lock. Only replicas and slot
+//! migrations read it from the log. WATCH must know of a change before the lock is released, and no
+//! local observer needs the value, which the log has to copy.
 //!
 //! ```text
 //! observers     all observers of one database, and its hidden slots

@@ -1,14 +1,16 @@
-//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
-//! replication, snapshots and fill leases.
+//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot
+//! migration, replication, snapshots and fill leases.
 //!
 //! Migrations record dirty keys ([`crate::transfer::dirty_keys`]), and slots that are arriving stay
-//! hidden until this node owns them. All of this hangs on one pointer, the [`super::registry::ObserverRegistry`]. It is null if
-//! there are no observers, so a change then costs a single test.
+//! hidden until this node owns them. All of this hangs on one pointer, the
+//! [`super::registry::ObserverRegistry`]. It is null if there are no observers, so a change then
+//! costs a single test.
 //!
-//! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are not counted
-//! either, because the slot's owner does that. They may be evicted, unless this node is a replica of the slot.
-//! Invariant: `hidden_entries` and `hidden_with_ttl` are sums over the hidden slots. For slots that were not empty
-//! when they were hidden, the number with an expiration is an estimate.
+//! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are
+//! not counted either, because the slot's owner does that. They may be evicted, unless this node is
+//! a replica of the slot. Invariant: `hidden_entries` and `hidden_with_ttl` are sums over the
+//! hidden slots. For slots that were not empty when they were hidden, the number with an expiration
+//! is an estimate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -116,7 +118,10 @@ impl Observers {
             .map(|set| set.bytes())
             .sum::<usize>();
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
-        let fill_leases = self.fill_leases.as_ref().map_or(0, |fill_leases| fill_leases.bytes());
+        let fill_leases = self
+            .fill_leases
+            .as_ref()
+            .map_or(0, |fill_leases| fill_leases.bytes());
         self.slot_flags.capacity() + sets + log + fill_leases + self.observed_bytes
     }
 
@@ -162,14 +167,22 @@ impl Observers {
         }
         let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
         if recorded {
-            self.modified_keys.push(change.key, change.cause != Cause::Write);
+            self.modified_keys
+                .push(change.key, change.cause != Cause::Write);
         }
         recorded | self.notify_except_watchers(change)
     }
 
     /// Like [`Observers::notify`], without WATCH and client-side caching.
     fn notify_except_watchers(&mut self, change: &Change<'_>) -> bool {
-        let &Change { slot, key, before, after, cause, .. } = change;
+        let &Change {
+            slot,
+            key,
+            before,
+            after,
+            cause,
+            ..
+        } = change;
         self.wake_blocked(key);
         // Expiry and eviction say nothing about the source of the value, so a fill remains valid.
         if let Some(fill_leases) = &mut self.fill_leases

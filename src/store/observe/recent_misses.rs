@@ -1,9 +1,11 @@
-//! The keys that were missed lately, to recognize a stampede: several clients miss one key, and all fill it.
+//! The keys that were missed lately, to recognize a stampede: several clients miss one key, and all
+//! fill it.
 //!
-//! Misses alone are no stampede, because clients may ask for a key that does not exist at all. So a write that finds
-//! its key already filled takes the repeated misses.
+//! Misses alone are no stampede, because clients may ask for a key that does not exist at all. So a
+//! write that finds its key already filled takes the repeated misses.
 
-/// Keys that a database of a shard remembers. A key of a stampede is missed often, so it soon gets a place.
+/// Keys that a database of a shard remembers. A key of a stampede is missed often, so it soon gets
+/// a place.
 const KEYS: usize = 128;
 /// Longest time from the first miss to the fills.
 const LOAD_MAX_MS: u32 = 5_000;
@@ -22,7 +24,10 @@ impl MissedKey {
     #[inline]
     fn is_recent(&self, now_ms: u64) -> bool {
         // The time of another thread may be slightly behind.
-        ((now_ms as u32).wrapping_sub(self.since_ms)).cast_signed().unsigned_abs() <= LOAD_MAX_MS
+        ((now_ms as u32).wrapping_sub(self.since_ms))
+            .cast_signed()
+            .unsigned_abs()
+            <= LOAD_MAX_MS
     }
 }
 
@@ -34,7 +39,9 @@ pub struct RecentMisses {
 
 impl Default for RecentMisses {
     fn default() -> Self {
-        Self { keys: [MissedKey::default(); KEYS] }
+        Self {
+            keys: [MissedKey::default(); KEYS],
+        }
     }
 }
 
@@ -45,16 +52,22 @@ impl RecentMisses {
         let missed = &mut self.keys[hash as usize % KEYS];
         let tag = (hash >> 32) as u32;
         if missed.tag != tag && missed.repeats == 0 || !missed.is_recent(now_ms) {
-            *missed = MissedKey { tag, since_ms: now_ms as u32, repeats: 0 };
+            *missed = MissedKey {
+                tag,
+                since_ms: now_ms as u32,
+                repeats: 0,
+            };
         } else if missed.tag == tag {
             missed.repeats = missed.repeats.saturating_add(1);
         }
     }
 
-    /// Takes up to `writes` repeated misses of a key that is filled again. Returns whether it had any.
+    /// Takes up to `writes` repeated misses of a key that is filled again. Returns whether it had
+    /// any.
     pub fn take_repeats(&mut self, hash: u64, writes: u64, now_ms: u64) -> bool {
         let missed = &mut self.keys[hash as usize % KEYS];
-        let has_repeats = missed.tag == (hash >> 32) as u32 && missed.repeats > 0 && missed.is_recent(now_ms);
+        let has_repeats =
+            missed.tag == (hash >> 32) as u32 && missed.repeats > 0 && missed.is_recent(now_ms);
         if has_repeats {
             missed.repeats = u64::from(missed.repeats).saturating_sub(writes) as u32;
         }
@@ -80,6 +93,9 @@ mod tests {
         misses.note(8 << 32, NOW_MS);
         assert!(!misses.take_repeats(8 << 32, 1, NOW_MS));
         assert!(!misses.take_repeats(HOT, 1, NOW_MS + u64::from(LOAD_MAX_MS) + 1));
-        assert_eq!([(); 3].map(|()| misses.take_repeats(HOT, 1, NOW_MS + 50)), [true, true, false]);
+        assert_eq!(
+            [(); 3].map(|()| misses.take_repeats(HOT, 1, NOW_MS + 50)),
+            [true, true, false]
+        );
     }
 }

@@ -11,7 +11,9 @@ use crate::memory::arena::Handle;
 use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::observe::fill_leases::FillLease;
 use crate::observe::invalidation::ModifiedKeys;
-use crate::observe::observers::{DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA};
+use crate::observe::observers::{
+    DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA,
+};
 use crate::table::EntryTable;
 use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
 use crate::transfer::log::ReplicationLog;
@@ -39,14 +41,19 @@ impl ObserverRegistry {
         self.active.as_deref_mut()
     }
 
-    /// The observers, which are created if there are none. Call [`Self::release_if_idle`] after the end of any.
+    /// The observers, which are created if there are none. Call [`Self::release_if_idle`] after the
+    /// end of any.
     pub(crate) fn activate(&mut self) -> &mut Observers {
         self.active.get_or_insert_default()
     }
 
     /// Drops the observers if none is in use.
     pub(crate) fn release_if_idle(&mut self) {
-        if self.active.as_ref().is_some_and(|observers| observers.is_idle()) {
+        if self
+            .active
+            .as_ref()
+            .is_some_and(|observers| observers.is_idle())
+        {
             self.active = None;
         }
     }
@@ -54,7 +61,9 @@ impl ObserverRegistry {
     /// Memory of the observers in bytes.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.active.as_ref().map_or(0, |observers| observers.bytes())
+        self.active
+            .as_ref()
+            .map_or(0, |observers| observers.bytes())
     }
 
     /// The replication log; `None` if no other node replicates a slot.
@@ -70,7 +79,9 @@ impl ObserverRegistry {
 
     #[inline]
     pub(crate) fn has_open_slot(&self) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.open_slot.is_some())
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.open_slot.is_some())
     }
 
     /// The slot that a snapshot has saved in part.
@@ -98,7 +109,11 @@ impl ObserverRegistry {
         if flags.iter().any(|other| Arc::ptr_eq(other, &flag)) {
             return false;
         }
-        observers.observed_bytes += if flags.is_empty() { OBSERVED_KEY_BYTES + key.len() } else { 0 };
+        observers.observed_bytes += if flags.is_empty() {
+            OBSERVED_KEY_BYTES + key.len()
+        } else {
+            0
+        };
         observers.observed_bytes += size_of_val(&flag);
         flags.push(flag);
         true
@@ -106,7 +121,9 @@ impl ObserverRegistry {
 
     /// Ends the watch of a flag.
     pub fn unwatch(&mut self, key: &[u8], flag: &Arc<AtomicBool>) {
-        let Some(observers) = &mut self.active else { return };
+        let Some(observers) = &mut self.active else {
+            return;
+        };
         if let Some(flags) = observers.watched.get_mut(key) {
             let before = flags.len();
             flags.retain(|other| !Arc::ptr_eq(other, flag));
@@ -119,9 +136,12 @@ impl ObserverRegistry {
         }
     }
 
-    /// Treats all watched, blocking and cached keys as modified, because the database lost its entries.
+    /// Treats all watched, blocking and cached keys as modified, because the database lost its
+    /// entries.
     pub(crate) fn note_loss(&mut self) {
-        let Some(observers) = &mut self.active else { return };
+        let Some(observers) = &mut self.active else {
+            return;
+        };
         observers.invalidate_watched(|_| true);
         observers.wake_blocked_where(|_| true);
         if observers.modified_keys_enabled {
@@ -166,12 +186,16 @@ impl ObserverRegistry {
 
     /// Takes the recorded events.
     pub(crate) fn take_events(&mut self) -> Vec<KeyEventWithKey> {
-        self.active.as_mut().map_or_else(Vec::new, |observers| std::mem::take(&mut observers.events))
+        self.active
+            .as_mut()
+            .map_or_else(Vec::new, |observers| std::mem::take(&mut observers.events))
     }
 
     /// Drops the oldest events if there are too many. Returns whether there are any.
     pub(super) fn trim_events(&mut self) -> bool {
-        let Some(observers) = &mut self.active else { return false };
+        let Some(observers) = &mut self.active else {
+            return false;
+        };
         if observers.events.len() > PENDING_EVENTS_MAX {
             let surplus = observers.events.len() - PENDING_EVENTS_MAX / 2;
             observers.events.drain(..surplus);
@@ -183,14 +207,22 @@ impl ObserverRegistry {
     pub fn add_blocked_client(&mut self, key: &[u8]) {
         let observers = self.activate();
         let blocking = observers.blocking_keys.entry(key.into()).or_default();
-        observers.observed_bytes += if blocking.clients == 0 { OBSERVED_KEY_BYTES + key.len() } else { 0 };
+        observers.observed_bytes += if blocking.clients == 0 {
+            OBSERVED_KEY_BYTES + key.len()
+        } else {
+            0
+        };
         blocking.clients += 1;
     }
 
     /// Unregisters a client that blocked on a key.
     pub fn remove_blocked_client(&mut self, key: &[u8]) {
-        let Some(observers) = &mut self.active else { return };
-        let Some(blocking) = observers.blocking_keys.get_mut(key) else { return };
+        let Some(observers) = &mut self.active else {
+            return;
+        };
+        let Some(blocking) = observers.blocking_keys.get_mut(key) else {
+            return;
+        };
         blocking.clients -= 1;
         if blocking.clients == 0 {
             if blocking.has_changed {
@@ -205,7 +237,9 @@ impl ObserverRegistry {
     /// Takes the keys on which clients block and that were modified since the last call.
     #[inline]
     pub(crate) fn take_ready_keys(&mut self) -> Vec<Box<[u8]>> {
-        let Some(observers) = &mut self.active else { return Vec::new() };
+        let Some(observers) = &mut self.active else {
+            return Vec::new();
+        };
         let changed = std::mem::take(&mut observers.ready_keys);
         for key in &changed {
             if let Some(blocking) = observers.blocking_keys.get_mut(key) {
@@ -220,8 +254,9 @@ impl ObserverRegistry {
         self.active.take()
     }
 
-    /// Attaches the observers of a replaced database to the one with `table`. Keys count as modified if they are fresh
-    /// there or exist in the `other` table. Migrations and hidden slots learn that their entries are gone.
+    /// Attaches the observers of a replaced database to the one with `table`. Keys count as
+    /// modified if they are fresh there or exist in the `other` table. Migrations and hidden slots
+    /// learn that their entries are gone.
     pub(crate) fn adopt(
         &mut self,
         mut taken: Box<Observers>,
@@ -231,14 +266,25 @@ impl ObserverRegistry {
     ) {
         let exists = |name: &[u8]| {
             let key = table.shard_map.key(name);
-            table.peek(&key).is_some_and(|handle| table.is_fresh(handle, now_ms))
+            table
+                .peek(&key)
+                .is_some_and(|handle| table.is_fresh(handle, now_ms))
                 || other.is_some_and(|other| other.peek(&key).is_some())
         };
         taken.invalidate_watched(exists);
         taken.wake_blocked_where(exists);
         let empty = table.index.entries() == 0;
-        for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
-            if empty { set.mark_flushed() } else { set.mark_replaced() }
+        for set in taken
+            .dirty_keys
+            .iter_mut()
+            .chain([&mut taken.changed_keys])
+            .flatten()
+        {
+            if empty {
+                set.mark_flushed()
+            } else {
+                set.mark_replaced()
+            }
         }
         if let Some(fill_leases) = &mut taken.fill_leases {
             fill_leases.end_all();
@@ -256,8 +302,11 @@ impl ObserverRegistry {
         taken.hidden_entries = 0;
         taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
-            *with_ttl =
-                table.index.handles(slot).filter(|&handle| table.expires_at_ms(handle).is_some()).count();
+            *with_ttl = table
+                .index
+                .handles(slot)
+                .filter(|&handle| table.expires_at_ms(handle).is_some())
+                .count();
             taken.hidden_entries += table.index.slot_len(slot);
             taken.hidden_with_ttl += *with_ttl;
         }
@@ -265,8 +314,8 @@ impl ObserverRegistry {
         self.release_if_idle();
     }
 
-    /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already recorded,
-    /// or if [`crate::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
+    /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already
+    /// recorded, or if [`crate::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
     pub(crate) fn open_dirty_keys(
         &mut self,
         slots: impl Iterator<Item = LocalSlot> + Clone,
@@ -275,7 +324,10 @@ impl ObserverRegistry {
     ) -> Option<DirtyKeysId> {
         let observers = self.activate();
         // Neither refusal can happen while the observers are idle, so none leaves them behind.
-        if slots.clone().any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0) {
+        if slots
+            .clone()
+            .any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0)
+        {
             return None;
         }
         let number = observers.dirty_keys.iter().position(Option::is_none)?;
@@ -287,15 +339,26 @@ impl ObserverRegistry {
     }
 
     /// The slots of a dirty-key set, ascending.
-    pub(crate) fn dirty_keys_slots(&self, set: DirtyKeysId) -> impl Iterator<Item = LocalSlot> + '_ {
-        let slot_flags = self.active.as_ref().map_or(&[][..], |observers| &observers.slot_flags);
+    pub(crate) fn dirty_keys_slots(
+        &self,
+        set: DirtyKeysId,
+    ) -> impl Iterator<Item = LocalSlot> + '_ {
+        let slot_flags = self
+            .active
+            .as_ref()
+            .map_or(&[][..], |observers| &observers.slot_flags);
         let is_member = move |&(_, &flags): &(usize, &u8)| flags & DIRTY_KEY_SET == set.0 + 1;
-        slot_flags.iter().enumerate().filter(is_member).map(|(index, _)| LocalSlot::from_index(index))
+        slot_flags
+            .iter()
+            .enumerate()
+            .filter(is_member)
+            .map(|(index, _)| LocalSlot::from_index(index))
     }
 
     /// Takes up to `max` dirty keys.
     pub(crate) fn take_dirty_keys(&mut self, set: DirtyKeysId, max: usize) -> DirtyBatch {
-        self.dirty_keys_mut(set).map_or_else(DirtyBatch::default, |set| set.take(max))
+        self.dirty_keys_mut(set)
+            .map_or_else(DirtyBatch::default, |set| set.take(max))
     }
 
     /// Returns a taken key to its set, because not all of its changes were sent.
@@ -308,7 +371,8 @@ impl ObserverRegistry {
     /// Number of dirty keys; at least 1 while a flush or an overflow is unreported.
     pub(crate) fn dirty_keys_len(&self, set: DirtyKeysId) -> usize {
         let sets = self.active.as_ref().map(|observers| &observers.dirty_keys);
-        sets.and_then(|sets| sets.get(usize::from(set.0))?.as_ref()).map_or(0, |set| set.len())
+        sets.and_then(|sets| sets.get(usize::from(set.0))?.as_ref())
+            .map_or(0, |set| set.len())
     }
 
     /// Closes a dirty-key set and drops its keys.
@@ -323,11 +387,15 @@ impl ObserverRegistry {
     }
 
     fn dirty_keys_mut(&mut self, set: DirtyKeysId) -> Option<&mut DirtyKeys> {
-        self.active.as_mut()?.dirty_keys.get_mut(usize::from(set.0))?.as_deref_mut()
+        self.active
+            .as_mut()?
+            .dirty_keys
+            .get_mut(usize::from(set.0))?
+            .as_deref_mut()
     }
 
-    /// Hides a slot in O(1). If the slot is not empty, its number of entries with an expiration is estimated
-    /// from `all_with_ttl`, that of the whole table.
+    /// Hides a slot in O(1). If the slot is not empty, its number of entries with an expiration is
+    /// estimated from `all_with_ttl`, that of the whole table.
     pub(crate) fn hide_slot(&mut self, table: &EntryTable, slot: LocalSlot, all_with_ttl: usize) {
         let slot_count = table.shard_map.slots_per_shard();
         let entries = table.index.slot_len(slot);
@@ -349,8 +417,13 @@ impl ObserverRegistry {
 
     /// Shows a hidden slot that is not a replica slot and has this number of entries.
     pub(crate) fn show_slot(&mut self, slot: LocalSlot, entries: usize) {
-        debug_assert!(!self.is_replica_slot(slot), "a replica does not show its slots");
-        let Some(observers) = &mut self.active else { return };
+        debug_assert!(
+            !self.is_replica_slot(slot),
+            "a replica does not show its slots"
+        );
+        let Some(observers) = &mut self.active else {
+            return;
+        };
         if let Some(with_ttl) = observers.hidden.remove(&slot) {
             observers.slot_flags[slot.index()] &= !HIDDEN;
             observers.hidden_entries -= entries;
@@ -362,7 +435,9 @@ impl ObserverRegistry {
     /// Whether a slot is hidden.
     #[inline]
     pub(crate) fn is_hidden(&self, slot: LocalSlot) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
     }
 
     /// Changes whether this node is a replica of a hidden slot, in a shard with `slot_count` slots.
@@ -379,7 +454,9 @@ impl ObserverRegistry {
     /// Whether this node is a replica of a slot.
     #[inline]
     pub(crate) fn is_replica_slot(&self, slot: LocalSlot) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & REPLICA != 0)
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.flags_of(slot) & REPLICA != 0)
     }
 
     /// Whether an entry is in a replica slot. The slot is computed only if this node has any.
@@ -397,25 +474,35 @@ impl ObserverRegistry {
     /// Number of slots of which this node is a replica.
     #[inline]
     pub(crate) fn replica_slots(&self) -> usize {
-        self.active.as_ref().map_or(0, |observers| observers.replica_slots)
+        self.active
+            .as_ref()
+            .map_or(0, |observers| observers.replica_slots)
     }
 
     /// Whether a slot in this range is hidden.
     pub fn hides_any(&self, slots: Range<LocalSlot>) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
     }
 
     /// Sets whether a logged slot is being handed over, so that none of its keys may be evicted.
     pub(crate) fn set_paused(&mut self, slot: LocalSlot, slot_count: usize, is_paused: bool) {
         if let Some(observers) = &mut self.active {
             let flags = observers.flags_mut(slot, slot_count);
-            *flags = if is_paused { *flags | PAUSED } else { *flags & !PAUSED };
+            *flags = if is_paused {
+                *flags | PAUSED
+            } else {
+                *flags & !PAUSED
+            };
         }
     }
 
     #[inline]
     pub(crate) fn is_paused(&self, slot: LocalSlot) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
     }
 
     /// Number of entries in hidden slots, and of those with an expiration.
@@ -426,7 +513,11 @@ impl ObserverRegistry {
     }
 
     /// The first visible slot from `slot` on with entries.
-    pub(crate) fn next_visible_slot(&self, index: &Index, mut slot: LocalSlot) -> Option<LocalSlot> {
+    pub(crate) fn next_visible_slot(
+        &self,
+        index: &Index,
+        mut slot: LocalSlot,
+    ) -> Option<LocalSlot> {
         loop {
             slot = index.next_occupied(slot)?;
             if !self.is_hidden(slot) {
@@ -439,14 +530,29 @@ impl ObserverRegistry {
     /// Recounts the hidden slots; for tests.
     #[cfg(test)]
     pub(crate) fn validate(&self, table: &EntryTable) {
-        let Some(observers) = self.active.as_deref() else { return };
+        let Some(observers) = self.active.as_deref() else {
+            return;
+        };
         assert!(!observers.is_idle(), "idle observers are dropped");
-        let names = observers.watched.keys().chain(observers.blocking_keys.keys());
-        let flags = observers.watched.values().map(|flags| size_of_val(&flags[..])).sum::<usize>();
-        let names = names.map(|key| OBSERVED_KEY_BYTES + key.len()).sum::<usize>();
+        let names = observers
+            .watched
+            .keys()
+            .chain(observers.blocking_keys.keys());
+        let flags = observers
+            .watched
+            .values()
+            .map(|flags| size_of_val(&flags[..]))
+            .sum::<usize>();
+        let names = names
+            .map(|key| OBSERVED_KEY_BYTES + key.len())
+            .sum::<usize>();
         assert_eq!(observers.observed_bytes, names + flags);
         let hidden = |slot| observers.hidden.contains_key(&slot);
-        let replica_slots = observers.slot_flags.iter().filter(|&flags| flags & REPLICA != 0).count();
+        let replica_slots = observers
+            .slot_flags
+            .iter()
+            .filter(|&flags| flags & REPLICA != 0)
+            .count();
         assert_eq!(observers.replica_slots, replica_slots);
         for (slot, flags) in table.shard_map.local_slots().zip(&observers.slot_flags) {
             assert_eq!(flags & HIDDEN != 0, hidden(slot));
@@ -454,9 +560,16 @@ impl ObserverRegistry {
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
         }
-        let entries = observers.hidden.keys().map(|&slot| table.index.slot_len(slot)).sum::<usize>();
+        let entries = observers
+            .hidden
+            .keys()
+            .map(|&slot| table.index.slot_len(slot))
+            .sum::<usize>();
         let with_ttl = observers.hidden.values().sum::<usize>();
-        assert_eq!((observers.hidden_entries, observers.hidden_with_ttl), (entries, with_ttl));
+        assert_eq!(
+            (observers.hidden_entries, observers.hidden_with_ttl),
+            (entries, with_ttl)
+        );
     }
 }
 
@@ -484,10 +597,17 @@ mod tests {
             if is_hidden {
                 SlotRole::new(&mut db, key.hashed.slot).hide();
             }
-            let value = NewString { bytes: b"value", raw: false };
-            db.set_string(&key, None, value, ExpiryUpdate::At(NOW_MS + 1), NOW_MS).expect("room");
+            let value = NewString {
+                bytes: b"value",
+                raw: false,
+            };
+            db.set_string(&key, None, value, ExpiryUpdate::At(NOW_MS + 1), NOW_MS)
+                .expect("room");
             assert_eq!(
-                (ActiveExpiry::new(&mut db).expire(NOW_MS + 1, 1), db.observers.take_events().len()),
+                (
+                    ActiveExpiry::new(&mut db).expire(NOW_MS + 1, 1),
+                    db.observers.take_events().len()
+                ),
                 (1, events)
             );
         }
@@ -502,18 +622,33 @@ mod tests {
         let name = vec![b'k'; KEY_BYTES];
         let flags = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         for flag in &flags {
-            keyspace.lock(0).db(0).observers_mut().watch(&name, Arc::clone(flag));
-            keyspace.lock(0).db(0).observers_mut().add_blocked_client(&name);
+            keyspace
+                .lock(0)
+                .db(0)
+                .observers_mut()
+                .watch(&name, Arc::clone(flag));
+            keyspace
+                .lock(0)
+                .db(0)
+                .observers_mut()
+                .add_blocked_client(&name);
             keyspace.lock(0).db(0).validate();
         }
         let held = keyspace.used_bytes() - before;
-        assert!((2 * KEY_BYTES as u64..3 * KEY_BYTES as u64).contains(&held), "{held} bytes");
+        assert!(
+            (2 * KEY_BYTES as u64..3 * KEY_BYTES as u64).contains(&held),
+            "{held} bytes"
+        );
         // Observers stay with the database number.
         keyspace.lock(0).swap_dbs(0, 1, 0);
         assert_eq!(keyspace.used_bytes(), before + held);
         for flag in &flags {
             keyspace.lock(0).db(0).observers_mut().unwatch(&name, flag);
-            keyspace.lock(0).db(0).observers_mut().remove_blocked_client(&name);
+            keyspace
+                .lock(0)
+                .db(0)
+                .observers_mut()
+                .remove_blocked_client(&name);
             keyspace.lock(0).db(0).validate();
         }
         assert_eq!(keyspace.used_bytes(), before);

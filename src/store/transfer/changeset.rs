@@ -5,8 +5,9 @@
 //! segment    frames, or one long entry
 //! frame      slot within the shard (2 bytes) · length (4 bytes) · a record
 //! ```
-//! Numbers are little-endian. The records are those of [`crate::transfer::record`]. A long entry is split into
-//! records only when a [`ChangesetReader`] reaches it, so a long string is never copied as a whole.
+//! Numbers are little-endian. The records are those of [`crate::transfer::record`]. A long entry is
+//! split into records only when a [`ChangesetReader`] reaches it, so a long string is never copied
+//! as a whole.
 
 use std::sync::Arc;
 
@@ -25,8 +26,8 @@ pub struct Changeset {
     pub number: u64,
     /// Changes of all replicated slots, in order.
     pub(super) segments: Vec<Segment>,
-    /// Whether the state after this changeset is one that clients could see. Otherwise replicas apply it together with
-    /// the next one.
+    /// Whether the state after this changeset is one that clients could see. Otherwise replicas
+    /// apply it together with the next one.
     pub ends_batch: bool,
 }
 
@@ -54,7 +55,8 @@ impl Changeset {
         size_of::<Self>() + self.segments.iter().map(Segment::bytes).sum::<usize>()
     }
 
-    /// Bytes of long strings that the changeset references instead of copying them. [`Changeset::bytes`] includes them.
+    /// Bytes of long strings that the changeset references instead of copying them.
+    /// [`Changeset::bytes`] includes them.
     pub(super) fn shared_bytes(&self) -> usize {
         let shared = |segment: &Segment| match segment {
             Segment::Frames(_) => 0,
@@ -66,12 +68,15 @@ impl Changeset {
     /// A changeset with only the changes of the slots that `is_kept` accepts.
     pub(super) fn filtered(&self, is_kept: impl Fn(LocalSlot) -> bool) -> Self {
         let filter = |segment: &Segment| match segment {
-            Segment::Frames(frames) => {
-                Some(Segment::Frames(filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from)))
-            }
+            Segment::Frames(frames) => Some(Segment::Frames(
+                filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from),
+            )),
             Segment::LongEntry(slot, _) => is_kept(*slot).then(|| segment.clone()),
         };
-        Self { segments: self.segments.iter().filter_map(filter).collect(), ..*self }
+        Self {
+            segments: self.segments.iter().filter_map(filter).collect(),
+            ..*self
+        }
     }
 }
 
@@ -89,7 +94,12 @@ pub struct ChangesetReader {
 impl ChangesetReader {
     /// Begins with the first change.
     pub fn new(changeset: Arc<Changeset>) -> Self {
-        Self { changeset, segment: 0, offset: 0, record: Vec::new() }
+        Self {
+            changeset,
+            segment: 0,
+            offset: 0,
+            record: Vec::new(),
+        }
     }
 
     /// The changeset that is being read.
@@ -97,7 +107,8 @@ impl ChangesetReader {
         &self.changeset
     }
 
-    /// Passes the next records to `put`, until it returns false. Returns whether the changeset has ended.
+    /// Passes the next records to `put`, until it returns false. Returns whether the changeset has
+    /// ended.
     ///
     /// `select` gets each record's slot. It returns `None` to skip the record, or a value that
     /// `put` receives with the record.

@@ -1,10 +1,10 @@
 //! Digests of entries, by which a primary and a replica compare their copies of a slot.
 //!
-//! A digest covers the key, the value, the attributes, and whether the key has a TTL. The TTL itself differs between
-//! nodes by the transmission time.
+//! A digest covers the key, the value, the attributes, and whether the key has a TTL. The TTL
+//! itself differs between nodes by the transmission time.
 //!
-//! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
-//! Slots with many keys are compared in samples, key by key.
+//! The checksum of a slot reads a large value or a stream in several steps, which bounds the time
+//! under the lock. Slots with many keys are compared in samples, key by key.
 
 use crate::attributes::Freshness;
 use crate::db::Db;
@@ -22,11 +22,13 @@ const CONTENT_BYTES_MAX: usize = 256 * 1024;
 const ELEMENTS_MAX: usize = 2048;
 /// Approximate entries of one step.
 const ENTRIES_PER_STEP: usize = 16;
-/// In the cost of a comparison, an entry counts as one key more for each time that it has this many bytes.
+/// In the cost of a comparison, an entry counts as one key more for each time that it has this many
+/// bytes.
 pub const KEY_BYTES: usize = 512;
 /// Approximate cost of a sample, in keys. Its names are listed in some 200 µs.
 const SAMPLE_KEYS: usize = 2048;
-/// Longest name that a sample has in full. A longer one is cut one byte behind that, so its key cannot be compared.
+/// Longest name that a sample has in full. A longer one is cut one byte behind that, so its key
+/// cannot be compared.
 pub const SAMPLED_NAME_MAX: usize = 64 * 1024;
 
 /// A key with the digest of its entry.
@@ -47,7 +49,8 @@ pub(crate) enum EntryDigest {
     Exact(u64),
     /// Entries with the same digest may still differ.
     Partial(u64),
-    /// The digest and the length of a large value. The digest omits the content, which takes several steps to read.
+    /// The digest and the length of a large value. The digest omits the content, which takes
+    /// several steps to read.
     WithoutContent(u64, usize),
 }
 
@@ -57,7 +60,11 @@ impl EntryDigest {
         let key = table.key(handle);
         let mut buffer = ValueBuffer::default();
         let value = table.plain_value(handle, &mut buffer)?;
-        let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
+        let Metadata {
+            expires_at_ms,
+            attributes,
+            ..
+        } = table.metadata(handle);
         if table.freshness(handle, now_ms) == Freshness::Expired {
             return None;
         }
@@ -83,15 +90,19 @@ impl EntryDigest {
             content ^ u64::from(expires_at_ms.is_some()),
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
-        let has_field_ttls = matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-        Some(if key.len() > INLINE_KEY_MAX || has_content && has_field_ttls {
-            // The digest covers neither the end of a long key nor the lengths of the fields' TTLs.
-            Self::Partial(digest)
-        } else if has_content {
-            Self::Exact(digest)
-        } else {
-            Self::WithoutContent(digest, length)
-        })
+        let has_field_ttls =
+            matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
+        Some(
+            if key.len() > INLINE_KEY_MAX || has_content && has_field_ttls {
+                // The digest covers neither the end of a long key nor the lengths of the fields'
+                // TTLs.
+                Self::Partial(digest)
+            } else if has_content {
+                Self::Exact(digest)
+            } else {
+                Self::WithoutContent(digest, length)
+            },
+        )
     }
 }
 
@@ -110,7 +121,13 @@ pub struct SlotChecksum {
 impl SlotChecksum {
     /// Begins with the first entry of a slot.
     pub fn new(slot: LocalSlot, seed: u64) -> Self {
-        Self { slot, seed, next: Some(ScanPosition::default()), large: Vec::new(), sum: 0 }
+        Self {
+            slot,
+            seed,
+            next: Some(ScanPosition::default()),
+            large: Vec::new(),
+            sum: 0,
+        }
     }
 
     /// Whether `sum` covers all entries.
@@ -118,11 +135,14 @@ impl SlotChecksum {
         self.next.is_none() && self.large.is_empty()
     }
 
-    /// Begins the checksum of one key, which is 0 if the key does not exist. That of a large value needs further
-    /// [steps](Self::step).
+    /// Begins the checksum of one key, which is 0 if the key does not exist. That of a large value
+    /// needs further [steps](Self::step).
     pub fn of_key(db: &Db, name: &[u8], seed: u64, now_ms: u64) -> Self {
         let key = db.table.shard_map.key(name);
-        let mut checksum = Self { next: None, ..Self::new(key.hashed.slot, seed) };
+        let mut checksum = Self {
+            next: None,
+            ..Self::new(key.hashed.slot, seed)
+        };
         if let Some(handle) = db.table.peek(&key) {
             checksum.add_entry(&db.table, handle, now_ms);
         }
@@ -145,7 +165,9 @@ impl SlotChecksum {
         }
         let Some(from) = self.next else { return };
         let mut handles = Vec::new();
-        self.next = table.index.scan(self.slot, from, ENTRIES_PER_STEP, &mut handles);
+        self.next = table
+            .index
+            .scan(self.slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
             self.add_entry(table, handle, now_ms);
         }
@@ -156,7 +178,10 @@ impl SlotChecksum {
             None => return,
             Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
             Some(EntryDigest::WithoutContent(digest, length)) => {
-                self.large.push((table.key(handle).to_vec(), StepwiseDigest::new(digest, length)));
+                self.large.push((
+                    table.key(handle).to_vec(),
+                    StepwiseDigest::new(digest, length),
+                ));
                 digest
             }
         };
@@ -176,8 +201,8 @@ impl<'a> CopyRepair<'a> {
         Self { db }
     }
 
-    /// Appends the names of the next keys of a slot, up to [`SAMPLED_NAME_MAX`]. Returns the position of the next
-    /// sample, or `None` at the slot's end.
+    /// Appends the names of the next keys of a slot, up to [`SAMPLED_NAME_MAX`]. Returns the
+    /// position of the next sample, or `None` at the slot's end.
     pub fn sample_keys(
         &self,
         slot: LocalSlot,
@@ -190,7 +215,11 @@ impl<'a> CopyRepair<'a> {
             && let Some(from) = next
         {
             let mut handles = Vec::new();
-            next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+            next = self
+                .db
+                .table
+                .index
+                .scan(slot, from, ENTRIES_PER_STEP, &mut handles);
             for handle in handles {
                 cost += self.cost(handle);
                 let name = self.db.table.key(handle);
@@ -200,8 +229,9 @@ impl<'a> CopyRepair<'a> {
         next
     }
 
-    /// Sends some keys of a slot to its replicas again: those with a TTL of their own or of a field. Adds their cost in
-    /// keys to `cost`. Returns the next position, or `None` at the slot's end.
+    /// Sends some keys of a slot to its replicas again: those with a TTL of their own or of a
+    /// field. Adds their cost in keys to `cost`. Returns the next position, or `None` at the slot's
+    /// end.
     pub fn log_expiring_step(
         &mut self,
         slot: LocalSlot,
@@ -211,7 +241,11 @@ impl<'a> CopyRepair<'a> {
         cost: &mut usize,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
-        let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+        let next = self
+            .db
+            .table
+            .index
+            .scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
             let has_field_ttls = matches!(self.db.table.collection(handle), Some(ValueRef::Hash(hash)) if hash.next_expiry_ms().is_some());
             let has_ttl = has_field_ttls || self.db.table.metadata(handle).expires_at_ms.is_some();
@@ -233,11 +267,15 @@ impl<'a> CopyRepair<'a> {
         next
     }
 
-    /// Sends a key to its replicas as a whole, or its deletion if it does not exist. Returns its cost in keys.
+    /// Sends a key to its replicas as a whole, or its deletion if it does not exist. Returns its
+    /// cost in keys.
     pub fn log_again(&mut self, name: &[u8]) -> usize {
         let key = self.db.table.shard_map.key(name);
         self.db.log_whole_key(&key);
-        self.db.table.peek(&key).map_or(1, |handle| self.cost(handle))
+        self.db
+            .table
+            .peek(&key)
+            .map_or(1, |handle| self.cost(handle))
     }
 
     /// The cost of an entry in keys.
@@ -245,8 +283,8 @@ impl<'a> CopyRepair<'a> {
         1 + (self.db.table.footprint(handle) + self.db.table.saved_bytes(handle)) / KEY_BYTES
     }
 
-    /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.
-    /// Returns the next position, or `None` at the slot's end.
+    /// Lists some entries of an outdated copy of a slot for its primary, and removes those without
+    /// an exact digest. Returns the next position, or `None` at the slot's end.
     pub fn list_outdated_step(
         &mut self,
         slot: LocalSlot,
@@ -256,12 +294,19 @@ impl<'a> CopyRepair<'a> {
         out: &mut Vec<KeyDigest>,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
-        let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+        let next = self
+            .db
+            .table
+            .index
+            .scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
-            if let Some(EntryDigest::Exact(digest)) = EntryDigest::of(&self.db.table, handle, seed, now_ms) {
+            if let Some(EntryDigest::Exact(digest)) =
+                EntryDigest::of(&self.db.table, handle, seed, now_ms)
+            {
                 out.push((self.db.table.key(handle).to_vec(), digest));
             } else {
-                self.db.remove_entry(self.db.table.key_hash(handle), handle, Cause::Write);
+                self.db
+                    .remove_entry(self.db.table.key_hash(handle), handle, Cause::Write);
             }
         }
         next

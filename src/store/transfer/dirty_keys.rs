@@ -1,14 +1,16 @@
 //! Dirty keys: the keys that changed in migrating slots and must be sent again.
 //!
-//! A set stores names, not values: the migration reads the current value when it takes a key. A key that changes
-//! often occurs once. The size is bounded in bytes. Beyond that, the set drops all names and reports `overflowed`
-//! once. The target must then clear the slots, and the source scans them again.
+//! A set stores names, not values: the migration reads the current value when it takes a key. A key
+//! that changes often occurs once. The size is bounded in bytes. Beyond that, the set drops all
+//! names and reports `overflowed` once. The target must then clear the slots, and the source scans
+//! them again.
 
 use std::collections::{HashSet, hash_set};
 
 use ahash::RandomState;
 
-/// The only logical database that a shard of a cluster node has. Databases 1 to 15 have shards of their own.
+/// The only logical database that a shard of a cluster node has. Databases 1 to 15 have shards of
+/// their own.
 pub const MIGRATION_DB: usize = 0;
 /// Default bound of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
 pub(crate) const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
@@ -28,7 +30,8 @@ pub(crate) struct DirtyBatch {
     pub keys: Vec<Box<[u8]>>,
     /// All keys were removed. `keys` changed after that.
     pub flushed: bool,
-    /// The set dropped its keys: the target must clear the slots, and the source must scan them again.
+    /// The set dropped its keys: the target must clear the slots, and the source must scan them
+    /// again.
     pub overflowed: bool,
 }
 
@@ -36,7 +39,8 @@ pub(crate) struct DirtyBatch {
 #[derive(Debug)]
 pub(crate) struct DirtyKeys {
     keys: HashSet<Box<[u8]>, RandomState>,
-    /// Keys that [`DirtyKeys::take`] returns next. If one changes again, it is also added to `keys`.
+    /// Keys that [`DirtyKeys::take`] returns next. If one changes again, it is also added to
+    /// `keys`.
     taken: hash_set::IntoIter<Box<[u8]>>,
     bytes: usize,
     flushed: bool,
@@ -117,7 +121,10 @@ impl DirtyKeys {
             self.taken = std::mem::take(&mut self.keys).into_iter();
         }
         let keys: Vec<Box<[u8]>> = self.taken.by_ref().take(max).collect();
-        self.bytes -= keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
+        self.bytes -= keys
+            .iter()
+            .map(|key| key.len() + KEY_OVERHEAD_BYTES)
+            .sum::<usize>();
         if self.len() == 0 {
             self.clear();
         }
@@ -147,7 +154,10 @@ mod tests {
         let mut rest = dirty_keys.take(100).keys;
         rest.extend(dirty_keys.take(100).keys);
         assert!(rest.contains(&first.keys[0]));
-        assert_eq!((rest.len(), dirty_keys.len(), dirty_keys.bytes()), (7, 0, 0));
+        assert_eq!(
+            (rest.len(), dirty_keys.len(), dirty_keys.bytes()),
+            (7, 0, 0)
+        );
     }
 
     #[test]

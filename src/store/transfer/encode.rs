@@ -22,10 +22,13 @@ pub(crate) const BYTES_PER_STEP: usize = 256 * 1024;
 /// Entries that are located together, so that their cache misses overlap.
 const ENTRIES_PER_SCAN: usize = 32;
 
-const _: () =
-    assert!(INLINE_KEY_MAX + PLAIN_BYTES_MAX <= PART_BYTES, "a compressed string fits into one record");
+const _: () = assert!(
+    INLINE_KEY_MAX + PLAIN_BYTES_MAX <= PART_BYTES,
+    "a compressed string fits into one record"
+);
 
-/// Encodes the entries of a database, and tracks the changed elements of its collections. It changes no key.
+/// Encodes the entries of a database, and tracks the changed elements of its collections. It
+/// changes no key.
 pub(crate) struct EntryEncoder<'a> {
     pub(crate) table: &'a mut EntryTable,
     /// They count the bytes of a value, which a tracker changes.
@@ -35,8 +38,8 @@ pub(crate) struct EntryEncoder<'a> {
 }
 
 impl EntryEncoder<'_> {
-    /// Sends about [`ENTRIES_PER_STEP`] entries of a slot from `from` on. Returns the next position, or `None` at
-    /// the slot's end.
+    /// Sends about [`ENTRIES_PER_STEP`] entries of a slot from `from` on. Returns the next
+    /// position, or `None` at the slot's end.
     pub(super) fn export_step(
         &self,
         slot: Slot,
@@ -51,7 +54,10 @@ impl EntryEncoder<'_> {
         let mut bytes = 0;
         loop {
             handles.clear();
-            let next = self.table.index.scan(local, from, ENTRIES_PER_SCAN, &mut handles);
+            let next = self
+                .table
+                .index
+                .scan(local, from, ENTRIES_PER_SCAN, &mut handles);
             for &handle in &handles {
                 self.table.prefetch_entry(handle);
             }
@@ -62,16 +68,22 @@ impl EntryEncoder<'_> {
             }
             entries += handles.len();
             match next {
-                Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => from = position,
+                Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => {
+                    from = position
+                }
                 next => return next,
             }
         }
     }
 
-    /// Sends one entry, or its absence if it has expired: the target may have an older value. A large collection is
-    /// only queued. Returns the size of the value.
+    /// Sends one entry, or its absence if it has expired: the target may have an older value. A
+    /// large collection is only queued. Returns the size of the value.
     fn export_entry(&self, slot: Slot, handle: Handle, now_ms: u64, out: &mut SendBuffer) -> usize {
-        if !self.table.object_value(handle).is_some_and(rdb::needs_parts) {
+        if !self
+            .table
+            .object_value(handle)
+            .is_some_and(rdb::needs_parts)
+        {
             return self.export_whole(slot, handle, now_ms, out);
         }
         out.entries += 1;
@@ -107,7 +119,10 @@ impl EntryEncoder<'_> {
                 return 0;
             }
         }
-        let Some(value) = expanded.as_ref().or_else(|| self.table.object_value(handle)) else {
+        let Some(value) = expanded
+            .as_ref()
+            .or_else(|| self.table.object_value(handle))
+        else {
             return self.encode_short(handle, meta, out.records_mut());
         };
         let (body, value) = match (value, value.packed()) {
@@ -121,8 +136,8 @@ impl EntryEncoder<'_> {
         bytes
     }
 
-    /// Appends the record of a packed collection or a string with a short key and no plain object, or its absence if the value is damaged. Returns the size of
-    /// the value.
+    /// Appends the record of a packed collection or a string with a short key and no plain object,
+    /// or its absence if the value is damaged. Returns the size of the value.
     #[inline]
     pub(super) fn encode_short(&self, handle: Handle, meta: EntryMeta, out: &mut Vec<u8>) -> usize {
         let cell = self.table.arena.cell(handle);
@@ -131,7 +146,10 @@ impl EntryEncoder<'_> {
         let (body, value) = if entry::kind(cell) == EntryKind::Packed {
             let (encoding, value) = entry::packed(cell);
             (BodyKind::Packed(encoding), value)
-        } else if let Some(value) = self.table.string(handle).and_then(|string| string.plain_in(&mut buffer))
+        } else if let Some(value) = self
+            .table
+            .string(handle)
+            .and_then(|string| string.plain_in(&mut buffer))
         {
             (BodyKind::String, value)
         } else {
@@ -139,7 +157,13 @@ impl EntryEncoder<'_> {
             return 0;
         };
         let meta = EntryMeta { body, ..meta };
-        Record::Entry { meta, attributes: entry::attributes(cell), key, value }.encode_into(out);
+        Record::Entry {
+            meta,
+            attributes: entry::attributes(cell),
+            key,
+            value,
+        }
+        .encode_into(out);
         value.len()
     }
 
@@ -161,8 +185,8 @@ impl EntryEncoder<'_> {
         })
     }
 
-    /// Sends the next part of a large collection. Returns the start of the following part, or `None` after the
-    /// last. A key that is no large collection any more is sent whole.
+    /// Sends the next part of a large collection. Returns the start of the following part, or
+    /// `None` after the last. A key that is no large collection any more is sent whole.
     pub(super) fn export_part(
         &mut self,
         key: &Key<'_>,
@@ -170,21 +194,37 @@ impl EntryEncoder<'_> {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<rdb::PartStart> {
-        let meta = self.table.peek(key).and_then(|handle| self.entry_meta(handle, now_ms));
+        let meta = self
+            .table
+            .peek(key)
+            .and_then(|handle| self.entry_meta(handle, now_ms));
         let mut part = Vec::new();
         let is_first = from.is_none();
         let encode = |value: &mut Value| {
             // A collection that has shrunk since its first part is completed in parts all the same.
             let is_in_parts = !is_first && value.packed().is_none() || rdb::needs_parts(value);
-            if is_in_parts { Some(rdb::encode_part(value, from, &mut part)) } else { None }
+            if is_in_parts {
+                Some(rdb::encode_part(value, from, &mut part))
+            } else {
+                None
+            }
         };
         let next = self.with_object(key, now_ms, encode).flatten();
         let (Some(meta), Some(next)) = (meta, next) else {
             self.export_key(key, now_ms, out);
             return None;
         };
-        let body = BodyKind::PartOf { is_first, is_last: next.is_none() };
-        out.push_shared(key.bytes, key.slot, EntryMeta { body, ..meta }, Attributes::default(), part.into());
+        let body = BodyKind::PartOf {
+            is_first,
+            is_last: next.is_none(),
+        };
+        out.push_shared(
+            key.bytes,
+            key.slot,
+            EntryMeta { body, ..meta },
+            Attributes::default(),
+            part.into(),
+        );
         next
     }
 
@@ -197,11 +237,15 @@ impl EntryEncoder<'_> {
     ) -> Option<R> {
         let handle = self.table.peek_unexpired(key, now_ms)?;
         let number = self.table.object_number(handle)?;
-        let (result, before, after) = self.table.objects.edit(number, |object| with(&mut object.value))?;
+        let (result, before, after) = self
+            .table
+            .objects
+            .edit(number, |object| with(&mut object.value))?;
         // The names that a tracker records count as memory of the value.
         if before != after {
             *self.has_changed = true;
-            self.queues.resized(&self.table.arena, handle, before, after);
+            self.queues
+                .resized(&self.table.arena, handle, before, after);
         }
         Some(result)
     }
@@ -209,7 +253,11 @@ impl EntryEncoder<'_> {
     /// Starts to track the changes of a large collection; `None` if the key holds none.
     pub(super) fn track_changes(&mut self, key: &Key<'_>, now_ms: u64) -> Option<TrackerId> {
         let track = |value: &mut Value| {
-            if rdb::needs_parts(value) { value.track_changes(Tracker::Copy) } else { None }
+            if rdb::needs_parts(value) {
+                value.track_changes(Tracker::Copy)
+            } else {
+                None
+            }
         };
         self.with_object(key, now_ms, track)?
     }
@@ -234,8 +282,8 @@ impl EntryEncoder<'_> {
         self.with_object(key, now_ms, |value| value.changed_len(tracker))?
     }
 
-    /// Sends changed elements of a tracked collection if there are at least `least`. Returns the amount sent and
-    /// the number of changes left; `None` if the collection is no longer tracked.
+    /// Sends changed elements of a tracked collection if there are at least `least`. Returns the
+    /// amount sent and the number of changes left; `None` if the collection is no longer tracked.
     pub(super) fn export_delta(
         &mut self,
         key: &Key<'_>,
@@ -249,15 +297,32 @@ impl EntryEncoder<'_> {
             return Some((PartSize::default(), changed));
         }
         let mut changes = Vec::new();
-        self.with_object(key, now_ms, |value| rdb::encode_delta(value, tracker, &mut changes))?;
+        self.with_object(key, now_ms, |value| {
+            rdb::encode_delta(value, tracker, &mut changes)
+        })?;
         let handle = self.table.peek_unexpired(key, now_ms)?;
         let meta = self.entry_meta(handle, now_ms)?;
-        let meta = EntryMeta { body: BodyKind::DeltaOf, ..meta };
+        let meta = EntryMeta {
+            body: BodyKind::DeltaOf,
+            ..meta
+        };
         let bytes = changes.len();
-        out.push_shared(key.bytes, key.slot, meta, Attributes::default(), changes.into());
+        out.push_shared(
+            key.bytes,
+            key.slot,
+            meta,
+            Attributes::default(),
+            changes.into(),
+        );
         // Encoding may have ended the tracking.
         let left = self.changed_elements(key, tracker, now_ms)?;
-        Some((PartSize { elements: changed.saturating_sub(left), bytes }, left))
+        Some((
+            PartSize {
+                elements: changed.saturating_sub(left),
+                bytes,
+            },
+            left,
+        ))
     }
 
     /// Sends the current state of a key: its entry, or its absence.

@@ -1,21 +1,23 @@
-//! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new replica
-//! receives its first copy in the same way.
+//! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new
+//! replica receives its first copy in the same way.
 //!
-//! The slots of one copy belong to one database. Each step holds one shard's lock for at most 256 entries and about
-//! 256 KiB. Values in objects are shared under the lock, not copied. A client that edits one
-//! before it was sent copies it. Neither scans nor dirty keys count as accesses.
+//! The slots of one copy belong to one database. Each step holds one shard's lock for at most 256
+//! entries and about 256 KiB. Values in objects are shared under the lock, not copied. A client
+//! that edits one before it was sent copies it. Neither scans nor dirty keys count as accesses.
 //!
-//! Large collections are sent in parts (`PartialSend`), one part under each hold of the lock. From then on their
-//! changed elements are tracked, and only those are sent again. A collection with more
-//! changes than can be tracked is sent again from the start. [`SlotExport::take_restarted_bytes`] counts the
-//! wasted bytes, so that the migration can detect that it makes no progress.
+//! Large collections are sent in parts (`PartialSend`), one part under each hold of the lock. From
+//! then on their changed elements are tracked, and only those are sent again. A collection with
+//! more changes than can be tracked is sent again from the start.
+//! [`SlotExport::take_restarted_bytes`] counts the wasted bytes, so that the migration can detect
+//! that it makes no progress.
 //!
-//! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends. Those of one
-//! shard may take half as much memory as the backlog, because a database or a hash tag can have most keys of a node.
+//! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends.
+//! Those of one shard may take half as much memory as the backlog, because a database or a hash tag
+//! can have most keys of a node.
 //!
-//! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins. Changes are recorded
-//! before the scan begins, so the last state of a key is always sent last. Records may be sent twice. If any is
-//! lost, the migration starts over.
+//! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins.
+//! Changes are recorded before the scan begins, so the last state of a key is always sent last.
+//! Records may be sent twice. If any is lost, the migration starts over.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::ops::Bound;
@@ -44,12 +46,15 @@ const LAST_STEPS_MAX: usize = 4;
 const DEFERRED_CHANGES_MAX: usize = 2048;
 /// Large collections with tracked changes in one migration.
 const TRACKED_COLLECTIONS_MAX: usize = 256;
-/// Beyond that, only collections are tracked that have changed during the migration, up to this number in all. Otherwise
-/// a busy queue among many large collections would be sent again and again.
+/// Beyond that, only collections are tracked that have changed during the migration, up to this
+/// number in all. Otherwise a busy queue among many large collections would be sent again and
+/// again.
 const TRACKED_CHANGING_MAX: usize = 4096;
-/// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients fill an atomic batch.
+/// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients
+/// fill an atomic batch.
 const DEFERRED_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
-/// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
+/// Changed elements of a large collection from which they are sent during the scan. Tracking holds
+/// many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
 /// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
 pub const UNCHANGED_KEYS_MAX: usize = 1 << 20;
@@ -64,7 +69,8 @@ struct PartialSend {
     has_changed: bool,
 }
 
-/// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of the scan.
+/// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of
+/// the scan.
 ///
 /// [`SlotExport::end`] must be called at the end. Until then the shards record dirty keys.
 #[derive(Debug, Default)]
@@ -89,34 +95,44 @@ pub struct SlotExport {
     unchanged: HashSet<u64>,
     /// Seed of these digests.
     seed: u64,
-    /// Long strings that have changed, and that the log will send. The rounds would send them again and again.
+    /// Long strings that have changed, and that the log will send. The rounds would send them again
+    /// and again.
     deferred: BTreeSet<Box<[u8]>>,
     /// Bytes of further strings that may be deferred.
     deferrable_bytes: usize,
 }
 
 impl SlotExport {
-    /// Starts to record dirty keys and prepares the scan of slots of one database. `None` if a slot is already
-    /// migrating, or if a shard has as many dirty-key sets as it can.
+    /// Starts to record dirty keys and prepares the scan of slots of one database. `None` if a slot
+    /// is already migrating, or if a shard has as many dirty-key sets as it can.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();
         let database = slots.first().map_or(0, |slot| slot.database());
-        debug_assert!(slots.iter().all(|slot| slot.database() == database), "records name no database");
-        let mut export = Self { database, unscanned, ..Self::default() };
+        debug_assert!(
+            slots.iter().all(|slot| slot.database() == database),
+            "records name no database"
+        );
+        let mut export = Self {
+            database,
+            unscanned,
+            ..Self::default()
+        };
         let max_bytes = DIRTY_KEYS_MAX_BYTES.max(keyspace.backlog_bytes_max() / 2);
         for shard in 0..keyspace.shards() {
-            let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
+            let own = slots
+                .iter()
+                .filter(|&&slot| shard_map.shard_of(slot) == shard);
             let local_slots = own.map(|&slot| shard_map.slot_in_shard(slot));
             if local_slots.clone().next().is_none() {
                 continue;
             }
             let slot_count = shard_map.of_shard(shard).slots_per_shard();
-            let set = keyspace.lock(shard).db(MIGRATION_DB).observers_mut().open_dirty_keys(
-                local_slots,
-                slot_count,
-                max_bytes,
-            );
+            let set = keyspace
+                .lock(shard)
+                .db(MIGRATION_DB)
+                .observers_mut()
+                .open_dirty_keys(local_slots, slot_count, max_bytes);
             let Some(set) = set else {
                 export.end(keyspace);
                 return None;
@@ -128,8 +144,8 @@ impl SlotExport {
         Some(export)
     }
 
-    /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it is unchanged, and
-    /// the target removes it if it is gone. All calls need the same `seed`.
+    /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it
+    /// is unchanged, and the target removes it if it is gone. All calls need the same `seed`.
     pub fn compare(
         &mut self,
         keyspace: &Keyspace,
@@ -151,26 +167,35 @@ impl SlotExport {
             self.seed = seed;
             self.unchanged.insert(of_bytes(seed, 0, name));
             if let expires_at_ms @ Some(_) = db.table.expires_at_ms(handle) {
-                Record::Expiry { key: name, expires_at_ms }.encode_into(out.records_mut());
+                Record::Expiry {
+                    key: name,
+                    expires_at_ms,
+                }
+                .encode_into(out.records_mut());
             }
         }
     }
 
-    /// Sends the next entries of the scan or the next part of a large collection, and dirty keys if there are
-    /// many. Returns true while the scan has more to send.
+    /// Sends the next entries of the scan or the next part of a large collection, and dirty keys if
+    /// there are many. Returns true while the scan has more to send.
     pub fn scan_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> bool {
         let number = match self.part_step(keyspace, now_ms, out) {
             Some(shard) => shard,
             None => {
-                let Some(&slot) = self.unscanned.front() else { return false };
+                let Some(&slot) = self.unscanned.front() else {
+                    return false;
+                };
                 let number = keyspace.shard_map().shard_of(slot);
                 let mut shard = keyspace.lock(number);
                 let db = shard.existing_db_mut(MIGRATION_DB);
                 let is_unchanged = |key: &[u8]| {
-                    !self.unchanged.is_empty() && self.unchanged.contains(&of_bytes(self.seed, 0, key))
+                    !self.unchanged.is_empty()
+                        && self.unchanged.contains(&of_bytes(self.seed, 0, key))
                 };
-                let next = db
-                    .and_then(|db| db.encoder().export_step(slot, self.position, is_unchanged, now_ms, out));
+                let next = db.and_then(|db| {
+                    db.encoder()
+                        .export_step(slot, self.position, is_unchanged, now_ms, out)
+                });
                 self.position = next.unwrap_or_default();
                 if next.is_none() {
                     self.unscanned.pop_front();
@@ -179,7 +204,11 @@ impl SlotExport {
             }
         };
         self.queue_large_keys(out, false);
-        let set = self.dirty_keys.iter().find(|(shard, _)| *shard == number).map(|(_, set)| *set);
+        let set = self
+            .dirty_keys
+            .iter()
+            .find(|(shard, _)| *shard == number)
+            .map(|(_, set)| *set);
         if let Some(set) = set {
             self.export_dirty_keys(keyspace, number, set, DEFERRED_CHANGES_MAX, now_ms, out);
         }
@@ -187,19 +216,33 @@ impl SlotExport {
         self.is_scanning()
     }
 
-    /// Sends the next part of a large collection and returns its shard; `None` if no collection waits. If its
-    /// changes are no longer tracked, the collection is left to the dirty keys.
-    fn part_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> Option<usize> {
-        let PartialSend { key: name, from, has_changed } = match self.partial_send.take() {
+    /// Sends the next part of a large collection and returns its shard; `None` if no collection
+    /// waits. If its changes are no longer tracked, the collection is left to the dirty keys.
+    fn part_step(
+        &mut self,
+        keyspace: &Keyspace,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<usize> {
+        let PartialSend {
+            key: name,
+            from,
+            has_changed,
+        } = match self.partial_send.take() {
             Some(begun) => begun,
             None => self.large_keys.pop_front()?,
         };
         let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
-        let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
+        let Some(db) = shard.existing_db_mut(MIGRATION_DB) else {
+            return Some(key.shard);
+        };
         let is_lost = match self.tracked.get(&name) {
             // Changes go before the next part. For a list, they also bring the next chunks.
-            Some(&tracker) => db.encoder().export_delta(&key, tracker, 1, now_ms, out).is_none(),
+            Some(&tracker) => db
+                .encoder()
+                .export_delta(&key, tracker, 1, now_ms, out)
+                .is_none(),
             None if from.is_some() => true,
             None => {
                 if let Some(tracker) = db.encoder().track_changes(&key, now_ms) {
@@ -217,12 +260,19 @@ impl SlotExport {
             }
         } else {
             let next = db.encoder().export_part(&key, from, now_ms, out);
-            self.partial_send =
-                next.map(|from| PartialSend { key: name.clone(), from: Some(from), has_changed });
+            self.partial_send = next.map(|from| PartialSend {
+                key: name.clone(),
+                from: Some(from),
+                has_changed,
+            });
             if self.partial_send.is_none() {
                 self.keep_dirty_if_incomplete(db, &key, now_ms);
             }
-            let tracked_max = if has_changed { TRACKED_CHANGING_MAX } else { TRACKED_COLLECTIONS_MAX };
+            let tracked_max = if has_changed {
+                TRACKED_CHANGING_MAX
+            } else {
+                TRACKED_COLLECTIONS_MAX
+            };
             if self.partial_send.is_none()
                 && self.tracked.len() > tracked_max
                 && let Some(tracker) = self.tracked.remove(&name)
@@ -236,33 +286,60 @@ impl SlotExport {
     /// Sends changes of the next tracked collection before they exceed what tracking holds.
     fn delta_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) {
         let behind = (Bound::Excluded(&*self.last_checked), Bound::Unbounded);
-        let next = self.tracked.range::<[u8], _>(behind).next().or_else(|| self.tracked.first_key_value());
+        let next = self
+            .tracked
+            .range::<[u8], _>(behind)
+            .next()
+            .or_else(|| self.tracked.first_key_value());
         let Some((name, &tracker)) = next else { return };
         self.last_checked = name.clone();
         let key = keyspace.map_of(self.database).key(&self.last_checked);
         if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
-            db.encoder().export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
+            db.encoder()
+                .export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
             // The next parts bring the rest of a collection that is being sent.
-            if self.partial_send.as_ref().is_none_or(|partial| partial.key != self.last_checked) {
+            if self
+                .partial_send
+                .as_ref()
+                .is_none_or(|partial| partial.key != self.last_checked)
+            {
                 self.keep_dirty_if_incomplete(db, &key, now_ms);
             }
         }
     }
 
-    /// Makes a tracked collection dirty if the target lacks some of its elements. Only dirty keys keep a copy from ending,
-    /// and a tracker may also have recorded elements that a command has visited without a change.
+    /// Makes a tracked collection dirty if the target lacks some of its elements. Only dirty keys
+    /// keep a copy from ending, and a tracker may also have recorded elements that a command has
+    /// visited without a change.
     fn keep_dirty_if_incomplete(&self, db: &mut Db, key: &Key<'_>, now_ms: u64) {
-        let Some(&tracker) = self.tracked.get(key.bytes) else { return };
-        let Some(&(_, set)) = self.dirty_keys.iter().find(|(shard, _)| *shard == key.shard) else { return };
-        if db.encoder().changed_elements(key, tracker, now_ms).is_some_and(|left| left > 0) {
+        let Some(&tracker) = self.tracked.get(key.bytes) else {
+            return;
+        };
+        let Some(&(_, set)) = self
+            .dirty_keys
+            .iter()
+            .find(|(shard, _)| *shard == key.shard)
+        else {
+            return;
+        };
+        if db
+            .encoder()
+            .changed_elements(key, tracker, now_ms)
+            .is_some_and(|left| left > 0)
+        {
             db.observers_mut().put_back_dirty_key(set, key.bytes);
         }
     }
 
-    /// Sends some dirty keys of one shard. Returns the number of changes, including changed elements of large
-    /// collections, or 0 if no shard has any. After a flush or an overflow, the target first clears the shard's
-    /// slots. After an overflow they are also scanned again.
-    pub fn dirty_keys_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> usize {
+    /// Sends some dirty keys of one shard. Returns the number of changes, including changed
+    /// elements of large collections, or 0 if no shard has any. After a flush or an overflow, the
+    /// target first clears the shard's slots. After an overflow they are also scanned again.
+    pub fn dirty_keys_step(
+        &mut self,
+        keyspace: &Keyspace,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
         for _ in 0..self.dirty_keys.len() {
             let (number, set) = self.dirty_keys[self.next_shard];
             self.next_shard = (self.next_shard + 1) % self.dirty_keys.len();
@@ -274,7 +351,8 @@ impl SlotExport {
         0
     }
 
-    /// Sends some dirty keys of a shard if it has more than `waiting`. Returns the number of changes.
+    /// Sends some dirty keys of a shard if it has more than `waiting`. Returns the number of
+    /// changes.
     fn export_dirty_keys(
         &mut self,
         keyspace: &Keyspace,
@@ -285,7 +363,10 @@ impl SlotExport {
         out: &mut SendBuffer,
     ) -> usize {
         let mut shard = keyspace.lock(number);
-        match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.observers.dirty_keys_len(set) > waiting) {
+        match shard
+            .existing_db_mut(MIGRATION_DB)
+            .filter(|db| db.observers.dirty_keys_len(set) > waiting)
+        {
             Some(db) => self.export_changes(db, number, set, now_ms, out),
             None => 0,
         }
@@ -303,11 +384,15 @@ impl SlotExport {
         let changes = db.observers_mut().take_dirty_keys(set, CHANGES_PER_STEP);
         let shard_map = &db.table.shard_map.clone();
         if changes.flushed || changes.overflowed {
-            // The target clears these slots, so it no longer has the keys that the scan would leave out.
+            // The target clears these slots, so it no longer has the keys that the scan would leave
+            // out.
             self.unchanged.clear();
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
-            let slots = db.observers.dirty_keys_slots(set).filter_map(|slot| shard_map.slot_at(number, slot));
+            let slots = db
+                .observers
+                .dirty_keys_slots(set)
+                .filter_map(|slot| shard_map.slot_at(number, slot));
             for slot in slots {
                 Record::Clear { slot }.encode_into(out.records_mut());
                 if changes.overflowed {
@@ -355,7 +440,8 @@ impl SlotExport {
         (keys + elements.elements).max(1)
     }
 
-    /// Leaves changed long strings of about `bytes` at most to the log. The copy must then end by [`Self::hand_to_log`].
+    /// Leaves changed long strings of about `bytes` at most to the log. The copy must then end by
+    /// [`Self::hand_to_log`].
     pub fn defer_long_strings(&mut self, bytes: usize) {
         self.deferrable_bytes = bytes.min(DEFERRED_BYTES_MAX);
     }
@@ -367,14 +453,16 @@ impl SlotExport {
             && db.table.peek(key).is_some_and(is_string)
             && self.deferred.insert(key.bytes.into())
         {
-            self.deferrable_bytes =
-                self.deferrable_bytes.saturating_sub(db.table.object_bytes(key, now_ms) + key.bytes.len());
+            self.deferrable_bytes = self
+                .deferrable_bytes
+                .saturating_sub(db.table.object_bytes(key, now_ms) + key.bytes.len());
         }
         self.deferred.contains(key.bytes)
     }
 
-    /// Sends the last changes of a shard's slots for a replica, and then logs their changes. Returns the first
-    /// changeset with them. `None` if there is still much to send or to seal, or if a script has reserved the shard.
+    /// Sends the last changes of a shard's slots for a replica, and then logs their changes.
+    /// Returns the first changeset with them. `None` if there is still much to send or to seal, or
+    /// if a script has reserved the shard.
     pub fn hand_to_log(
         &mut self,
         keyspace: &Keyspace,
@@ -382,7 +470,10 @@ impl SlotExport {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<u64> {
-        let at = self.dirty_keys.iter().position(|(shard, _)| *shard == number)?;
+        let at = self
+            .dirty_keys
+            .iter()
+            .position(|(shard, _)| *shard == number)?;
         let (_, set) = self.dirty_keys[at];
         let mut shard = keyspace.lock(number);
         if keyspace.is_reserved(number) || shard.seal_cost() == SealCost::High {
@@ -404,10 +495,14 @@ impl SlotExport {
         db.observers_mut().close_dirty_keys(set);
         self.dirty_keys.remove(at);
         self.next_shard = 0;
-        // The copy has all changes until now, so they must not be in the same changeset as the next ones.
+        // The copy has all changes until now, so they must not be in the same changeset as the next
+        // ones.
         while shard.seal().is_some_and(|changeset| !changeset.ends_batch) {}
         let first = shard.log_slots(&slots);
-        let deferred = self.deferred.iter().map(|name| keyspace.map_of(self.database).key(name));
+        let deferred = self
+            .deferred
+            .iter()
+            .map(|name| keyspace.map_of(self.database).key(name));
         for key in deferred.filter(|key| key.shard == number) {
             shard.log_key(&key);
         }
@@ -429,17 +524,28 @@ impl SlotExport {
 
     /// Stops sending the current collection in parts if `is_lost` returns true for its key.
     fn abandon_partial_send(&mut self, db: &Db, is_lost: impl Fn(&[u8]) -> bool, now_ms: u64) {
-        if let Some(PartialSend { key, .. }) = self.partial_send.take_if(|partial| is_lost(&partial.key)) {
-            self.restarted_bytes += db.table.object_bytes(&db.table.shard_map.key(&key), now_ms) as u64;
+        if let Some(PartialSend { key, .. }) =
+            self.partial_send.take_if(|partial| is_lost(&partial.key))
+        {
+            self.restarted_bytes +=
+                db.table.object_bytes(&db.table.shard_map.key(&key), now_ms) as u64;
         }
     }
 
     /// Queues the large collections that the scan or the dirty keys have found.
     fn queue_large_keys(&mut self, out: &mut SendBuffer, has_changed: bool) {
-        for key in out.large_keys.drain(..).filter(|key| !self.tracked.contains_key(key)) {
+        for key in out
+            .large_keys
+            .drain(..)
+            .filter(|key| !self.tracked.contains_key(key))
+        {
             match self.large_keys.iter_mut().find(|queued| queued.key == key) {
                 Some(queued) => queued.has_changed |= has_changed,
-                None => self.large_keys.push_back(PartialSend { key, from: None, has_changed }),
+                None => self.large_keys.push_back(PartialSend {
+                    key,
+                    from: None,
+                    has_changed,
+                }),
             }
         }
     }
@@ -457,8 +563,8 @@ impl SlotExport {
         }
     }
 
-    /// Whether entries or parts of large collections are still to be sent. An overflow or a change of a large
-    /// collection may restart a finished scan.
+    /// Whether entries or parts of large collections are still to be sent. An overflow or a change
+    /// of a large collection may restart a finished scan.
     pub fn is_scanning(&self) -> bool {
         !self.unscanned.is_empty() || self.partial_send.is_some() || !self.large_keys.is_empty()
     }
@@ -480,7 +586,11 @@ impl SlotExport {
                 .unwrap_or(0)
         };
         self.dirty_keys.iter().map(keys).sum::<usize>()
-            + self.tracked.iter().map(|(name, tracker)| elements(name, *tracker)).sum::<usize>()
+            + self
+                .tracked
+                .iter()
+                .map(|(name, tracker)| elements(name, *tracker))
+                .sum::<usize>()
     }
 
     /// Number of overflows, each of which restarted the scan of a shard's slots.
@@ -498,7 +608,11 @@ impl SlotExport {
             }
         }
         for (shard, set) in self.dirty_keys {
-            keyspace.lock(shard).db(MIGRATION_DB).observers_mut().close_dirty_keys(set);
+            keyspace
+                .lock(shard)
+                .db(MIGRATION_DB)
+                .observers_mut()
+                .close_dirty_keys(set);
         }
     }
 }

@@ -1,12 +1,14 @@
-//! Slot migration, target side: applies the source's records ([`crate::transfer::record`]) to slots that
-//! stay hidden until this node owns them. Later records win.
+//! Slot migration, target side: applies the source's records ([`crate::transfer::record`]) to slots
+//! that stay hidden until this node owns them. Later records win.
 //!
-//! Records are applied in the source's order, and never change a slot outside the incoming ones, whatever they contain.
-//! Eviction runs before the shard is locked, as for a client's write. One call applies at most
-//! [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split entry and one large collection at a
-//! time are assembled outside all locks. Other entries may arrive between the parts of a collection.
+//! Records are applied in the source's order, and never change a slot outside the incoming ones,
+//! whatever they contain. Eviction runs before the shard is locked, as for a client's write. One
+//! call applies at most [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split
+//! entry and one large collection at a time are assembled outside all locks. Other entries may
+//! arrive between the parts of a collection.
 //!
-//! Records name their keys, but not their database. The caller knows it from the slots of the copy or of the atomic batch.
+//! Records name their keys, but not their database. The caller knows it from the slots of the copy
+//! or of the atomic batch.
 
 use std::fmt;
 
@@ -21,7 +23,9 @@ use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
 use crate::transfer::dirty_keys::MIGRATION_DB;
-use crate::transfer::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError};
+use crate::transfer::record::{
+    BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
+};
 use crate::transfer::slots::PURGED_PER_STEP;
 use crate::value::rdb::{self, CollectionDelta};
 use crate::value::{Thresholds, Value};
@@ -31,8 +35,8 @@ use larder_base::slot::Slot;
 pub const RECORDS_PER_STEP: usize = 128;
 /// Bytes after which a call applies no further record.
 const BYTES_PER_STEP: usize = 64 * 1024;
-/// Decoding a collection of this encoded size takes several milliseconds. It is below [`LONG_VALUE_BYTES`], because short
-/// elements expand when they are decoded.
+/// Decoding a collection of this encoded size takes several milliseconds. It is below
+/// [`LONG_VALUE_BYTES`], because short elements expand when they are decoded.
 const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
 /// Approximate memory of an entry beyond key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
@@ -42,8 +46,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 48;
 pub enum ApplyError {
     /// The bytes are no valid record.
     Malformed(RecordError),
-    /// A part does not continue the present entry, is longer than the rest of it, or completes a key of another
-    /// slot.
+    /// A part does not continue the present entry, is longer than the rest of it, or completes a
+    /// key of another slot.
     OutOfSequence,
     /// A record concerns a slot that is not incoming.
     UnexpectedSlot(Slot),
@@ -54,10 +58,14 @@ pub enum ApplyError {
 impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(_) => f.write_str("malformed record: check that both nodes run the same version"),
+            Self::Malformed(_) => {
+                f.write_str("malformed record: check that both nodes run the same version")
+            }
             Self::OutOfSequence => f.write_str("the parts of a large value are out of sequence"),
             Self::UnexpectedSlot(slot) => write!(f, "slot {} is not incoming", slot.number()),
-            Self::OutOfMemory => f.write_str("out of memory: raise maxmemory or choose an eviction policy"),
+            Self::OutOfMemory => {
+                f.write_str("out of memory: raise maxmemory or choose an eviction policy")
+            }
         }
     }
 }
@@ -90,7 +98,10 @@ pub struct LostKey {
 
 impl From<&Key<'_>> for LostKey {
     fn from(key: &Key<'_>) -> Self {
-        Self { slot: key.slot.number(), name: key.bytes.to_vec() }
+        Self {
+            slot: key.slot.number(),
+            name: key.bytes.to_vec(),
+        }
     }
 }
 
@@ -140,9 +151,19 @@ impl PartialEntry {
     ) -> Result<Self, OutOfMemory> {
         let mut key = Vec::new();
         let mut value = Vec::new();
-        let reserved = key.try_reserve_exact(key_bytes).and_then(|()| value.try_reserve_exact(value_bytes));
+        let reserved = key
+            .try_reserve_exact(key_bytes)
+            .and_then(|()| value.try_reserve_exact(value_bytes));
         reserved.map_err(|_| OutOfMemory)?;
-        Ok(Self { meta, attributes: attributes.into(), slot, key, key_bytes, value, value_bytes })
+        Ok(Self {
+            meta,
+            attributes: attributes.into(),
+            slot,
+            key,
+            key_bytes,
+            value,
+            value_bytes,
+        })
     }
 
     /// Appends a part; false if it is longer than the missing bytes.
@@ -156,10 +177,13 @@ impl PartialEntry {
         true
     }
 
-    /// Whether the next part completes an entry that takes long to decode. A string needs no decoding.
+    /// Whether the next part completes an entry that takes long to decode. A string needs no
+    /// decoding.
     fn next_part_needs_long_decoding(&self) -> bool {
         let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
-        self.meta.body != BodyKind::String && self.value_bytes >= SLOW_DECODING_BYTES && missing <= PART_BYTES
+        self.meta.body != BodyKind::String
+            && self.value_bytes >= SLOW_DECODING_BYTES
+            && missing <= PART_BYTES
     }
 
     fn is_complete(&self) -> bool {
@@ -192,28 +216,35 @@ struct Batch<'a> {
 }
 
 impl IncomingSlots {
-    /// Hides slots of one database and accepts their records. They keep their keys until a record replaces or removes
-    /// them.
+    /// Hides slots of one database and accepts their records. They keep their keys until a record
+    /// replaces or removes them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
         for &slot in slots {
             keyspace.hide_slot(slot);
         }
-        Self { is_copy: true, ..Self::of_hidden(slots.iter().copied()) }
+        Self {
+            is_copy: true,
+            ..Self::of_hidden(slots.iter().copied())
+        }
     }
 
     /// Accepts the records of hidden slots of one database.
     pub fn of_hidden(slots: impl IntoIterator<Item = Slot>) -> Self {
         let mut slots: Vec<Slot> = slots.into_iter().collect();
         slots.sort_unstable();
-        Self { database: slots.first().map_or(0, |slot| slot.database()), slots, ..Self::default() }
+        Self {
+            database: slots.first().map_or(0, |slot| slot.database()),
+            slots,
+            ..Self::default()
+        }
     }
 
     fn key<'a>(&self, keyspace: &Keyspace, name: &'a [u8]) -> Key<'a> {
         keyspace.map_of(self.database).key(name)
     }
 
-    /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock, and it is
-    /// `now_ms` here.
+    /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock,
+    /// and it is `now_ms` here.
     pub fn set_clock_offset(&mut self, sent_ms: u64, now_ms: u64) {
         self.clock_offset_ms = now_ms.cast_signed().saturating_sub(sent_ms.cast_signed());
     }
@@ -228,14 +259,16 @@ impl IncomingSlots {
         // The access clock wraps, and so does the difference.
         let offset_seconds = self.clock_offset_ms.div_euclid(1000) as u16;
         EntryMeta {
-            expires_at_ms: meta.expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+            expires_at_ms: meta
+                .expires_at_ms
+                .map(|expires_at_ms| self.local_ms(expires_at_ms)),
             access_clock: meta.access_clock.wrapping_add(offset_seconds),
             ..meta
         }
     }
 
-    /// Applies all these records under one hold of a lock. Returns false, and applies none, if they need several calls of
-    /// [`IncomingSlots::apply`].
+    /// Applies all these records under one hold of a lock. Returns false, and applies none, if they
+    /// need several calls of [`IncomingSlots::apply`].
     pub fn apply_at_once(
         &mut self,
         keyspace: &Keyspace,
@@ -252,8 +285,8 @@ impl IncomingSlots {
         self.apply_batch(keyspace, batch, now_ms).map(|_| true)
     }
 
-    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large collection, or may reallocate a
-    /// long string.
+    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large
+    /// collection, or may reallocate a long string.
     pub fn is_long_step(&self, records: &[u8]) -> bool {
         match &self.partial_entry {
             Some(entry) => entry.next_part_needs_long_decoding(),
@@ -261,20 +294,30 @@ impl IncomingSlots {
         }
     }
 
-    /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
-    /// of 0 means that the first record needs another call.
-    pub fn apply(&mut self, keyspace: &Keyspace, records: &[u8], now_ms: u64) -> Result<usize, ApplyError> {
+    /// Applies records from the start of `records` and returns their length. Call it again with the
+    /// rest. A length of 0 means that the first record needs another call.
+    pub fn apply(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &[u8],
+        now_ms: u64,
+    ) -> Result<usize, ApplyError> {
         let (record, length) = Record::decode(records)?;
         // The parts of an entry are consecutive, so any other record ends an unfinished one.
         let unfinished = self.partial_entry.take();
         match record {
-            Record::Entry { meta, key, value, .. } if !meta.body.is_whole() => {
+            Record::Entry {
+                meta, key, value, ..
+            } if !meta.body.is_whole() => {
                 let key = self.key(keyspace, key);
                 let meta = self.localized(meta);
                 self.append_elements(keyspace, &key, meta, value, now_ms)?;
                 Ok(length)
             }
-            Record::Entry { .. } | Record::Absent { .. } | Record::Patch { .. } | Record::Expiry { .. } => {
+            Record::Entry { .. }
+            | Record::Absent { .. }
+            | Record::Patch { .. }
+            | Record::Expiry { .. } => {
                 let batch = self.decode_batch(keyspace, records)?;
                 self.apply_batch(keyspace, batch, now_ms)
             }
@@ -288,38 +331,70 @@ impl IncomingSlots {
                     self.partial_collection = None;
                 }
                 self.check_hidden(keyspace, slot)?;
-                Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) { length } else { 0 })
+                Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) {
+                    length
+                } else {
+                    0
+                })
             }
-            Record::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
+            Record::FirstPart {
+                meta,
+                attributes,
+                slot,
+                key_bytes,
+                value_bytes,
+                part,
+            } => {
                 self.check_hidden(keyspace, slot)?;
                 self.make_room(
                     keyspace,
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
-                let entry =
-                    PartialEntry::new(self.localized(meta), attributes, slot, [key_bytes, value_bytes])?;
+                let entry = PartialEntry::new(
+                    self.localized(meta),
+                    attributes,
+                    slot,
+                    [key_bytes, value_bytes],
+                )?;
                 self.append_part(keyspace, entry, part, now_ms)?;
                 Ok(length)
             }
             Record::Part { part } => {
-                self.append_part(keyspace, unfinished.ok_or(ApplyError::OutOfSequence)?, part, now_ms)?;
+                self.append_part(
+                    keyspace,
+                    unfinished.ok_or(ApplyError::OutOfSequence)?,
+                    part,
+                    now_ms,
+                )?;
                 Ok(length)
             }
         }
     }
 
-    fn make_room(&self, keyspace: &Keyspace, shard: usize, bytes: usize) -> Result<(), OutOfMemory> {
+    fn make_room(
+        &self,
+        keyspace: &Keyspace,
+        shard: usize,
+        bytes: usize,
+    ) -> Result<(), OutOfMemory> {
         let reclaimer = keyspace.reclaimer(shard);
-        if self.is_copy { reclaimer.before_load(bytes) } else { reclaimer.before_change(bytes) }
+        if self.is_copy {
+            reclaimer.before_load(bytes)
+        } else {
+            reclaimer.before_change(bytes)
+        }
     }
 
-    /// Releases a shard after a change, and keeps the node's own keys from paying for it. A copy in bulk has done that in advance.
+    /// Releases a shard after a change, and keeps the node's own keys from paying for it. A copy in
+    /// bulk has done that in advance.
     fn release(&self, mut shard: ShardGuard<'_>) {
         let keyspace = shard.keyspace;
         if !self.is_copy && keyspace.follows_copies() {
             let mut garbage = Vec::new();
-            keyspace.ledger.follow_copies(shard.publish_growth(&mut garbage));
+            keyspace
+                .ledger
+                .follow_copies(shard.publish_growth(&mut garbage));
             // Freeing a large collection under the lock would stall the shard's clients.
             drop(shard);
             for object in garbage {
@@ -331,20 +406,37 @@ impl IncomingSlots {
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
-        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.observers.is_hidden(local));
-        if hidden { self.check_incoming(slot) } else { Err(ApplyError::UnexpectedSlot(slot)) }
+        let hidden = shard
+            .existing_db_mut(MIGRATION_DB)
+            .is_some_and(|db| db.observers.is_hidden(local));
+        if hidden {
+            self.check_incoming(slot)
+        } else {
+            Err(ApplyError::UnexpectedSlot(slot))
+        }
     }
 
-    /// Fails unless the slot is hidden. The node may have become its owner since the record was decoded.
-    fn hidden_key<'a>(&self, db: &'a mut Db, key: &'a Key<'a>) -> Result<HiddenKey<'a>, ApplyError> {
+    /// Fails unless the slot is hidden. The node may have become its owner since the record was
+    /// decoded.
+    fn hidden_key<'a>(
+        &self,
+        db: &'a mut Db,
+        key: &'a Key<'a>,
+    ) -> Result<HiddenKey<'a>, ApplyError> {
         if !db.observers.is_hidden(key.hashed.slot) {
             return Err(ApplyError::UnexpectedSlot(key.slot));
         }
-        Ok(HiddenKey { db, key, is_copy: self.is_copy })
+        Ok(HiddenKey {
+            db,
+            key,
+            is_copy: self.is_copy,
+        })
     }
 
     fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
-        self.slots.binary_search(&slot).map_err(|_| ApplyError::UnexpectedSlot(slot))?;
+        self.slots
+            .binary_search(&slot)
+            .map_err(|_| ApplyError::UnexpectedSlot(slot))?;
         Ok(())
     }
 
@@ -363,7 +455,14 @@ impl IncomingSlots {
             self.partial_entry = Some(entry);
             return Ok(());
         }
-        let PartialEntry { meta, attributes, slot, key, value, .. } = entry;
+        let PartialEntry {
+            meta,
+            attributes,
+            slot,
+            key,
+            value,
+            ..
+        } = entry;
         let key = self.key(keyspace, &key);
         if key.slot != slot {
             return Err(ApplyError::OutOfSequence);
@@ -372,20 +471,28 @@ impl IncomingSlots {
             return self.append_elements(keyspace, &key, meta, &value, now_ms);
         }
         self.discard_parts(&key);
-        self.make_room(keyspace, key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
+        self.make_room(
+            keyspace,
+            key.shard,
+            key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES,
+        )?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
-        let entry =
-            IncomingEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
+        let entry = IncomingEntry {
+            meta,
+            attributes: attributes.as_attributes(),
+            value: NewValue::Decoded(value),
+        };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)?;
+        self.hidden_key(shard.db(MIGRATION_DB), &key)?
+            .put(Some(entry), now_ms)?;
         self.release(shard);
         Ok(())
     }
 
-    /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
-    /// elements updates the collection wherever it is.
+    /// Appends a part of a large collection, and stores the collection once it is complete. A
+    /// record of changed elements updates the collection wherever it is.
     fn append_elements(
         &mut self,
         keyspace: &Keyspace,
@@ -398,8 +505,10 @@ impl IncomingSlots {
         let BodyKind::PartOf { is_first, is_last } = meta.body else {
             return self.apply_delta(keyspace, key, meta, part, now_ms);
         };
-        let earlier =
-            self.partial_collection.take().filter(|partial| !is_first && *partial.key == *key.bytes);
+        let earlier = self
+            .partial_collection
+            .take()
+            .filter(|partial| !is_first && *partial.key == *key.bytes);
         if earlier.is_none() && !is_first {
             return Err(ApplyError::OutOfSequence);
         }
@@ -407,27 +516,39 @@ impl IncomingSlots {
         let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
         let value = value.ok_or(RecordError::Unknown)?;
         // Memory of an incomplete collection is counted nowhere else.
-        self.make_room(keyspace, key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
+        self.make_room(
+            keyspace,
+            key.shard,
+            key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
+        )?;
         if !is_last {
-            self.partial_collection = Some(PartialCollection { key: key.bytes.into(), value });
+            self.partial_collection = Some(PartialCollection {
+                key: key.bytes.into(),
+                value,
+            });
             return Ok(());
         }
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)?;
+        self.hidden_key(shard.db(MIGRATION_DB), key)?
+            .put(non_empty_collection(meta, value), now_ms)?;
         self.release(shard);
         Ok(())
     }
 
     /// Drops the parts of a key that now arrives whole.
     fn discard_parts(&mut self, key: &Key<'_>) {
-        if self.partial_collection.as_ref().is_some_and(|partial| *partial.key == *key.bytes) {
+        if self
+            .partial_collection
+            .as_ref()
+            .is_some_and(|partial| *partial.key == *key.bytes)
+        {
             self.partial_collection = None;
         }
     }
 
-    /// Takes the keys that the source must resend as a whole, once for each change that could not be applied. They
-    /// expired or were evicted here, or do not match their changes.
+    /// Takes the keys that the source must resend as a whole, once for each change that could not
+    /// be applied. They expired or were evicted here, or do not match their changes.
     pub fn take_lost_keys(&mut self) -> Vec<LostKey> {
         std::mem::take(&mut self.lost_keys)
     }
@@ -443,9 +564,14 @@ impl IncomingSlots {
         let room = changes.len() + ENTRY_OVERHEAD_BYTES;
         let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
         let apply = |incoming: &Self, value: &mut Value| {
-            changes.apply(value, incoming.clock_offset_ms).map_err(|_| RecordError::Unknown)
+            changes
+                .apply(value, incoming.clock_offset_ms)
+                .map_err(|_| RecordError::Unknown)
         };
-        if let Some(mut partial) = self.partial_collection.take_if(|partial| *partial.key == *key.bytes) {
+        if let Some(mut partial) = self
+            .partial_collection
+            .take_if(|partial| *partial.key == *key.bytes)
+        {
             if !apply(self, &mut partial.value)? {
                 return Err(ApplyError::OutOfSequence);
             }
@@ -455,25 +581,32 @@ impl IncomingSlots {
         self.make_room(keyspace, key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
         let taken = self.hidden_key(shard.db(MIGRATION_DB), key)?.take_value();
-        // The lock stays taken: clients may read the copy, and must not see the entry without its value.
+        // The lock stays taken: clients may read the copy, and must not see the entry without its
+        // value.
         let value = match taken {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
             None => None,
         };
-        // A copy that does not match its changes is removed, until the source has sent the whole key.
+        // A copy that does not match its changes is removed, until the source has sent the whole
+        // key.
         if value.is_none() {
             self.lost_keys.push(key.into());
         }
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)?;
+        self.hidden_key(shard.db(MIGRATION_DB), key)?
+            .put(incoming, now_ms)?;
         self.release(shard);
         Ok(())
     }
 
-    /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
-    /// shard.
-    fn decode_batch<'a>(&mut self, keyspace: &Keyspace, records: &'a [u8]) -> Result<Batch<'a>, ApplyError> {
+    /// Decodes short changes from the start of `records`, within the bounds and as long as they
+    /// belong to one shard.
+    fn decode_batch<'a>(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &'a [u8],
+    ) -> Result<Batch<'a>, ApplyError> {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let mut done = 0;
         let mut wanted = 0;
@@ -481,12 +614,17 @@ impl IncomingSlots {
         let is_long = self.is_long_step(records);
         while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
-            let Ok((record, length)) = Record::decode(&records[done..]) else { break };
-            // Such a patch must begin a call of its own, so that the caller sees it in `is_long_step`.
+            let Ok((record, length)) = Record::decode(&records[done..]) else {
+                break;
+            };
+            // Such a patch must begin a call of its own, so that the caller sees it in
+            // `is_long_step`.
             if !is_long && is_long_patch(&record) {
                 break;
             }
-            let Some((key, change)) = self.decode_change(record)? else { break };
+            let Some((key, change)) = self.decode_change(record)? else {
+                break;
+            };
             let key = self.key(keyspace, key);
             if *shard.get_or_insert(key.shard) != key.shard {
                 break;
@@ -496,7 +634,9 @@ impl IncomingSlots {
                 self.discard_parts(&key);
             }
             wanted += match record {
-                Record::Entry { attributes, value, .. } => {
+                Record::Entry {
+                    attributes, value, ..
+                } => {
                     key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
                 }
                 Record::Patch { bytes, .. } => key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES,
@@ -505,7 +645,11 @@ impl IncomingSlots {
             run.push((key, change));
             done += length;
         }
-        Ok(Batch { changes: run, encoded_bytes: done, wanted_bytes: wanted })
+        Ok(Batch {
+            changes: run,
+            encoded_bytes: done,
+            wanted_bytes: wanted,
+        })
     }
 
     /// Applies a batch under one hold of its shard's lock, and returns the length of its records.
@@ -515,7 +659,9 @@ impl IncomingSlots {
         batch: Batch<'_>,
         now_ms: u64,
     ) -> Result<usize, ApplyError> {
-        let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
+        let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else {
+            return Ok(0);
+        };
         // Removals are the way out for a node that is over its limit, so they are never refused.
         if batch.wanted_bytes > 0 {
             self.make_room(keyspace, shard, batch.wanted_bytes)?;
@@ -547,20 +693,35 @@ impl IncomingSlots {
         record: Record<'a>,
     ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
         Ok(Some(match record {
-            Record::Entry { meta, attributes, key, value } if meta.body.is_whole() => {
+            Record::Entry {
+                meta,
+                attributes,
+                key,
+                value,
+            } if meta.body.is_whole() => {
                 let value = match meta.body {
                     BodyKind::String => NewValue::String(value.into()),
                     body => NewValue::Decoded(
                         decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
                     ),
                 };
-                (key, IncomingChange::Entry(IncomingEntry { meta: self.localized(meta), attributes, value }))
+                (
+                    key,
+                    IncomingChange::Entry(IncomingEntry {
+                        meta: self.localized(meta),
+                        attributes,
+                        value,
+                    }),
+                )
             }
             Record::Absent { key } => (key, IncomingChange::Absent),
             Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
-            Record::Expiry { key, expires_at_ms } => {
-                (key, IncomingChange::Expiry(expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms))))
-            }
+            Record::Expiry { key, expires_at_ms } => (
+                key,
+                IncomingChange::Expiry(
+                    expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+                ),
+            ),
             _ => return Ok(None),
         }))
     }
@@ -590,20 +751,37 @@ impl HiddenKey<'_> {
     fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
         let Self { db, key, .. } = self;
         let found = db.peek(key);
-        let is_live = |IncomingEntry { meta, attributes, .. }: &IncomingEntry<'_>| {
-            Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
+        let is_live = |IncomingEntry {
+                           meta, attributes, ..
+                       }: &IncomingEntry<'_>| {
+            Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms)
+                != Freshness::Expired
         };
-        // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
-        let live = incoming.filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
-        let Some(IncomingEntry { meta, attributes, value }) = live else {
+        // The next change from a primary may prolong the TTL, so a replica removes expired keys
+        // late.
+        let live = incoming
+            .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
+        let Some(IncomingEntry {
+            meta,
+            attributes,
+            value,
+        }) = live
+        else {
             if let Some(found) = found {
                 db.remove(key.hashed, found);
             }
             return Ok(());
         };
-        let metadata = Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes };
+        let metadata = Metadata {
+            expires_at_ms: meta.expires_at_ms,
+            raw: meta.raw,
+            attributes,
+        };
         // Most entries are replaced in their cell, so the next look-up need not search the index.
-        let key = &Key { probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)), ..*key };
+        let key = &Key {
+            probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)),
+            ..*key
+        };
         db.put(key, found, value, metadata, now_ms)?;
         db.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         if self.is_copy {
@@ -613,20 +791,33 @@ impl HiddenKey<'_> {
         Ok(())
     }
 
-    /// Writes bytes into an incoming string. Returns false if the key is no string of at least `offset` bytes.
+    /// Writes bytes into an incoming string. Returns false if the key is no string of at least
+    /// `offset` bytes.
     fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
         let Self { db, key, .. } = self;
-        let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
-        let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
-        let Some(found) = db.expand(key, found)? else { return Ok(false) };
-        db.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
+        let is_long_enough = |found: &Found| {
+            db.string(*found)
+                .is_some_and(|string| string.len() >= offset)
+        };
+        let Some(found) = db.peek(key).filter(is_long_enough) else {
+            return Ok(false);
+        };
+        let Some(found) = db.expand(key, found)? else {
+            return Ok(false);
+        };
+        db.edit_string(key, Some(found), now_ms, |string| {
+            string.write_at(offset, bytes)
+        })?;
         Ok(true)
     }
 
-    /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key does not exist.
+    /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key
+    /// does not exist.
     fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ApplyError> {
         let Self { db, key, .. } = self;
-        let Some(found) = db.peek(key) else { return Ok(false) };
+        let Some(found) = db.peek(key) else {
+            return Ok(false);
+        };
         db.touch(found, now_ms);
         if db.expires_at_ms(found) != expires_at_ms {
             db.set_expiry(key, found, expires_at_ms)?;
@@ -635,7 +826,8 @@ impl HiddenKey<'_> {
     }
 }
 
-/// Whether a record patches a string at a large offset. Such a patch may grow the string, which reallocates all of it.
+/// Whether a record patches a string at a large offset. Such a patch may grow the string, which
+/// reallocates all of it.
 fn is_long_patch(record: &Record<'_>) -> bool {
     matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }
@@ -643,12 +835,20 @@ fn is_long_patch(record: &Record<'_>) -> bool {
 /// An incoming collection; `None` if it is empty.
 fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<IncomingEntry<'a>> {
     let attributes = Attributes::default();
-    (!value.is_empty()).then_some(IncomingEntry { meta, attributes, value: NewValue::Decoded(value) })
+    (!value.is_empty()).then_some(IncomingEntry {
+        meta,
+        attributes,
+        value: NewValue::Decoded(value),
+    })
 }
 
 /// Decodes a body. A string takes over the buffer.
 fn decode_body(body: BodyKind, bytes: Vec<u8>) -> Result<Value, ApplyError> {
-    if body == BodyKind::String { Ok(Value::Str(bytes.into())) } else { decode_collection(body, &bytes) }
+    if body == BodyKind::String {
+        Ok(Value::Str(bytes.into()))
+    } else {
+        decode_collection(body, &bytes)
+    }
 }
 
 /// Decodes and verifies a value that is not a string.

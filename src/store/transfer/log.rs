@@ -1,12 +1,14 @@
 //! The replication log of one database in one shard.
 //!
-//! Small changes are encoded at once, in order. Long values and edited collections are only listed by name. They
-//! are encoded when the changeset is sealed, in the state that they have then, so a value that changes often is sent
-//! once.
+//! Small changes are encoded at once, in order. Long values and edited collections are only listed
+//! by name. They are encoded when the changeset is sealed, in the state that they have then, so a
+//! value that changes often is sent once.
 //!
-//! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over any of its keys.
+//! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over
+//! any of its keys.
 //!
-//! The log is bounded. A replica that needs changesets beyond the bounds must copy its slots again. Writes never wait.
+//! The log is bounded. A replica that needs changesets beyond the bounds must copy its slots again.
+//! Writes never wait.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,13 +24,14 @@ use crate::transfer::record::{PART_BYTES, Record};
 use crate::transfer::send_buffer::{Piece, SendBuffer};
 use larder_base::slot::Slot;
 
-/// Length of the open changeset from which the log is dropped: a replica could not hold the atomic batch. A single change may
-/// be longer.
+/// Length of the open changeset from which the log is dropped: a replica could not hold the atomic
+/// batch. A single change may be longer.
 pub(crate) const ATOMIC_BATCH_BYTES_MAX: usize = 64 << 20;
 /// Larger buffers are not kept for the next changeset, because they would take the room of keys.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
-/// each short delay of a replica would make a full node evict keys, although its data does not grow.
+/// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a
+/// node. Otherwise each short delay of a replica would make a full node evict keys, although its
+/// data does not grow.
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
@@ -46,7 +49,8 @@ pub enum SealCost {
     High,
 }
 
-/// The changes of one database in one shard. It exists only while another node replicates one of the slots.
+/// The changes of one database in one shard. It exists only while another node replicates one of
+/// the slots.
 #[derive(Debug)]
 pub(crate) struct ReplicationLog {
     shard: usize,
@@ -54,14 +58,16 @@ pub(crate) struct ReplicationLog {
     slots: Vec<u64>,
     /// For each slot, the last changeset that has changed or removed an existing key; 0 for none.
     invalidations: Vec<u64>,
-    /// Number of the changeset that takes the present changes. It grows by one whenever a changeset is sealed.
+    /// Number of the changeset that takes the present changes. It grows by one whenever a changeset
+    /// is sealed.
     pub(crate) open_changeset: u64,
     /// Encoded changes of the open changeset.
     pub(super) records: Vec<u8>,
     /// The changes before `records`. There are none except while the changeset is being sealed.
     segments: Vec<Segment>,
     segment_bytes: usize,
-    /// Keys that are encoded when the changeset is sealed. Every collection with a tracker of the log is listed here.
+    /// Keys that are encoded when the changeset is sealed. Every collection with a tracker of the
+    /// log is listed here.
     listed: HashSet<Box<[u8]>, RandomState>,
     listed_bytes: usize,
     pub(super) seal_cost: SealCost,
@@ -71,7 +77,8 @@ pub(crate) struct ReplicationLog {
     sealed_bytes: usize,
     /// The part of `sealed_bytes` that is shared with values of the store.
     shared_bytes: usize,
-    /// Upper bound of the longest sealed changeset. It is no part of the backlog, so any value can be replicated.
+    /// Upper bound of the longest sealed changeset. It is no part of the backlog, so any value can
+    /// be replicated.
     longest_bytes: usize,
 }
 
@@ -113,10 +120,14 @@ impl ReplicationLog {
 
     /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
     pub(super) fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
-        self.slots.get(slot.index()).copied().filter(|&changeset| changeset < UNCHANGED)
+        self.slots
+            .get(slot.index())
+            .copied()
+            .filter(|&changeset| changeset < UNCHANGED)
     }
 
-    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open changeset.
+    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open
+    /// changeset.
     #[inline]
     pub(crate) fn prefetch(&self, slot: LocalSlot) {
         if let Some(slot) = self.slots.get(slot.index()) {
@@ -129,12 +140,19 @@ impl ReplicationLog {
 
     /// See [`Shard::last_invalidation`](crate::shard::Shard::last_invalidation).
     pub(super) fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
-        self.invalidations.get(slot.index()).copied().filter(|&changeset| changeset != 0)
+        self.invalidations
+            .get(slot.index())
+            .copied()
+            .filter(|&changeset| changeset != 0)
     }
 
-    /// Records that a logged slot changes. All changes `invalidate` a value of the replicas, except for a new key.
+    /// Records that a logged slot changes. All changes `invalidate` a value of the replicas, except
+    /// for a new key.
     pub(super) fn mark_changed(&mut self, slot: LocalSlot, invalidates: bool) {
-        debug_assert!(self.has_slot(slot), "the mark would add the slot to the log");
+        debug_assert!(
+            self.has_slot(slot),
+            "the mark would add the slot to the log"
+        );
         self.slots[slot.index()] = self.open_changeset;
         if invalidates {
             self.invalidations[slot.index()] = self.open_changeset;
@@ -181,8 +199,9 @@ impl ReplicationLog {
             + self.buffer_bytes().saturating_sub(uncounted_bytes)
     }
 
-    /// Memory of the changes in bytes. It excludes one changeset's worth of strings that are shared with the keyspace,
-    /// because counting them twice would evict keys. Further ones count: they may have been overwritten since.
+    /// Memory of the changes in bytes. It excludes one changeset's worth of strings that are shared
+    /// with the keyspace, because counting them twice would evict keys. Further ones count: they
+    /// may have been overwritten since.
     pub(super) fn buffer_bytes(&self) -> usize {
         let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
         self.records.capacity() + self.listed_bytes + sealed_bytes
@@ -193,10 +212,15 @@ impl ReplicationLog {
         self.sealed_bytes.saturating_sub(self.longest_bytes)
     }
 
-    /// Drops the changes of slots that are not logged any more. If such a slot returns to this node, a replica that
-    /// lags must not receive its old changes.
+    /// Drops the changes of slots that are not logged any more. If such a slot returns to this
+    /// node, a replica that lags must not receive its old changes.
     pub(super) fn drop_unlogged_changes(&mut self) {
-        let Self { slots, records, sealed, .. } = self;
+        let Self {
+            slots,
+            records,
+            sealed,
+            ..
+        } = self;
         let is_logged = |slot: LocalSlot| slots[slot.index()] != NOT_LOGGED;
         if let Some(kept) = filtered(records, is_logged) {
             *records = kept;
@@ -205,7 +229,10 @@ impl ReplicationLog {
             *changeset = Arc::new(changeset.filtered(is_logged));
         }
         self.sealed_bytes = sealed.iter().map(|changeset| changeset.bytes()).sum();
-        self.shared_bytes = sealed.iter().map(|changeset| changeset.shared_bytes()).sum();
+        self.shared_bytes = sealed
+            .iter()
+            .map(|changeset| changeset.shared_bytes())
+            .sum();
     }
 
     /// Whether a key is encoded when the changeset is sealed.
@@ -227,12 +254,14 @@ impl ReplicationLog {
         std::mem::take(&mut self.listed).into_iter().collect()
     }
 
-    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the changeset
-    /// before it releases the shard's lock.
+    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must
+    /// seal or drop the changeset before it releases the shard's lock.
     pub(super) fn put_listed(&mut self, slot: LocalSlot, records: SendBuffer) {
         for piece in records.into_pieces() {
             match piece {
-                Piece::Records(record) => put_frame(slot, &mut self.records, |out| out.extend(record)),
+                Piece::Records(record) => {
+                    put_frame(slot, &mut self.records, |out| out.extend(record))
+                }
                 Piece::Shared(entry, _) if entry.bytes() <= PART_BYTES => {
                     put_frame(slot, &mut self.records, |out| {
                         let next = entry.encode_into(0, out);
@@ -240,10 +269,12 @@ impl ReplicationLog {
                     });
                 }
                 Piece::Shared(entry, _) => {
-                    // The earlier records become a segment first, so that the changes stay in order.
+                    // The earlier records become a segment first, so that the changes stay in
+                    // order.
                     self.segment_bytes += self.records.len() + entry.bytes();
                     let frames = Segment::Frames(self.take_records());
-                    self.segments.extend([frames, Segment::LongEntry(slot, Box::new(entry))]);
+                    self.segments
+                        .extend([frames, Segment::LongEntry(slot, Box::new(entry))]);
                 }
             }
         }
@@ -258,12 +289,28 @@ impl ReplicationLog {
             segments.push(Segment::Frames(self.take_records()));
         }
         // `changesets_from` finds a changeset by its distance from the end.
-        debug_assert!(self.sealed.back().is_none_or(|last| last.number + 1 == self.open_changeset));
-        let changeset = Arc::new(Changeset { number: self.open_changeset, segments, ends_batch });
+        debug_assert!(
+            self.sealed
+                .back()
+                .is_none_or(|last| last.number + 1 == self.open_changeset)
+        );
+        let changeset = Arc::new(Changeset {
+            number: self.open_changeset,
+            segments,
+            ends_batch,
+        });
         self.open_changeset += 1;
         self.segment_bytes = 0;
-        self.seal_cost = if ends_batch { SealCost::Low } else { self.seal_cost };
-        self.batch_changesets = if ends_batch { 0 } else { self.batch_changesets + 1 };
+        self.seal_cost = if ends_batch {
+            SealCost::Low
+        } else {
+            self.seal_cost
+        };
+        self.batch_changesets = if ends_batch {
+            0
+        } else {
+            self.batch_changesets + 1
+        };
         self.sealed_bytes += changeset.bytes();
         self.shared_bytes += changeset.shared_bytes();
         self.longest_bytes = self.longest_bytes.max(changeset.bytes());
@@ -276,7 +323,8 @@ impl ReplicationLog {
     }
 
     fn take_records(&mut self) -> Bytes {
-        // A large buffer goes with its changeset, which saves the copy. A small one is reused without growing again.
+        // A large buffer goes with its changeset, which saves the copy. A small one is reused
+        // without growing again.
         if self.records.capacity() > RETAINED_BYTES_MAX {
             let mut records = std::mem::take(&mut self.records);
             records.shrink_to_fit();
@@ -306,14 +354,18 @@ impl ReplicationLog {
     /// Drops the sealed changesets before `number`. Returns whether there were any.
     pub(super) fn release_changesets(&mut self, number: u64) -> bool {
         let before = self.sealed.len();
-        while self.sealed.front().is_some_and(|changeset| changeset.number < number) {
+        while self
+            .sealed
+            .front()
+            .is_some_and(|changeset| changeset.number < number)
+        {
             self.drop_oldest_changeset();
         }
         self.sealed.len() < before
     }
 
-    /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
-    /// keys.
+    /// Drops all changes, so that every replica must copy its slots again. The caller must have
+    /// taken the listed keys.
     pub(crate) fn drop_changesets(&mut self) {
         self.clear_listed();
         self.records = Vec::new();
@@ -351,7 +403,9 @@ impl ReplicationLog {
     pub(crate) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
         if self.has_slot(local) {
             self.mark_changed(local, true);
-            put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
+            put_frame(local, &mut self.records, |out| {
+                Record::Clear { slot }.encode_into(out)
+            });
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Entries on their way to another node: the copy of a slot while clients go on writing, and the log of later changes.
-//! Migration and replication share both, and one record format.
+//! Entries on their way to another node: the copy of a slot while clients go on writing, and the
+//! log of later changes. Migration and replication share both, and one record format.
 //!
 //! ```text
 //! record       format of a record

@@ -15,18 +15,19 @@
 //!           · last access (2 bytes, seconds modulo 2^16) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```
-//! Numbers without a given width are LEB128 in their shortest form. An entry of more than [`PART_BYTES`] is split:
-//! the bytes of key and value are sent in consecutive parts, without other records in between. A large collection
-//! is sent as several entries of the same key, each with some of its elements. The removal of a key of more than
-//! [`PART_BYTES`] is sent as an entry that expired at time 0.
+//! Numbers without a given width are LEB128 in their shortest form. An entry of more than
+//! [`PART_BYTES`] is split: the bytes of key and value are sent in consecutive parts, without other
+//! records in between. A large collection is sent as several entries of the same key, each with
+//! some of its elements. The removal of a key of more than [`PART_BYTES`] is sent as an entry that
+//! expired at time 0.
 //!
-//! Expirations are in Unix ms, and all times are the source's. A message says when it was sent, so the receiver
-//! can convert them to its own clock. Records therefore stay valid when they are sent again, and a key may live
-//! longer by the transmission time, never shorter. Last access, queue and frequency preserve the entry's standing
-//! for eviction.
+//! Expirations are in Unix ms, and all times are the source's. A message says when it was sent, so
+//! the receiver can convert them to its own clock. Records therefore stay valid when they are sent
+//! again, and a key may live longer by the transmission time, never shorter. Last access, queue and
+//! frequency preserve the entry's standing for eviction.
 //!
-//! Decoding never panics, allocates nothing, and rejects keys, values and parts longer than [`PART_BYTES`]. Every
-//! accepted record encodes to the same bytes.
+//! Decoding never panics, allocates nothing, and rejects keys, values and parts longer than
+//! [`PART_BYTES`]. Every accepted record encodes to the same bytes.
 
 use crate::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::entry::{FREQUENCY_MAX, Queue};
@@ -35,8 +36,9 @@ use larder_base::slot::Slot;
 
 /// Longest key and value together in one record, and the longest part of a split entry.
 pub const PART_BYTES: usize = 256 * 1024;
-/// Values from this size on take more than some milliseconds to copy, encode or decode. A replication thread leaves
-/// that work to another thread, because it must renew the node's lease in time.
+/// Values from this size on take more than some milliseconds to copy, encode or decode. A
+/// replication thread leaves that work to another thread, because it must renew the node's lease in
+/// time.
 pub(crate) const LONG_VALUE_BYTES: usize = 8 << 20;
 /// Longest key, and longest value: as long as a request may be.
 const BODY_BYTES_MAX: u64 = u32::MAX as u64;
@@ -108,9 +110,14 @@ impl BodyKind {
             DELTA_OF => Ok(Self::DeltaOf),
             PART_OF..=PART_OF_MAX => {
                 let has = |flag: u8| number & flag != 0;
-                Ok(Self::PartOf { is_first: has(IS_FIRST), is_last: has(IS_LAST) })
+                Ok(Self::PartOf {
+                    is_first: has(IS_FIRST),
+                    is_last: has(IS_LAST),
+                })
             }
-            number => PackedEncoding::try_from_number(number).map(Self::Packed).ok_or(RecordError::Unknown),
+            number => PackedEncoding::try_from_number(number)
+                .map(Self::Packed)
+                .ok_or(RecordError::Unknown),
         }
     }
 }
@@ -133,7 +140,12 @@ pub struct EntryMeta {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// The complete entry of a key.
-    Entry { meta: EntryMeta, attributes: Attributes<'a>, key: &'a [u8], value: &'a [u8] },
+    Entry {
+        meta: EntryMeta,
+        attributes: Attributes<'a>,
+        key: &'a [u8],
+        value: &'a [u8],
+    },
     /// The key does not exist.
     Absent { key: &'a [u8] },
     /// The slot is empty.
@@ -151,9 +163,16 @@ pub enum Record<'a> {
     /// Further bytes of a split entry.
     Part { part: &'a [u8] },
     /// A string has these bytes from `offset` on, and may become longer.
-    Patch { key: &'a [u8], offset: usize, bytes: &'a [u8] },
+    Patch {
+        key: &'a [u8],
+        offset: usize,
+        bytes: &'a [u8],
+    },
     /// A key was accessed, and has this expiration or none. Time 0 is none.
-    Expiry { key: &'a [u8], expires_at_ms: Option<u64> },
+    Expiry {
+        key: &'a [u8],
+        expires_at_ms: Option<u64>,
+    },
 }
 
 /// Why bytes are no valid record.
@@ -176,7 +195,12 @@ impl Record<'_> {
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         let head = |kind: u8| VERSION << KIND_BITS | kind;
         match self {
-            Self::Entry { meta, attributes, key, value } => {
+            Self::Entry {
+                meta,
+                attributes,
+                key,
+                value,
+            } => {
                 out.push(head(ENTRY));
                 meta.encode_into(*attributes, out);
                 put_varint(out, key.len() as u64);
@@ -192,7 +216,14 @@ impl Record<'_> {
                 out.push(head(CLEAR));
                 out.extend_from_slice(&slot.number().to_le_bytes());
             }
-            Self::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
+            Self::FirstPart {
+                meta,
+                attributes,
+                slot,
+                key_bytes,
+                value_bytes,
+                part,
+            } => {
                 out.push(head(FIRST));
                 meta.encode_into(*attributes, out);
                 out.extend_from_slice(&slot.number().to_le_bytes());
@@ -235,10 +266,19 @@ impl<'a> Record<'a> {
                 if key + value > PART_BYTES {
                     return Err(RecordError::TooLong);
                 }
-                Self::Entry { meta, attributes, key: input.take(key)?, value: input.take(value)? }
+                Self::Entry {
+                    meta,
+                    attributes,
+                    key: input.take(key)?,
+                    value: input.take(value)?,
+                }
             }
-            ABSENT => Self::Absent { key: input.bytes(PART_BYTES)? },
-            CLEAR => Self::Clear { slot: input.slot()? },
+            ABSENT => Self::Absent {
+                key: input.bytes(PART_BYTES)?,
+            },
+            CLEAR => Self::Clear {
+                slot: input.slot()?,
+            },
             FIRST => {
                 let (meta, attributes) = EntryMeta::decode(&mut input)?;
                 let slot = input.slot()?;
@@ -249,18 +289,34 @@ impl<'a> Record<'a> {
                 if part.len() as u64 > key_bytes as u64 + value_bytes as u64 {
                     return Err(RecordError::TooLong);
                 }
-                Self::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part }
+                Self::FirstPart {
+                    meta,
+                    attributes,
+                    slot,
+                    key_bytes,
+                    value_bytes,
+                    part,
+                }
             }
-            PART => Self::Part { part: input.bytes(PART_BYTES)? },
+            PART => Self::Part {
+                part: input.bytes(PART_BYTES)?,
+            },
             PATCH => {
                 let key = input.bytes(PART_BYTES)?;
                 let offset = input.length(BODY_BYTES_MAX)?;
-                Self::Patch { key, offset, bytes: input.bytes(PART_BYTES)? }
+                Self::Patch {
+                    key,
+                    offset,
+                    bytes: input.bytes(PART_BYTES)?,
+                }
             }
             EXPIRY => {
                 let key = input.bytes(PART_BYTES)?;
                 let expires_at_ms = input.varint()?;
-                Self::Expiry { key, expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0) }
+                Self::Expiry {
+                    key,
+                    expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0),
+                }
             }
             _ => return Err(RecordError::Unknown),
         };
@@ -271,10 +327,22 @@ impl<'a> Record<'a> {
 impl EntryMeta {
     #[inline]
     fn encode_into(&self, attributes: Attributes<'_>, out: &mut Vec<u8>) {
-        let has_attributes = if attributes.is_empty() { 0 } else { HAS_ATTRIBUTES };
-        let expiry = if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
+        let has_attributes = if attributes.is_empty() {
+            0
+        } else {
+            HAS_ATTRIBUTES
+        };
+        let expiry = if self.expires_at_ms.is_some() {
+            HAS_EXPIRY
+        } else {
+            0
+        };
         // The rules of the receiver decide whether an entry is pinned.
-        let queue = if self.queue == Queue::Pinned { Queue::None } else { self.queue };
+        let queue = if self.queue == Queue::Pinned {
+            Queue::None
+        } else {
+            self.queue
+        };
         let queue = (queue as u8) << QUEUE_SHIFT;
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
         let [clock_low, clock_high] = self.access_clock.to_le_bytes();
@@ -305,13 +373,28 @@ impl EntryMeta {
             return Err(RecordError::Unknown);
         }
         let access_clock = u16::from_le_bytes([input.byte()?, input.byte()?]);
-        let expires_at_ms = if flags & HAS_EXPIRY != 0 { Some(input.varint()?) } else { None };
+        let expires_at_ms = if flags & HAS_EXPIRY != 0 {
+            Some(input.varint()?)
+        } else {
+            None
+        };
         let mut attributes = Attributes::default();
         if flags & HAS_ATTRIBUTES != 0 {
-            attributes = Attributes::parse(input.bytes(ATTRIBUTES_BYTES_MAX)?).ok_or(RecordError::Unknown)?;
+            attributes = Attributes::parse(input.bytes(ATTRIBUTES_BYTES_MAX)?)
+                .ok_or(RecordError::Unknown)?;
         }
         let frequency = flags >> FREQUENCY_SHIFT & 0b11;
-        Ok((Self { body, raw: flags & RAW != 0, expires_at_ms, queue, frequency, access_clock }, attributes))
+        Ok((
+            Self {
+                body,
+                raw: flags & RAW != 0,
+                expires_at_ms,
+                queue,
+                frequency,
+                access_clock,
+            },
+            attributes,
+        ))
     }
 }
 
@@ -364,7 +447,10 @@ impl<'a> RecordReader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], RecordError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(RecordError::Truncated)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(RecordError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -397,33 +483,64 @@ mod tests {
             Just(BodyKind::String),
             Just(BodyKind::Encoded),
             (1..=6u8).prop_map(|number| BodyKind::Packed(PackedEncoding::from_number(number))),
-            any::<[bool; 2]>().prop_map(|[is_first, is_last]| BodyKind::PartOf { is_first, is_last }),
+            any::<[bool; 2]>()
+                .prop_map(|[is_first, is_last]| BodyKind::PartOf { is_first, is_last }),
         ];
-        (body, any::<bool>(), option::of(any::<u64>()), queue, 0..=3u8, any::<u16>()).prop_map(
-            |(body, raw, expires_at_ms, queue, frequency, access_clock)| EntryMeta {
-                body,
-                raw,
-                expires_at_ms,
-                queue,
-                frequency,
-                access_clock,
-            },
+        (
+            body,
+            any::<bool>(),
+            option::of(any::<u64>()),
+            queue,
+            0..=3u8,
+            any::<u16>(),
         )
+            .prop_map(
+                |(body, raw, expires_at_ms, queue, frequency, access_clock)| EntryMeta {
+                    body,
+                    raw,
+                    expires_at_ms,
+                    queue,
+                    frequency,
+                    access_clock,
+                },
+            )
     }
 
     /// One record of each kind with the same contents.
     fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 7] {
         let value_bytes = value.len().max(PART_BYTES) * 3;
-        let attributes =
-            if meta.raw { Attributes::default() } else { Attributes::parse(b"\0\x03tag").expect("a tag") };
+        let attributes = if meta.raw {
+            Attributes::default()
+        } else {
+            Attributes::parse(b"\0\x03tag").expect("a tag")
+        };
         [
-            Record::Entry { meta, attributes, key, value },
+            Record::Entry {
+                meta,
+                attributes,
+                key,
+                value,
+            },
             Record::Absent { key },
             Record::Clear { slot },
-            Record::FirstPart { meta, attributes, slot, key_bytes: key.len(), value_bytes, part: value },
+            Record::FirstPart {
+                meta,
+                attributes,
+                slot,
+                key_bytes: key.len(),
+                value_bytes,
+                part: value,
+            },
             Record::Part { part: value },
-            Record::Patch { key, offset: value_bytes, bytes: value },
-            Record::Expiry { key, expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0) },
+            Record::Patch {
+                key,
+                offset: value_bytes,
+                bytes: value,
+            },
+            Record::Expiry {
+                key,
+                expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0),
+            },
         ]
     }
 
@@ -468,15 +585,49 @@ mod tests {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
         assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
         assert_eq!(refused(&[0x28]), RecordError::Unknown);
-        assert_eq!(refused(&[0x23, 0x00, 0x50]), RecordError::Unknown, "a slot beyond the last");
-        assert_eq!(refused(&[0x25, 0x81, 0x80, 0x10]), RecordError::TooLong, "a part beyond its bound");
-        assert_eq!(refused(&[0x25, 0x81, 0x00]), RecordError::BadNumber, "a byte too many");
-        assert_eq!(refused(&[&[0x25][..], &[0xFF; 10]].concat()), RecordError::BadNumber);
-        assert_eq!(refused(&[0x21, 0x0C, 0, 0, 0]), RecordError::Unknown, "a queue");
-        assert_eq!(refused(&[0x21, 0x00, 7, 0, 0]), RecordError::Unknown, "a type");
-        assert_eq!(refused(&[0x21, 0x80, 0, 0, 0]), RecordError::Unknown, "a flag");
-        assert_eq!(refused(&[0x21, 0x40, 0, 0, 0, 2, 0, 0]), RecordError::Unknown, "an empty tag");
+        assert_eq!(
+            refused(&[0x23, 0x00, 0x50]),
+            RecordError::Unknown,
+            "a slot beyond the last"
+        );
+        assert_eq!(
+            refused(&[0x25, 0x81, 0x80, 0x10]),
+            RecordError::TooLong,
+            "a part beyond its bound"
+        );
+        assert_eq!(
+            refused(&[0x25, 0x81, 0x00]),
+            RecordError::BadNumber,
+            "a byte too many"
+        );
+        assert_eq!(
+            refused(&[&[0x25][..], &[0xFF; 10]].concat()),
+            RecordError::BadNumber
+        );
+        assert_eq!(
+            refused(&[0x21, 0x0C, 0, 0, 0]),
+            RecordError::Unknown,
+            "a queue"
+        );
+        assert_eq!(
+            refused(&[0x21, 0x00, 7, 0, 0]),
+            RecordError::Unknown,
+            "a type"
+        );
+        assert_eq!(
+            refused(&[0x21, 0x80, 0, 0, 0]),
+            RecordError::Unknown,
+            "a flag"
+        );
+        assert_eq!(
+            refused(&[0x21, 0x40, 0, 0, 0, 2, 0, 0]),
+            RecordError::Unknown,
+            "an empty tag"
+        );
         // A part longer than key and value together.
-        assert_eq!(refused(&[0x24, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]), RecordError::TooLong);
+        assert_eq!(
+            refused(&[0x24, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]),
+            RecordError::TooLong
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The migration's queue of encoded records: small entries as bytes, long values shared with the store.
+//! The migration's queue of encoded records: small entries as bytes, long values shared with the
+//! store.
 //!
 //! Long values are copied on output, outside all locks, in records of at most [`PART_BYTES`].
 
@@ -46,19 +47,36 @@ impl SharedEntry {
         self.key.len() + self.value.len()
     }
 
-    /// The bytes that the store has allocated and counted already. Collections are encoded into a new buffer.
+    /// The bytes that the store has allocated and counted already. Collections are encoded into a
+    /// new buffer.
     pub(crate) fn shared_bytes(&self) -> usize {
-        if self.meta.body == BodyKind::String { self.value.len() } else { 0 }
+        if self.meta.body == BodyKind::String {
+            self.value.len()
+        } else {
+            0
+        }
     }
 
-    /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
-    /// was the last record.
+    /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after
+    /// it, or `None` if it was the last record.
     pub(crate) fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
-        let Self { meta, attributes, slot, key, value } = self;
+        let Self {
+            meta,
+            attributes,
+            slot,
+            key,
+            value,
+        } = self;
         let attributes = attributes.as_attributes();
         let total = self.bytes();
         if total <= PART_BYTES {
-            Record::Entry { meta: *meta, attributes, key, value }.encode_into(out);
+            Record::Entry {
+                meta: *meta,
+                attributes,
+                key,
+                value,
+            }
+            .encode_into(out);
             return None;
         }
         // Only a part that contains the end of the key and the start of the value must be joined.
@@ -75,7 +93,14 @@ impl SharedEntry {
         let record = if sent == 0 {
             let key_bytes = key.len();
             let value_bytes = value.len();
-            Record::FirstPart { meta: *meta, attributes, slot: *slot, key_bytes, value_bytes, part }
+            Record::FirstPart {
+                meta: *meta,
+                attributes,
+                slot: *slot,
+                key_bytes,
+                value_bytes,
+                part,
+            }
         } else {
             Record::Part { part }
         };
@@ -95,8 +120,8 @@ impl SendBuffer {
         self.entries
     }
 
-    /// Appends whole records to `out` until it holds about `bytes`; it may exceed them by the bytes of one step.
-    /// Returns whether records remain. Long values are copied here, outside all locks.
+    /// Appends whole records to `out` until it holds about `bytes`; it may exceed them by the bytes
+    /// of one step. Returns whether records remain. Long values are copied here, outside all locks.
     pub fn fill(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
         while out.len() < bytes {
             match self.pieces.front_mut() {
@@ -134,11 +159,18 @@ impl SendBuffer {
         attributes: Attributes<'_>,
         value: Bytes,
     ) {
-        let entry = SharedEntry { meta, attributes: attributes.into(), slot, key: key.into(), value };
+        let entry = SharedEntry {
+            meta,
+            attributes: attributes.into(),
+            slot,
+            key: key.into(),
+            value,
+        };
         self.pieces.push_back(Piece::Shared(entry, 0));
     }
 
-    /// Appends the removal of a key. A key that is too long for one record is sent as an expired entry.
+    /// Appends the removal of a key. A key that is too long for one record is sent as an expired
+    /// entry.
     pub(crate) fn push_absent(&mut self, key: &[u8], slot: Slot) {
         if key.len() <= PART_BYTES {
             return Record::Absent { key }.encode_into(self.records_mut());
@@ -157,7 +189,8 @@ impl SendBuffer {
     /// The buffer for the records of small entries, at the end of the queue.
     pub(crate) fn records_mut(&mut self) -> &mut Vec<u8> {
         if !matches!(self.pieces.back(), Some(Piece::Records(_))) {
-            self.pieces.push_back(Piece::Records(std::mem::take(&mut self.spare_buffer)));
+            self.pieces
+                .push_back(Piece::Records(std::mem::take(&mut self.spare_buffer)));
         }
         match self.pieces.back_mut() {
             Some(Piece::Records(records)) => records,

@@ -1,9 +1,9 @@
 //! A shard's interface to its replication log, for commands and for the crate `peer`.
 //!
-//! A changeset ends between two commands, because it is sealed under the shard's lock. All keys of a command,
-//! transaction or script are in one shard, so replicas never show half of its changes. A script that does not hold
-//! the lock all the time reserves the shard ([`Keyspace::reserved_shards`]), and no changeset may be sealed until its
-//! end.
+//! A changeset ends between two commands, because it is sealed under the shard's lock. All keys of
+//! a command, transaction or script are in one shard, so replicas never show half of its changes. A
+//! script that does not hold the lock all the time reserves the shard
+//! ([`Keyspace::reserved_shards`]), and no changeset may be sealed until its end.
 //!
 //! [`Keyspace::reserved_shards`]: crate::keyspace::Keyspace::reserved_shards
 
@@ -26,21 +26,26 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
 
 impl Keyspace {
-    /// Calls [`WriteHistory::record_replicated`](crate::write_order::WriteHistory::record_replicated) for these slots.
-    /// `now_ms` is on the monotonic clock. No lock may be held.
+    /// Calls
+    /// [`WriteHistory::record_replicated`](crate::write_order::WriteHistory::record_replicated) for
+    /// these slots. `now_ms` is on the monotonic clock. No lock may be held.
     pub fn record_replicated(&self, slots: impl Iterator<Item = Slot>, now_ms: u64) {
         let mut locked: Option<ShardGuard<'_>> = None;
         for slot in slots {
             let shard = self.shard_map().shard_of(slot);
             drop(locked.take_if(|guard| guard.number() != shard));
             let guard = locked.get_or_insert_with(|| self.lock(shard));
-            guard.history.record_replicated(self.shard_map().slot_in_shard(slot), now_ms.cast_signed());
+            guard
+                .history
+                .record_replicated(self.shard_map().slot_in_shard(slot), now_ms.cast_signed());
         }
     }
 
     /// Bound of the backlog: the sealed changesets of all shards that some replica has not applied.
     pub fn backlog_bytes_max(&self) -> usize {
-        let limit_bytes = Some(self.limit_bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
+        let limit_bytes = Some(self.limit_bytes())
+            .filter(|&bytes| bytes > 0)
+            .unwrap_or(u64::MAX);
         (limit_bytes / BACKLOG_SHARE).clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX) as usize
     }
 }
@@ -55,8 +60,9 @@ impl ShardGuard<'_> {
         self.has_log = true;
         let db = self.db(MIGRATION_DB);
         let log = &mut db.observers_mut().activate().log;
-        let log =
-            log.get_or_insert_with(|| Box::new(ReplicationLog::new(number, slot_count, first_changeset)));
+        let log = log.get_or_insert_with(|| {
+            Box::new(ReplicationLog::new(number, slot_count, first_changeset))
+        });
         let open_changeset = log.open_changeset;
         let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
         log.drop_unlogged_changes();
@@ -69,11 +75,14 @@ impl ShardGuard<'_> {
         open_changeset
     }
 
-    /// Seals the open changeset. `None` if nothing has changed since the last one. If the changeset does not end an atomic batch,
-    /// call this again after a short release of the lock. The caller must skip reserved shards.
+    /// Seals the open changeset. `None` if nothing has changed since the last one. If the changeset
+    /// does not end an atomic batch, call this again after a short release of the lock. The caller
+    /// must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        self.existing_db_mut(MIGRATION_DB)?.log_writer()?.seal(bytes_max)
+        self.existing_db_mut(MIGRATION_DB)?
+            .log_writer()?
+            .seal(bytes_max)
     }
 }
 
@@ -84,8 +93,12 @@ impl Shard {
 
     /// Ends the log of slots without replicas.
     pub fn unlog_slots(&mut self, slots: &[LocalSlot]) {
-        let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
-        let Some(mut writer) = db.log_writer() else { return };
+        let Some(db) = self.existing_db_mut(MIGRATION_DB) else {
+            return;
+        };
+        let Some(mut writer) = db.log_writer() else {
+            return;
+        };
         for &slot in slots {
             writer.log.remove_slot(slot);
         }
@@ -100,20 +113,24 @@ impl Shard {
         self.has_log = false;
     }
 
-    /// Number of the changeset that has all changes until now; 0 if there were none. `None` if no node replicates a
-    /// slot of this shard.
+    /// Number of the changeset that has all changes until now; 0 if there were none. `None` if no
+    /// node replicates a slot of this shard.
     pub fn log_position(&self) -> Option<u64> {
-        self.log().map(|log| log.open_changeset - u64::from(log.is_open_changeset_empty()))
+        self.log()
+            .map(|log| log.open_changeset - u64::from(log.is_open_changeset_empty()))
     }
 
-    /// Number of the first changeset that is not sealed; 0 if no node replicates a slot of this shard.
+    /// Number of the first changeset that is not sealed; 0 if no node replicates a slot of this
+    /// shard.
     pub fn open_changeset(&self) -> u64 {
         self.log().map_or(0, |log| log.open_changeset)
     }
 
     /// Expected time of the next [seal](ShardGuard::seal).
     pub fn seal_cost(&self) -> SealCost {
-        self.log().filter(|log| !log.is_open_changeset_empty()).map_or(SealCost::Low, |log| log.seal_cost)
+        self.log()
+            .filter(|log| !log.is_open_changeset_empty())
+            .map_or(SealCost::Low, |log| log.seal_cost)
     }
 
     /// Number of the changeset that has the last change of a slot. `None` if no node
@@ -127,13 +144,14 @@ impl Shard {
         self.log()?.last_logged_change(slot)
     }
 
-    /// Number of the last changeset that has changed or removed an existing key of a slot. A replica without it has an old
-    /// value. `None` if there was none.
+    /// Number of the last changeset that has changed or removed an existing key of a slot. A
+    /// replica without it has an old value. `None` if there was none.
     pub fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
         self.log()?.last_invalidation(slot)
     }
 
-    /// The sealed changesets from `number` on. `None` if some were dropped: the replica must copy its slots again.
+    /// The sealed changesets from `number` on. `None` if some were dropped: the replica must copy
+    /// its slots again.
     pub fn changesets_from(&self, number: u64) -> Option<Vec<Arc<Changeset>>> {
         self.log()?.changesets_from(number)
     }
@@ -157,9 +175,14 @@ impl Shard {
 
     /// Drops the changesets before a number, which all replicas have applied.
     pub fn release_changesets(&mut self, before: u64) {
-        let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
-        let Some(log) = db.observers.log_mut() else { return };
-        // A change wakes the sealer, which calls this again. So it would never rest if each call were one.
+        let Some(db) = self.existing_db_mut(MIGRATION_DB) else {
+            return;
+        };
+        let Some(log) = db.observers.log_mut() else {
+            return;
+        };
+        // A change wakes the sealer, which calls this again. So it would never rest if each call
+        // were one.
         if log.release_changesets(before) {
             db.has_changed = true;
         }

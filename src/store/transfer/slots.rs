@@ -26,7 +26,8 @@ impl<'a> SlotRole<'a> {
     pub(crate) fn hide(&mut self) {
         let db = &mut *self.db;
         db.has_changed = true;
-        db.observers.hide_slot(&db.table, self.slot, db.expiry.entries());
+        db.observers
+            .hide_slot(&db.table, self.slot, db.expiry.entries());
     }
 
     /// Shows the slot, in O(1). It is no longer a replica slot.
@@ -38,11 +39,14 @@ impl<'a> SlotRole<'a> {
         }
     }
 
-    /// Sets whether this node is a replica of the hidden slot, whose keys only the primary then evicts. The queue
-    /// rebuild updates the eviction queues.
+    /// Sets whether this node is a replica of the hidden slot, whose keys only the primary then
+    /// evicts. The queue rebuild updates the eviction queues.
     pub fn set_replica(&mut self, is_replica: bool) {
         let db = &mut *self.db;
-        debug_assert!(db.observers.is_hidden(self.slot), "a replica does not show its slots");
+        debug_assert!(
+            db.observers.is_hidden(self.slot),
+            "a replica does not show its slots"
+        );
         if db.observers.is_replica_slot(self.slot) == is_replica {
             return;
         }
@@ -55,7 +59,11 @@ impl<'a> SlotRole<'a> {
 
     /// Sets whether the logged slot is being handed over, so that none of its keys may be evicted.
     pub fn set_paused(&mut self, is_paused: bool) {
-        self.db.observers.set_paused(self.slot, self.db.table.shard_map.slots_per_shard(), is_paused);
+        self.db.observers.set_paused(
+            self.slot,
+            self.db.table.shard_map.slots_per_shard(),
+            is_paused,
+        );
     }
 }
 
@@ -63,7 +71,10 @@ impl Keyspace {
     /// Runs `with` under the lock of a slot's shard.
     pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, LocalSlot) -> R) -> R {
         let shard_map = self.shard_map();
-        with(self.lock(shard_map.shard_of(slot)).db(MIGRATION_DB), shard_map.slot_in_shard(slot))
+        with(
+            self.lock(shard_map.shard_of(slot)).db(MIGRATION_DB),
+            shard_map.slot_in_shard(slot),
+        )
     }
 
     /// Number of entries of a slot, hidden or not.
@@ -81,20 +92,27 @@ impl Keyspace {
         self.with_slot(slot, |db, local| db.plain_slot_bytes(local) as u64)
     }
 
-    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.
-    /// Returns whether the slot is empty. A large database is emptied at once, and its memory is freed in the background.
+    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its
+    /// shard's lock. Returns whether the slot is empty. A large database is emptied at once, and
+    /// its memory is freed in the background.
     pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
         if !slot.is_hash_slot() && self.slot_len(slot) > PURGED_PER_STEP {
             self.purge_database(slot);
         }
-        self.with_slot(slot, |db, local| db.purge_slot(local, max.min(PURGED_PER_STEP)))
+        self.with_slot(slot, |db, local| {
+            db.purge_slot(local, max.min(PURGED_PER_STEP))
+        })
     }
 
     /// Replaces the entries of a hidden database slot with none, in O(1).
     fn purge_database(&self, slot: Slot) {
         let mut shard = self.lock(self.shard_map().shard_of(slot));
         // A Redis that replicates this node knows no hidden keys, and must not see a flush.
-        let changed_keys = shard.db(MIGRATION_DB).observers.get_mut().and_then(|all| all.changed_keys.take());
+        let changed_keys = shard
+            .db(MIGRATION_DB)
+            .observers
+            .get_mut()
+            .and_then(|all| all.changed_keys.take());
         let purged = shard.detach_db(MIGRATION_DB);
         if changed_keys.is_some() {
             shard.db(MIGRATION_DB).observers.activate().changed_keys = changed_keys;

@@ -7,20 +7,22 @@ use crate::value::listpack::Element;
 use crate::value::stream::cursor::Direction;
 use crate::value::stream::id::StreamId;
 
-/// Bytes that one part of a large value reads: about 100 µs. Of a single longer element, only this many count.
+/// Bytes that one part of a large value reads: about 100 µs. Of a single longer element, only this
+/// many count.
 const PART_BYTES: usize = 128 * 1024;
 /// Cost of an element beyond its bytes.
 const ELEMENT_COST_BYTES: usize = 128;
 /// Elements that a part takes from a hash table at a time.
 const SCANNED_ELEMENTS: usize = 16;
 
-/// Digest of some bytes. `seed` selects the hash function, and `context` is an earlier digest to continue.
+/// Digest of some bytes. `seed` selects the hash function, and `context` is an earlier digest to
+/// continue.
 pub fn of_bytes(seed: u64, context: u64, bytes: &[u8]) -> u64 {
     SipHasher13::new_with_keys(seed, context).hash(bytes)
 }
 
-/// Digest of the type and all elements of a value, in O(size). It covers neither the TTLs of hash fields nor the
-/// consumer groups of a stream.
+/// Digest of the type and all elements of a value, in O(size). It covers neither the TTLs of hash
+/// fields nor the consumer groups of a stream.
 pub fn of_value(value: ValueRef<'_>, seed: u64, now_ms: u64) -> u64 {
     let mut sum = 0u64;
     for_each_element(value, now_ms, |number, first, second| {
@@ -29,11 +31,13 @@ pub fn of_value(value: ValueRef<'_>, seed: u64, now_ms: u64) -> u64 {
     of_bytes(seed, sum, value.value_type().name().as_bytes())
 }
 
-/// As [`of_value`], with the TTLs of hash fields and the consumer groups of a stream. It does not depend on how the entries
-/// of a stream are divided into nodes, so it also compares values that different programs have built.
+/// As [`of_value`], with the TTLs of hash fields and the consumer groups of a stream. It does not
+/// depend on how the entries of a stream are divided into nodes, so it also compares values that
+/// different programs have built.
 pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
-    let chain =
-        |context: u64, element: Element<'_>| element.with_bytes(|bytes| of_bytes(seed, context, bytes));
+    let chain = |context: u64, element: Element<'_>| {
+        element.with_bytes(|bytes| of_bytes(seed, context, bytes))
+    };
     let mut sum = 0u64;
     match value {
         ValueRef::Hash(hash) => hash.for_each_field(|field, value, expires_at_ms| {
@@ -41,7 +45,10 @@ pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
         }),
         ValueRef::Stream(stream) => {
             sum = of_bytes(seed, sum, &stream.entries().meta().last_id.to_bytes());
-            let mut entries = stream.entries().cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
+            let mut entries =
+                stream
+                    .entries()
+                    .cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
             while let Some(id) = entries.next_id() {
                 sum = of_bytes(seed, sum, &id.to_bytes());
                 while let Some((field, value)) = entries.pair() {
@@ -69,7 +76,9 @@ pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
 /// Number of bytes that [`of_value`] reads, in O(elements).
 pub(crate) fn content_bytes(value: ValueRef<'_>, now_ms: u64) -> usize {
     let mut bytes = 0;
-    for_each_element(value, now_ms, |_, first, second| bytes += first.len() + second.len());
+    for_each_element(value, now_ms, |_, first, second| {
+        bytes += first.len() + second.len()
+    });
     bytes
 }
 
@@ -110,13 +119,15 @@ fn score_bits(score: f64) -> u64 {
     (score + 0.0).to_bits()
 }
 
-/// Digest of a value that is too large for one hold of a lock. It is meaningless if the value changes between two parts.
+/// Digest of a value that is too large for one hold of a lock. It is meaningless if the value
+/// changes between two parts.
 #[derive(Debug)]
 pub struct StepwiseDigest {
     seed: u64,
     /// Offset, rank or SCAN cursor of the next part.
     next: u64,
-    /// Length of the value at the start. The digest ends there, even if clients append faster than it reads.
+    /// Length of the value at the start. The digest ends there, even if clients append faster than
+    /// it reads.
     length: u64,
     /// The next entry of a stream.
     next_id: StreamId,
@@ -127,9 +138,17 @@ pub struct StepwiseDigest {
 }
 
 impl StepwiseDigest {
-    /// `seed` selects the hash function. `length` is the number of elements, or of bytes in a string.
+    /// `seed` selects the hash function. `length` is the number of elements, or of bytes in a
+    /// string.
     pub fn new(seed: u64, length: usize) -> Self {
-        Self { seed, next: 0, length: length as u64, next_id: StreamId::MIN, bytes: 0, sum: 0 }
+        Self {
+            seed,
+            next: 0,
+            length: length as u64,
+            next_id: StreamId::MIN,
+            bytes: 0,
+            sum: 0,
+        }
     }
 
     /// Adds the next part of the value. Returns whether more parts follow.
@@ -139,18 +158,24 @@ impl StepwiseDigest {
         match value {
             ValueRef::Str(bytes) => {
                 let part = bytes.get(from..).unwrap_or_default();
-                self.add(self.next, Element::Bytes(&part[..part.len().min(PART_BYTES)]));
+                self.add(
+                    self.next,
+                    Element::Bytes(&part[..part.len().min(PART_BYTES)]),
+                );
                 self.next += PART_BYTES as u64;
                 self.next < self.length
             }
             ValueRef::List(list) => {
-                from < list.len() && self.add_by_rank(list.iter_from(from).map(|element| (element, 0.0)))
+                from < list.len()
+                    && self.add_by_rank(list.iter_from(from).map(|element| (element, 0.0)))
             }
             ValueRef::SortedSet(set) => {
                 from < set.len() && self.add_by_rank(set.range(from, usize::MAX, false))
             }
             ValueRef::Set(set) => self.add_by_scan(|digest| {
-                set.scan(digest.next, SCANNED_ELEMENTS, |member| digest.add(0, member))
+                set.scan(digest.next, SCANNED_ELEMENTS, |member| {
+                    digest.add(0, member)
+                })
             }),
             ValueRef::Hash(hash) => self.add_by_scan(|digest| {
                 hash.scan(digest.next, SCANNED_ELEMENTS, now_ms, |field, value| {
@@ -158,7 +183,10 @@ impl StepwiseDigest {
                 })
             }),
             ValueRef::Stream(stream) => {
-                let mut entries = stream.entries().cursor(self.next_id, StreamId::MAX, Direction::Forward);
+                let mut entries =
+                    stream
+                        .entries()
+                        .cursor(self.next_id, StreamId::MAX, Direction::Forward);
                 while let Some(id) = entries.next_id() {
                     if self.bytes >= PART_BYTES {
                         self.next_id = id;

@@ -1,12 +1,13 @@
 //! Names of the elements that changed in a large collection since another node received it.
 //!
-//! Sets, hashes and sorted sets in their large form carry a [`DirtyElements`], and so do streams. It is empty
-//! and costs one branch per change until [`start_tracking`](DirtyElements::start_tracking). Lists track changes
-//! on their own (`list/quicklist/edit.rs`).
+//! Sets, hashes and sorted sets in their large form carry a [`DirtyElements`], and so do streams.
+//! It is empty and costs one branch per change until
+//! [`start_tracking`](DirtyElements::start_tracking). Lists track changes on their own
+//! (`list/quicklist/edit.rs`).
 //!
-//! Only names are recorded; the sender looks up the current elements. A collection that is replaced or copied is
-//! not tracked. A tracker also ends when its names exceed the bounds of `DirtyKeys`. The collection is then sent
-//! as a whole.
+//! Only names are recorded; the sender looks up the current elements. A collection that is replaced
+//! or copied is not tracked. A tracker also ends when its names exceed the bounds of `DirtyKeys`.
+//! The collection is then sent as a whole.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,7 +62,8 @@ impl DirtyElements {
         Self(None)
     }
 
-    /// Records that an element was added, changed or removed. Does nothing if the collection is not tracked.
+    /// Records that an element was added, changed or removed. Does nothing if the collection is not
+    /// tracked.
     #[inline]
     pub(crate) fn mark_dirty(&mut self, name: &[u8]) {
         if self.0.is_some() {
@@ -85,15 +87,22 @@ impl DirtyElements {
 
     /// Frees the memory if no tracker is left.
     fn release_idle(&mut self) {
-        if self.0.as_ref().is_some_and(|trackers| trackers.iter().all(Option::is_none)) {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|trackers| trackers.iter().all(Option::is_none))
+        {
             self.0 = None;
         }
     }
 
-    /// Starts tracking with an empty set. The previous tracker with the same purpose, if any, loses its names.
+    /// Starts tracking with an empty set. The previous tracker with the same purpose, if any, loses
+    /// its names.
     pub(crate) fn start_tracking(&mut self, tracker: Tracker, id: TrackerId) {
-        self.0.get_or_insert_default()[tracker as usize] =
-            Some(TrackedNames { id, names: DirtyKeys::default() });
+        self.0.get_or_insert_default()[tracker as usize] = Some(TrackedNames {
+            id,
+            names: DirtyKeys::default(),
+        });
     }
 
     /// Starts all trackers of another set here, with empty sets. Returns whether there are any.
@@ -118,24 +127,35 @@ impl DirtyElements {
         self.0.is_some()
     }
 
-    /// Number of recorded names that [`take`](Self::take) has not removed. `None` unless every change since the
-    /// tracker started was recorded.
+    /// Number of recorded names that [`take`](Self::take) has not removed. `None` unless every
+    /// change since the tracker started was recorded.
     pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
         let mut trackers = self.0.as_ref()?.iter().flatten();
-        trackers.find(|tracked| tracked.id == id).map(|tracked| tracked.names.len())
+        trackers
+            .find(|tracked| tracked.id == id)
+            .map(|tracked| tracked.names.len())
     }
 
     /// Removes and returns one name. Each changed name is recorded once.
     pub fn take(&mut self, id: TrackerId) -> Option<Box<[u8]>> {
         let mut trackers = self.0.as_mut()?.iter_mut().flatten();
-        trackers.find(|tracked| tracked.id == id)?.names.take(1).keys.pop()
+        trackers
+            .find(|tracked| tracked.id == id)?
+            .names
+            .take(1)
+            .keys
+            .pop()
     }
 
     /// Heap memory of the trackers and their names.
     pub fn heap_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |trackers| {
             size_of_val(&**trackers)
-                + trackers.iter().flatten().map(|tracked| tracked.names.bytes()).sum::<usize>()
+                + trackers
+                    .iter()
+                    .flatten()
+                    .map(|tracked| tracked.names.bytes())
+                    .sum::<usize>()
         })
     }
 

@@ -1,9 +1,11 @@
 //! Intsets: sorted arrays of distinct integers of one width, in Redis's format byte for byte.
 //!
-//! The format is the width (u32: 2, 4 or 8), the count (u32) and the integers, all little-endian. The width grows
-//! with the first integer that needs it and never shrinks. An empty buffer is a valid, empty intset.
+//! The format is the width (u32: 2, 4 or 8), the count (u32) and the integers, all little-endian.
+//! The width grows with the first integer that needs it and never shrinks. An empty buffer is a
+//! valid, empty intset.
 //!
-//! [`Ints`] reads borrowed bytes; [`IntBuf`] owns and edits them. Invalid bytes never cause a panic.
+//! [`Ints`] reads borrowed bytes; [`IntBuf`] owns and edits them. Invalid bytes never cause a
+//! panic.
 
 use crate::memory::size_class::size_class;
 use crate::value::relocator::Relocator;
@@ -30,7 +32,10 @@ impl<'a> Ints<'a> {
             _ => 8,
         };
         let rows = bytes.get(HEADER_BYTES..).unwrap_or_default();
-        Self { width, rows: &rows[..rows.len() - rows.len() % width] }
+        Self {
+            width,
+            rows: &rows[..rows.len() - rows.len() % width],
+        }
     }
 
     /// Validates an untrusted intset, which must not be empty.
@@ -42,7 +47,10 @@ impl<'a> Ints<'a> {
             return None;
         }
         let ints = Self::from_trusted(bytes);
-        ints.iter().zip(ints.iter().skip(1)).all(|(one, next)| one < next).then_some(ints)
+        ints.iter()
+            .zip(ints.iter().skip(1))
+            .all(|(one, next)| one < next)
+            .then_some(ints)
     }
 
     /// Copies the intset, header included.
@@ -160,12 +168,15 @@ impl IntBuf {
 
     /// Adds an integer. Returns false if it exists or the set has [`INTS_MAX`] integers.
     pub fn insert(&mut self, value: i64) -> bool {
-        let Err(at) = self.as_ints().find(value) else { return false };
+        let Err(at) = self.as_ints().find(value) else {
+            return false;
+        };
         if self.as_ints().len() >= INTS_MAX {
             return false;
         }
         if self.0.is_empty() {
-            self.0.extend_from_slice(&(width_of(value) as u32).to_le_bytes());
+            self.0
+                .extend_from_slice(&(width_of(value) as u32).to_le_bytes());
             self.0.extend_from_slice(&0u32.to_le_bytes());
         }
         let width = self.as_ints().width;
@@ -266,8 +277,14 @@ mod tests {
             }
             assert!(ints.as_ints().iter().eq(model.iter().copied()));
             assert_eq!(ints.as_ints().len(), model.len());
-            assert_eq!(Ints::from_untrusted(ints.bytes()).is_some(), !model.is_empty());
-            assert_eq!(Ints::from_trusted(&ints.as_ints().to_bytes()).rows, ints.as_ints().rows);
+            assert_eq!(
+                Ints::from_untrusted(ints.bytes()).is_some(),
+                !model.is_empty()
+            );
+            assert_eq!(
+                Ints::from_trusted(&ints.as_ints().to_bytes()).rows,
+                ints.as_ints().rows
+            );
             ints.shrink();
             assert!(ints.capacity_bytes() >= ints.bytes().len());
             while !ints.as_ints().is_empty() {
@@ -288,9 +305,15 @@ mod tests {
         }
         assert_eq!(ints.bytes(), b"\x02\0\0\0\x03\0\0\0\xff\xff\x05\0\0\x01");
         ints.insert(70_000);
-        assert_eq!(ints.bytes(), b"\x04\0\0\0\x04\0\0\0\xff\xff\xff\xff\x05\0\0\0\0\x01\0\0\x70\x11\x01\0");
+        assert_eq!(
+            ints.bytes(),
+            b"\x04\0\0\0\x04\0\0\0\xff\xff\xff\xff\x05\0\0\0\0\x01\0\0\x70\x11\x01\0"
+        );
         ints.insert(i64::MIN);
-        assert_eq!(ints.as_ints().iter().collect::<Vec<_>>(), [i64::MIN, -1, 5, 256, 70_000]);
+        assert_eq!(
+            ints.as_ints().iter().collect::<Vec<_>>(),
+            [i64::MIN, -1, 5, 256, 70_000]
+        );
         assert_eq!(ints.as_ints().get(99), 0);
     }
 

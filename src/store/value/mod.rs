@@ -1,9 +1,10 @@
-//! Value types: strings, lists, sets, sorted sets, hashes, streams. They depend on neither RESP, configuration nor
-//! clock.
+//! Value types: strings, lists, sets, sorted sets, hashes, streams. They depend on neither RESP,
+//! configuration nor clock.
 //!
-//! Small collections are *packed* in one of Redis's own byte formats ([`PackedEncoding`]), inside the key's entry
-//! or in a single allocation. Large ones are data structures. Each type has an owned half for writing (`Hash`) and
-//! a borrowed half for reading (`HashRef`), which reads both a structure and packed bytes.
+//! Small collections are *packed* in one of Redis's own byte formats ([`PackedEncoding`]), inside
+//! the key's entry or in a single allocation. Large ones are data structures. Each type has an
+//! owned half for writing (`Hash`) and a borrowed half for reading (`HashRef`), which reads both a
+//! structure and packed bytes.
 //!
 //! ```text
 //! list  set  hash  zset  stream  the collection types
@@ -16,7 +17,8 @@
 //! rdb                            values in RDB format
 //! ```
 //!
-//! To add a type, create its module, implement [`Collection`] there and add a line to `types!` below.
+//! To add a type, create its module, implement [`Collection`] there and add a line to `types!`
+//! below.
 
 pub mod digest;
 pub(crate) mod dirty_elements;
@@ -84,8 +86,8 @@ impl Default for Thresholds {
     }
 }
 
-/// Byte formats of packed values. The numbers are stored in entries and sent between nodes, so they must not
-/// change.
+/// Byte formats of packed values. The numbers are stored in entries and sent between nodes, so they
+/// must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PackedEncoding {
@@ -150,8 +152,16 @@ pub enum ValueType {
 impl ValueType {
     /// Parses the name that TYPE returns, in any case.
     pub fn from_name(name: &[u8]) -> Option<Self> {
-        let all = [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
-        all.into_iter().find(|one| name.eq_ignore_ascii_case(one.name().as_bytes()))
+        let all = [
+            Self::String,
+            Self::List,
+            Self::Set,
+            Self::SortedSet,
+            Self::Hash,
+            Self::Stream,
+        ];
+        all.into_iter()
+            .find(|one| name.eq_ignore_ascii_case(one.name().as_bytes()))
     }
 
     /// The name that TYPE returns.
@@ -224,8 +234,8 @@ macro_rules! types {
         }
 
         impl Value {
-    /// Converts the times within a value to a clock that is `offset_ms` ahead: the expirations of hash fields, and
-    /// the times of consumer groups. The cost is linear in their number.
+    /// Converts the times within a value to a clock that is `offset_ms` ahead: the expirations of
+    /// hash fields, and the times of consumer groups. The cost is linear in their number.
     pub fn with_clock_offset(mut self, offset_ms: i64) -> Self {
         match &mut self {
             _ if offset_ms == 0 => {}
@@ -263,8 +273,8 @@ macro_rules! types {
                 }
             }
 
-            /// Whether the value is an empty collection, so that its key must be removed. Always false for
-            /// strings.
+            /// Whether the value is an empty collection, so that its key must be removed. Always
+            /// false for strings.
             pub fn is_empty(&self) -> bool {
                 match self {
                     Self::Str(_) => false,
@@ -337,8 +347,8 @@ macro_rules! types {
                 }
             }
 
-            /// The name that OBJECT ENCODING returns. For strings, the caller must tell "raw" from other
-            /// encodings.
+            /// The name that OBJECT ENCODING returns. For strings, the caller must tell "raw" from
+            /// other encodings.
             pub fn encoding(self) -> &'static str {
                 match self {
                     Self::Str(_) => "raw",
@@ -391,8 +401,8 @@ impl Value {
         }
     }
 
-    /// Starts tracking the changes of a collection that is not packed. This replaces the previous tracker with the
-    /// same purpose. Returns `None` for other values.
+    /// Starts tracking the changes of a collection that is not packed. This replaces the previous
+    /// tracker with the same purpose. Returns `None` for other values.
     pub fn track_changes(&mut self, tracker: Tracker) -> Option<TrackerId> {
         match self {
             Self::List(list) => Some(list.chunks_mut()?.track_changes(tracker)),
@@ -428,8 +438,8 @@ impl Value {
         }
     }
 
-    /// Number of changed parts (elements, list chunks, stream nodes) that are not sent yet. `None` if this tracker
-    /// does not track the value, or no longer does.
+    /// Number of changed parts (elements, list chunks, stream nodes) that are not sent yet. `None`
+    /// if this tracker does not track the value, or no longer does.
     pub(crate) fn changed_len(&mut self, id: TrackerId) -> Option<usize> {
         match self {
             Self::List(list) => list.chunks_mut()?.changed_len(id),

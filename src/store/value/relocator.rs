@@ -1,9 +1,11 @@
 //! Moves the allocations of values to new memory, in steps of bounded work.
 //!
-//! A move keeps content, order and capacity, so neither a cursor nor the counted size changes. Each type has a method `relocate`,
-//! which passes its allocations to a [`Relocator`], and walks its parts with [`Relocator::each`].
+//! A move keeps content, order and capacity, so neither a cursor nor the counted size changes. Each
+//! type has a method `relocate`, which passes its allocations to a [`Relocator`], and walks its
+//! parts with [`Relocator::each`].
 //!
-//! A value may change or be replaced between two steps. The walk then misses some parts or visits them twice, which does no harm.
+//! A value may change or be replaced between two steps. The walk then misses some parts or visits
+//! them twice, which does no harm.
 
 use std::collections::VecDeque;
 
@@ -33,8 +35,17 @@ pub(crate) struct Relocator<'a> {
 }
 
 impl<'a> Relocator<'a> {
-    pub(crate) fn new(classes: &'a [usize], cursor: &'a mut WalkCursor, work_bytes_max: usize) -> Self {
-        Self { classes, cursor, work_bytes: 0, work_bytes_max }
+    pub(crate) fn new(
+        classes: &'a [usize],
+        cursor: &'a mut WalkCursor,
+        work_bytes_max: usize,
+    ) -> Self {
+        Self {
+            classes,
+            cursor,
+            work_bytes: 0,
+            work_bytes_max,
+        }
     }
 
     /// The work so far. It exceeds the maximum by a few allocations at most.
@@ -44,7 +55,8 @@ impl<'a> Relocator<'a> {
 
     /// Visits the parts `0..len`, from the one at which the previous step paused.
     ///
-    /// A visit may run only one loop that can pause. Several loops in a row must be the parts of another call.
+    /// A visit may run only one loop that can pause. Several loops in a row must be the parts of
+    /// another call.
     pub(crate) fn each(
         &mut self,
         len: usize,
@@ -99,7 +111,8 @@ impl<'a> Relocator<'a> {
     /// Whether an allocation of this size must move. If so, the move counts as work.
     pub(crate) fn selects(&mut self, bytes: usize) -> bool {
         // An earlier step has moved the allocations on the way to the saved position.
-        let is_selected = self.cursor.0.is_empty() && self.classes.binary_search(&size_class(bytes)).is_ok();
+        let is_selected =
+            self.cursor.0.is_empty() && self.classes.binary_search(&size_class(bytes)).is_ok();
         if is_selected {
             self.add_work(bytes);
         }

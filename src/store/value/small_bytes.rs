@@ -1,7 +1,8 @@
-//! Byte strings of fixed length in 24 bytes: members of sets and sorted sets, and records of a hash.
+//! Byte strings of fixed length in 24 bytes: members of sets and sorted sets, and records of a
+//! hash.
 //!
-//! Up to [`INLINE_MAX`] bytes are stored inline, without an allocation or a second cache line. Longer strings take
-//! one allocation of exactly their length.
+//! Up to [`INLINE_MAX`] bytes are stored inline, without an allocation or a second cache line.
+//! Longer strings take one allocation of exactly their length.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -41,7 +42,10 @@ impl SmallBytes {
             head.copy_from_slice(part);
             rest = tail;
         }
-        Self(SmallBytesRepr::Inline { len: len as u8, bytes })
+        Self(SmallBytesRepr::Inline {
+            len: len as u8,
+            bytes,
+        })
     }
 
     /// Heap memory of the string; 0 if it is inline.
@@ -79,7 +83,9 @@ impl Deref for SmallBytes {
     #[inline]
     fn deref(&self) -> &[u8] {
         match &self.0 {
-            SmallBytesRepr::Inline { len, bytes } => bytes.get(..usize::from(*len)).unwrap_or(bytes),
+            SmallBytesRepr::Inline { len, bytes } => {
+                bytes.get(..usize::from(*len)).unwrap_or(bytes)
+            }
             SmallBytesRepr::Heap(bytes) => bytes,
         }
     }
@@ -89,7 +95,9 @@ impl DerefMut for SmallBytes {
     #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         match &mut self.0 {
-            SmallBytesRepr::Inline { len, bytes } => &mut bytes[..usize::from(*len).min(INLINE_MAX)],
+            SmallBytesRepr::Inline { len, bytes } => {
+                &mut bytes[..usize::from(*len).min(INLINE_MAX)]
+            }
             SmallBytesRepr::Heap(bytes) => bytes,
         }
     }
@@ -135,6 +143,9 @@ mod tests {
             assert!(text.iter().zip(&bytes).all(|(new, old)| *new == !old));
         }
         assert_eq!(SmallBytes::default().len(), 0);
-        assert_eq!(format!("{:?}", SmallBytes::from(&b"a\"\xff"[..])), r#""a\"\xff""#);
+        assert_eq!(
+            format!("{:?}", SmallBytes::from(&b"a\"\xff"[..])),
+            r#""a\"\xff""#
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! Length of the pause at the end of slot migrations, while nodes join and drain under load. The nodes
-//! measure it themselves, from the moment when commands must wait until the slot is served again by either
-//! node.
+//! Length of the pause at the end of slot migrations, while nodes join and drain under load. The
+//! nodes measure it themselves, from the moment when commands must wait until the slot is served
+//! again by either node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +22,8 @@ struct Requests {
     failures: usize,
 }
 
-/// Adds a fourth node and drains it, `rounds` times. The clients send `rate` requests a second in all, or as many as
-/// they can for 0.
+/// Adds a fourth node and drains it, `rounds` times. The clients send `rate` requests a second in
+/// all, or as many as they can for 0.
 pub fn hold(rounds: usize, keys: usize, rate: usize) {
     let mut cluster = super::start(3, &["--maxmemory", "2gb", "--loglevel", "verbose"]);
     cluster.wait_ok();
@@ -43,7 +43,9 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
             cluster.info(node, "cluster_state") == "ok" && cluster.nodes_agree()
         });
         cluster.connect(node).check("CLUSTER DRAIN", "OK");
-        wait_gently(&cluster, "the node has left", || cluster.info(node, "cluster_node_state") == "left");
+        wait_gently(&cluster, "the node has left", || {
+            cluster.info(node, "cluster_node_state") == "left"
+        });
         // A drained node still redirects clients.
         cluster.stop(node);
         wait_gently(&cluster, "the copies are remade", || cluster.nodes_agree());
@@ -76,19 +78,35 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
 
 /// The pauses of all nodes, from their logs. A single node has too few for a 99th percentile.
 fn pauses(cluster: &Cluster) -> Vec<Duration> {
-    let micros = |line: &str| line.split_once(" slots for ")?.1.strip_suffix(" us")?.parse().ok();
-    cluster.output().lines().filter_map(micros).map(Duration::from_micros).collect()
+    let micros = |line: &str| {
+        line.split_once(" slots for ")?
+            .1
+            .strip_suffix(" us")?
+            .parse()
+            .ok()
+    };
+    cluster
+        .output()
+        .lines()
+        .filter_map(micros)
+        .map(Duration::from_micros)
+        .collect()
 }
 
 fn quantiles(mut times: Vec<Duration>, shares: &[f64]) -> String {
     times.sort();
-    let at = |share: f64| times[((times.len() as f64 * share).ceil() as usize).clamp(1, times.len()) - 1];
-    let named: String =
-        shares.iter().map(|share| format!("p{} {:.1?}, ", share * 100.0, at(*share))).collect();
+    let at = |share: f64| {
+        times[((times.len() as f64 * share).ceil() as usize).clamp(1, times.len()) - 1]
+    };
+    let named: String = shares
+        .iter()
+        .map(|share| format!("p{} {:.1?}, ", share * 100.0, at(*share)))
+        .collect();
     format!("{named}worst {:.1?}", at(1.0))
 }
 
-/// Checks a condition rarely, because CLUSTER INFO makes a node compute the placement for each new slot table.
+/// Checks a condition rarely, because CLUSTER INFO makes a node compute the placement for each new
+/// slot table.
 fn wait_gently(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
     cluster.wait(what, || {
         thread::sleep(Duration::from_millis(500));
@@ -105,7 +123,9 @@ fn read_and_write(
 ) -> Requests {
     let value = "w".repeat(VALUE_BYTES);
     let first = Instant::now();
-    let interval = Duration::from_secs(CLIENTS as u64).checked_div(rate as u32).unwrap_or_default();
+    let interval = Duration::from_secs(CLIENTS as u64)
+        .checked_div(rate as u32)
+        .unwrap_or_default();
     let mut requests = Requests::default();
     let mut at = number * 1_000;
     while !stop.load(Ordering::Relaxed) {
@@ -120,5 +140,8 @@ fn read_and_write(
         requests.latencies.push(began.elapsed());
         requests.misses += usize::from(reply == Frame::Null);
     }
-    Requests { failures: client.failures.len(), ..requests }
+    Requests {
+        failures: client.failures.len(),
+        ..requests
+    }
 }

@@ -1,5 +1,5 @@
-//! Thousands of clients of one slot, which are blocked on a key, subscribed to a shard channel, or caching a
-//! key. Each blocked client needs one file descriptor and no thread.
+//! Thousands of clients of one slot, which are blocked on a key, subscribed to a shard channel, or
+//! caching a key. Each blocked client needs one file descriptor and no thread.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -36,7 +36,9 @@ impl Waiting {
         let mut told = 0;
         for stream in &mut self.0 {
             let length = stream.read(&mut line).unwrap_or(0);
-            told += usize::from(line[..length].starts_with(b"-MOVED ") && line[..length].ends_with(b"\r\n"));
+            told += usize::from(
+                line[..length].starts_with(b"-MOVED ") && line[..length].ends_with(b"\r\n"),
+            );
         }
         told
     }
@@ -60,7 +62,9 @@ impl Watchers {
             };
             (0..count).map(connect).collect()
         };
-        cluster.connect(number).line("XADD {large}stream * field value");
+        cluster
+            .connect(number)
+            .line("XADD {large}stream * field value");
         Watchers {
             reading: each(&|client| client.send_line("XREAD BLOCK 0 STREAMS {large}stream $")),
             listening: each(&|client| {
@@ -78,13 +82,22 @@ impl Watchers {
     /// The notifications that each kind of client got.
     pub fn told(&mut self) -> String {
         let of = |clients: &mut Vec<Client>, is_told: &dyn Fn(&Frame) -> bool| {
-            let told = clients.iter_mut().filter_map(|client| client.try_receive().ok()).filter(is_told);
+            let told = clients
+                .iter_mut()
+                .filter_map(|client| client.try_receive().ok())
+                .filter(is_told);
             told.count()
         };
         let count = self.reading.len();
-        let moved = of(&mut self.reading, &|frame| frame.to_string().starts_with("-MOVED "));
-        let ended = of(&mut self.listening, &|frame| frame.items()[0].text() == "sunsubscribe");
-        let forgot = of(&mut self.caching, &|frame| frame.items()[0].text() == "invalidate");
+        let moved = of(&mut self.reading, &|frame| {
+            frame.to_string().starts_with("-MOVED ")
+        });
+        let ended = of(&mut self.listening, &|frame| {
+            frame.items()[0].text() == "sunsubscribe"
+        });
+        let forgot = of(&mut self.caching, &|frame| {
+            frame.items()[0].text() == "invalidate"
+        });
         format!(
             "of {count} each: {moved} with XREAD were told MOVED, {ended} subscribers sunsubscribe, {forgot} with tracking to \
              forget"

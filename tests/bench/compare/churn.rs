@@ -1,8 +1,8 @@
-//! `churn`: resident memory under values of mixed and changing sizes, several times the memory limit in
-//! total.
+//! `churn`: resident memory under values of mixed and changing sizes, several times the memory
+//! limit in total.
 //!
-//! Sizes are log-normal between 50 B and 16 KB. Their median rises and falls during the run, so that memory
-//! freed at one size is needed at another. That fragments the allocator's pages.
+//! Sizes are log-normal between 50 B and 16 KB. Their median rises and falls during the run, so
+//! that memory freed at one size is needed at another. That fragments the allocator's pages.
 
 use std::{
     f64::consts::TAU,
@@ -40,10 +40,23 @@ const GOAL: f64 = 1.10;
 /// Churns each system and prints the peak of its resident memory.
 pub fn run(options: &Options) -> io::Result<()> {
     let times = if options.quick { TIMES / 4 } else { TIMES };
-    title(&format!("Churn: {times} × 256 MB of mixed sizes through maxmemory 256 MB"));
-    let systems =
-        System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached]));
-    let mut table = Table::new(&["system", "peak RSS / limit", "RSS at end MB", "refused", "items", "SETs"]);
+    title(&format!(
+        "Churn: {times} × 256 MB of mixed sizes through maxmemory 256 MB"
+    ));
+    let systems = System::available(&options.chosen(&[
+        Kind::Larder,
+        Kind::Redis,
+        Kind::Valkey,
+        Kind::Memcached,
+    ]));
+    let mut table = Table::new(&[
+        "system",
+        "peak RSS / limit",
+        "RSS at end MB",
+        "refused",
+        "items",
+        "SETs",
+    ]);
     let mut goals = Vec::new();
     for system in &systems {
         let server = Server::start(system, Some(LIMIT_BYTES))?;
@@ -60,7 +73,11 @@ pub fn run(options: &Options) -> io::Result<()> {
         ]);
         if system.kind == Kind::Larder {
             goals.push(("peak of resident memory / maxmemory:", ratio, GOAL));
-            goals.push(("SETs refused:", (tally.out_of_memory + tally.other) as f64, 0.0));
+            goals.push((
+                "SETs refused:",
+                (tally.out_of_memory + tally.other) as f64,
+                0.0,
+            ));
         }
     }
     table.print();
@@ -78,7 +95,9 @@ fn churn(server: &Server, client: &mut Client, total_bytes: u64) -> io::Result<(
         let watcher = scope.spawn(move || peak(probe, stopped));
         let written = write(client, total_bytes);
         stop.store(true, Ordering::Relaxed);
-        let peak_bytes = watcher.join().map_err(|_| io::Error::other("the thread panicked"))?;
+        let peak_bytes = watcher
+            .join()
+            .map_err(|_| io::Error::other("the thread panicked"))?;
         Ok((written?, peak_bytes?))
     })
 }
@@ -105,7 +124,9 @@ fn size(random: &mut Random, progress: f64) -> usize {
     let climb = 1.0 - (2.0 * progress - 1.0).abs();
     let centre = CENTRES_BYTES.0.ln() + climb * (CENTRES_BYTES.1 / CENTRES_BYTES.0).ln();
     let normal = (-2.0 * (1.0 - random.unit()).ln()).sqrt() * (TAU * random.unit()).cos();
-    (centre + SPREAD * normal).exp().clamp(LEAST_BYTES, MOST_BYTES) as usize
+    (centre + SPREAD * normal)
+        .exp()
+        .clamp(LEAST_BYTES, MOST_BYTES) as usize
 }
 
 fn peak(probe: Probe, stop: &AtomicBool) -> io::Result<u64> {

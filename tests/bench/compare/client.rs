@@ -1,5 +1,5 @@
-//! A blocking client for everything except the paced GETs. It has at most one batch in flight, and every
-//! wait is limited by the socket's timeout.
+//! A blocking client for everything except the paced GETs. It has at most one batch in flight, and
+//! every wait is limited by the socket's timeout.
 
 use std::{
     io::{self, Read, Write},
@@ -58,7 +58,11 @@ pub enum Value {
 impl Value {
     /// The text, or nothing for a list.
     pub fn text(&self) -> &str {
-        if let Self::Text(text) = self { text } else { "" }
+        if let Self::Text(text) = self {
+            text
+        } else {
+            ""
+        }
     }
 }
 
@@ -97,7 +101,8 @@ impl Client {
 
     /// Adds a SET to the batch.
     pub fn set(&mut self, number: u64, value: &[u8], expiry: Expiry) {
-        self.protocol.set(&mut self.out, &key(number), value, expiry);
+        self.protocol
+            .set(&mut self.out, &key(number), value, expiry);
         self.pending += 1;
     }
 
@@ -119,19 +124,27 @@ impl Client {
     }
 
     /// Stores the keys `numbers` with `value`, in batches. Fails if a write is refused.
-    pub fn fill(&mut self, numbers: std::ops::Range<u64>, value: &[u8], expiry: Expiry) -> io::Result<()> {
+    pub fn fill(
+        &mut self,
+        numbers: std::ops::Range<u64>,
+        value: &[u8],
+        expiry: Expiry,
+    ) -> io::Result<()> {
         let mut tally = Tally::default();
         let count = numbers.end - numbers.start;
         for number in numbers.clone() {
             self.set(number, value, expiry);
-            if (number + 1 - numbers.start).is_multiple_of(FILL_BATCH) || number + 1 == numbers.end {
+            if (number + 1 - numbers.start).is_multiple_of(FILL_BATCH) || number + 1 == numbers.end
+            {
                 self.flush(|_, answer| tally.count(answer))?;
             }
         }
         if tally.stored == count {
             Ok(())
         } else {
-            Err(io::Error::other(format!("the server refused a write: {tally:?}")))
+            Err(io::Error::other(format!(
+                "the server refused a write: {tally:?}"
+            )))
         }
     }
 
@@ -183,7 +196,10 @@ impl Client {
         let read = self.stream.read(&mut self.input[filled..])?;
         self.input.truncate(filled + read);
         if read == 0 {
-            Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"))
+            Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            ))
         } else {
             Ok(())
         }
@@ -205,7 +221,10 @@ fn value(input: &[u8], depth_left: usize) -> io::Result<Option<(Value, usize)>> 
             let Some(bytes) = input.get(next..end + 2) else {
                 return Ok(None);
             };
-            Ok(Some((Value::Text(String::from_utf8_lossy(&bytes[..bytes.len() - 2]).into_owned()), end + 2)))
+            Ok(Some((
+                Value::Text(String::from_utf8_lossy(&bytes[..bytes.len() - 2]).into_owned()),
+                end + 2,
+            )))
         }
         Some(b'*') if depth_left > 0 => {
             let mut at = next;

@@ -1,7 +1,8 @@
-//! `growth`: the longest single command while ten million keys are added, by the server's own clock.
+//! `growth`: the longest single command while ten million keys are added, by the server's own
+//! clock.
 //!
-//! It reveals a hash table that rehashes all at once. The client's longest batch is printed as well, as it
-//! also includes stalls outside commands.
+//! It reveals a hash table that rehashes all at once. The client's longest batch is printed as
+//! well, as it also includes stalls outside commands.
 
 use std::{io, time::Instant};
 
@@ -23,16 +24,29 @@ const LONGEST_US: f64 = 1000.0;
 /// Fills each system and prints the execution times of its SETs.
 pub fn run(options: &Options) -> io::Result<()> {
     let keys = if options.quick { KEYS / 10 } else { KEYS };
-    title(&format!("Growth: the longest SET while {keys} keys are filled in"));
+    title(&format!(
+        "Growth: the longest SET while {keys} keys are filled in"
+    ));
     let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
-    let mut table = Table::new(&["system", "longest SET µs", "longest batch of 500, ms", "kops/s", "RSS MB"]);
+    let mut table = Table::new(&[
+        "system",
+        "longest SET µs",
+        "longest batch of 500, ms",
+        "kops/s",
+        "RSS MB",
+    ]);
     let mut details = Vec::new();
     let mut longest_us = None;
     let mut others: f64 = 0.0;
     for system in &systems {
         let server = Server::start(system, None)?;
         let mut client = Client::connect(&server)?;
-        client.ask(&["CONFIG", "SET", "latency-tracking-info-percentiles", "50 99 99.9 100"])?;
+        client.ask(&[
+            "CONFIG",
+            "SET",
+            "latency-tracking-info-percentiles",
+            "50 99 99.9 100",
+        ])?;
         let started = Instant::now();
         let usage = Usage::now(server.probe())?;
         let batch_ms = fill(&mut client, keys)?;
@@ -61,9 +75,14 @@ pub fn run(options: &Options) -> io::Result<()> {
     machine::print_others(others);
     for (name, calls, percentiles, buckets) in details {
         println!("{name}: {calls}\n{name}: {percentiles}");
-        let cumulative: Vec<String> =
-            buckets.iter().map(|(us, count)| format!("≤{us} µs: {count}")).collect();
-        println!("{name}, SETs by execution time, cumulative: {}\n", cumulative.join("  "));
+        let cumulative: Vec<String> = buckets
+            .iter()
+            .map(|(us, count)| format!("≤{us} µs: {count}"))
+            .collect();
+        println!(
+            "{name}, SETs by execution time, cumulative: {}\n",
+            cumulative.join("  ")
+        );
     }
     if let Some(longest) = longest_us {
         check_goal("longest SET in microseconds:", longest, LONGEST_US);
@@ -90,7 +109,9 @@ fn info_line(client: &mut Client, section: &str, prefix: &str) -> io::Result<Str
 }
 
 fn p100(percentiles: &str) -> Option<f64> {
-    let field = percentiles.split([',', ':']).find_map(|field| field.strip_prefix("p100="))?;
+    let field = percentiles
+        .split([',', ':'])
+        .find_map(|field| field.strip_prefix("p100="))?;
     field.parse().ok()
 }
 
@@ -106,8 +127,9 @@ fn collect(value: &Value, found: &mut Vec<(f64, u64)>) {
     for pair in items.windows(2) {
         match pair {
             [Value::Text(name), Value::List(buckets)] if name == "histogram_usec" => {
-                let parse =
-                    |pair: &[Value]| Some((pair[0].text().parse().ok()?, pair[1].text().parse().ok()?));
+                let parse = |pair: &[Value]| {
+                    Some((pair[0].text().parse().ok()?, pair[1].text().parse().ok()?))
+                };
                 found.extend(buckets.chunks_exact(2).filter_map(parse));
             }
             [_, inner @ Value::List(_)] => collect(inner, found),

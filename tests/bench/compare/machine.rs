@@ -20,8 +20,13 @@ impl Usage {
         let own_us = server.cpu_us()? + Probe::own().cpu_us()?;
         let text = fs::read_to_string("/proc/stat")?;
         let cores = [format!("cpu{SERVER_CORE} "), format!("cpu{LOAD_CORE} ")];
-        let used = text.lines().filter(|line| cores.iter().any(|core| line.starts_with(core.as_str())));
-        Ok(Self { all_us: used.map(busy_ticks).sum::<f64>() / TICKS_PER_SECOND * 1e6, own_us })
+        let used = text
+            .lines()
+            .filter(|line| cores.iter().any(|core| line.starts_with(core.as_str())));
+        Ok(Self {
+            all_us: used.map(busy_ticks).sum::<f64>() / TICKS_PER_SECOND * 1e6,
+            own_us,
+        })
     }
 
     /// Percentage of the two cores that other processes used since `earlier`, over `seconds`.
@@ -31,16 +36,26 @@ impl Usage {
     }
 }
 
-/// User, nice, system and stolen ticks of a `cpuN` line. Interrupts are excluded, because most of them carry
-/// the benchmark's own packets.
+/// User, nice, system and stolen ticks of a `cpuN` line. Interrupts are excluded, because most of
+/// them carry the benchmark's own packets.
 fn busy_ticks(line: &str) -> f64 {
-    let fields: Vec<f64> = line.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect();
-    [1, 2, 3, 8].iter().filter_map(|index| fields.get(*index)).sum()
+    let fields: Vec<f64> = line
+        .split_whitespace()
+        .map(|field| field.parse().unwrap_or(0.0))
+        .collect();
+    [1, 2, 3, 8]
+        .iter()
+        .filter_map(|index| fields.get(*index))
+        .sum()
 }
 
 /// Prints the load by other processes.
 pub fn print_others(percent: f64) {
-    let advice = if percent > BUSY_PERCENT { ": not quiet enough, measure again" } else { "" };
+    let advice = if percent > BUSY_PERCENT {
+        ": not quiet enough, measure again"
+    } else {
+        ""
+    };
     println!("other processes took {percent:.1} % of the two cores{advice}");
 }
 
@@ -48,11 +63,19 @@ pub fn print_others(percent: f64) {
 pub fn print() {
     let first = |file: &str, prefix: &str| {
         let text = fs::read_to_string(file).unwrap_or_default();
-        let line = text.lines().find(|line| line.starts_with(prefix)).unwrap_or_default();
-        line.trim_start_matches(prefix).trim_start_matches([':', ' ', '\t']).to_owned()
+        let line = text
+            .lines()
+            .find(|line| line.starts_with(prefix))
+            .unwrap_or_default();
+        line.trim_start_matches(prefix)
+            .trim_start_matches([':', ' ', '\t'])
+            .to_owned()
     };
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    println!("processor: {}, {cores} cores", first("/proc/cpuinfo", "model name"));
+    println!(
+        "processor: {}, {cores} cores",
+        first("/proc/cpuinfo", "model name")
+    );
     println!(
         "kernel: {}; memory: {}",
         first("/proc/sys/kernel/osrelease", ""),

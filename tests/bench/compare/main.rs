@@ -1,4 +1,5 @@
-//! The bounds that users feel, beside other servers: bytes per key, and delays while the cache grows, expires and evicts.
+//! The bounds that users feel, beside other servers: bytes per key, and delays while the cache
+//! grows, expires and evicts.
 //!
 //! ```text
 //! cargo bench --bench compare                                   everything
@@ -6,10 +7,11 @@
 //! cargo bench --bench compare -- growth                         one section: memory, growth, expiry or churn
 //! cargo bench --bench compare -- memory --systems larder,redis  only these systems
 //! ```
-//! It needs two cores, `taskset` and `setpriv` (util-linux), and about 3 GB of memory; peers that are installed
-//! (redis-server, valkey-server, memcached) take part. `LARDER_BENCH_POGOCACHE` may name a pogocache binary, `LARDER_BENCH_LARDER`
-//! another build of this server. Loopback only; every server is killed and every folder removed at the end.
-//! It must never judge by timing in a test: goals are printed as reached or missed, and the exit code is 0 either way.
+//! It needs two cores, `taskset` and `setpriv` (util-linux), and about 3 GB of memory; peers that
+//! are installed (redis-server, valkey-server, memcached) take part. `LARDER_BENCH_POGOCACHE` may
+//! name a pogocache binary, `LARDER_BENCH_LARDER` another build of this server. Loopback only;
+//! every server is killed and every folder removed at the end. It must never judge by timing in a
+//! test: goals are printed as reached or missed, and the exit code is 0 either way.
 #![forbid(unsafe_code)]
 
 mod churn;
@@ -64,23 +66,38 @@ pub struct Options {
 impl Options {
     /// Those of a section's `kinds` that the command line leaves in.
     pub fn chosen(&self, kinds: &[Kind]) -> Vec<Kind> {
-        let wanted =
-            |kind: &Kind| self.systems.is_empty() || self.systems.iter().any(|name| name == kind.name());
+        let wanted = |kind: &Kind| {
+            self.systems.is_empty() || self.systems.iter().any(|name| name == kind.name())
+        };
         kinds.iter().copied().filter(wanted).collect()
     }
 }
 
 fn run(options: &Options) -> io::Result<()> {
-    if let Some(unknown) =
-        options.systems.iter().find(|name| !Kind::ALL.iter().any(|kind| kind.name() == **name))
+    if let Some(unknown) = options
+        .systems
+        .iter()
+        .find(|name| !Kind::ALL.iter().any(|kind| kind.name() == **name))
     {
         let names = Kind::ALL.map(Kind::name).join(", ");
-        return Err(io::Error::other(format!("no system is called {unknown:?}; there are {names}")));
+        return Err(io::Error::other(format!(
+            "no system is called {unknown:?}; there are {names}"
+        )));
     }
     machine::print();
-    for kind in options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached, Kind::Pogocache]) {
+    for kind in options.chosen(&[
+        Kind::Larder,
+        Kind::Redis,
+        Kind::Valkey,
+        Kind::Memcached,
+        Kind::Pogocache,
+    ]) {
         let version = System::available(&[kind]).first().map(System::version);
-        println!("{}: {}", kind.name(), version.as_deref().unwrap_or("not installed here, left out"));
+        println!(
+            "{}: {}",
+            kind.name(),
+            version.as_deref().unwrap_or("not installed here, left out")
+        );
     }
     system::pin_self(server::LOAD_CORE)?;
     let mut failed = Vec::new();
@@ -100,7 +117,11 @@ fn run(options: &Options) -> io::Result<()> {
             failed.push(format!("{section:?}"));
         }
     }
-    if failed.is_empty() { Ok(()) } else { Err(io::Error::other(format!("failed: {}", failed.join(", ")))) }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("failed: {}", failed.join(", "))))
+    }
 }
 
 fn main() -> ExitCode {

@@ -1,8 +1,9 @@
 //! `memory`: bytes per entry in addition to key and value, from the growth of resident memory.
 //!
-//! Hash tables double, so the cost of an entry depends on the number of keys. An ordinary row therefore has the least and
-//! the most over numbers that span more than one doubling. The churn rows overwrite every key ten times with changing
-//! sizes first, which shows the fragmentation of the allocator.
+//! Hash tables double, so the cost of an entry depends on the number of keys. An ordinary row
+//! therefore has the least and the most over numbers that span more than one doubling. The churn
+//! rows overwrite every key ten times with changing sizes first, which shows the fragmentation of
+//! the allocator.
 
 use std::{
     io,
@@ -34,15 +35,60 @@ struct Workload {
 
 const HOUR: Expiry = Expiry::Seconds(3600);
 const WORKLOADS: [Workload; 9] = [
-    Workload { name: "8B", value_bytes: 8..=8, expiry: Expiry::Never, goal: 24.0 },
-    Workload { name: "32B", value_bytes: 32..=32, expiry: Expiry::Never, goal: 24.0 },
-    Workload { name: "100B", value_bytes: 100..=100, expiry: Expiry::Never, goal: 24.0 },
-    Workload { name: "32B-ttl", value_bytes: 32..=32, expiry: HOUR, goal: 30.0 },
-    Workload { name: "100B-ttl", value_bytes: 100..=100, expiry: HOUR, goal: 30.0 },
-    Workload { name: "300B-ttl", value_bytes: 300..=300, expiry: HOUR, goal: 30.0 },
-    Workload { name: "1000B-ttl", value_bytes: 1000..=1000, expiry: HOUR, goal: 32.0 },
-    Workload { name: "churn", value_bytes: 8..=100, expiry: Expiry::Never, goal: 24.0 },
-    Workload { name: "churn-ttl", value_bytes: 32..=300, expiry: HOUR, goal: 30.0 },
+    Workload {
+        name: "8B",
+        value_bytes: 8..=8,
+        expiry: Expiry::Never,
+        goal: 24.0,
+    },
+    Workload {
+        name: "32B",
+        value_bytes: 32..=32,
+        expiry: Expiry::Never,
+        goal: 24.0,
+    },
+    Workload {
+        name: "100B",
+        value_bytes: 100..=100,
+        expiry: Expiry::Never,
+        goal: 24.0,
+    },
+    Workload {
+        name: "32B-ttl",
+        value_bytes: 32..=32,
+        expiry: HOUR,
+        goal: 30.0,
+    },
+    Workload {
+        name: "100B-ttl",
+        value_bytes: 100..=100,
+        expiry: HOUR,
+        goal: 30.0,
+    },
+    Workload {
+        name: "300B-ttl",
+        value_bytes: 300..=300,
+        expiry: HOUR,
+        goal: 30.0,
+    },
+    Workload {
+        name: "1000B-ttl",
+        value_bytes: 1000..=1000,
+        expiry: HOUR,
+        goal: 32.0,
+    },
+    Workload {
+        name: "churn",
+        value_bytes: 8..=100,
+        expiry: Expiry::Never,
+        goal: 24.0,
+    },
+    Workload {
+        name: "churn-ttl",
+        value_bytes: 32..=300,
+        expiry: HOUR,
+        goal: 30.0,
+    },
 ];
 /// An ordinary row measures at every [`COUNT_STEP`] keys within this range.
 const COUNTS: RangeInclusive<u64> = 600_000..=1_600_000;
@@ -59,14 +105,22 @@ const REHASH_LIMIT: Duration = Duration::from_secs(600);
 /// Fills each system with each kind of data and prints a table.
 pub fn run(options: &Options) -> io::Result<()> {
     title("Memory: bytes per entry beyond key and value, by resident memory");
-    let kinds = [Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached, Kind::Pogocache];
+    let kinds = [
+        Kind::Larder,
+        Kind::Redis,
+        Kind::Valkey,
+        Kind::Memcached,
+        Kind::Pogocache,
+    ];
     let systems = System::available(&options.chosen(&kinds));
     let mut header = vec!["bytes per key"];
     header.extend(systems.iter().map(|system| system.name));
     let mut table = Table::new(&header);
     let mut goals = Vec::new();
     for workload in &WORKLOADS {
-        if !options.workloads.is_empty() && !options.workloads.iter().any(|name| name == workload.name) {
+        if !options.workloads.is_empty()
+            && !options.workloads.iter().any(|name| name == workload.name)
+        {
             continue;
         }
         let mut cells = vec![workload.label()];
@@ -75,8 +129,15 @@ pub fn run(options: &Options) -> io::Result<()> {
             let least = overheads.iter().copied().fold(f64::INFINITY, f64::min);
             let most = overheads.iter().copied().fold(f64::NEG_INFINITY, f64::max);
             let is_range = least.round() < most.round();
-            cells.push(if is_range { format!("{least:.0} to {most:.0}") } else { format!("{most:.0}") });
-            progress(&format!("{}: {} {overheads:.1?}", workload.name, system.name));
+            cells.push(if is_range {
+                format!("{least:.0} to {most:.0}")
+            } else {
+                format!("{most:.0}")
+            });
+            progress(&format!(
+                "{}: {} {overheads:.1?}",
+                workload.name, system.name
+            ));
             if system.kind == Kind::Larder {
                 goals.push((workload, most));
             }
@@ -85,7 +146,11 @@ pub fn run(options: &Options) -> io::Result<()> {
     }
     table.print();
     for (workload, most) in goals {
-        check_goal(&format!("bytes per key, {}:", workload.label()), most, workload.goal);
+        check_goal(
+            &format!("bytes per key, {}:", workload.label()),
+            most,
+            workload.goal,
+        );
     }
     Ok(())
 }
@@ -98,7 +163,11 @@ impl Workload {
     fn label(&self) -> String {
         let least = self.value_bytes.start();
         let most = self.value_bytes.end();
-        let ttl = if self.expiry == Expiry::Never { "" } else { ", with a TTL" };
+        let ttl = if self.expiry == Expiry::Never {
+            ""
+        } else {
+            ", with a TTL"
+        };
         if self.churns() {
             format!("changing values of {least} to {most} B{ttl}")
         } else {
@@ -112,7 +181,11 @@ impl Workload {
             let entries = if quick { CHURN_KEYS / 10 } else { CHURN_KEYS };
             return Ok(vec![churned(system, self, entries)?]);
         }
-        ordinary(system, self, if quick { QUICK_COUNT_STEP } else { COUNT_STEP })
+        ordinary(
+            system,
+            self,
+            if quick { QUICK_COUNT_STEP } else { COUNT_STEP },
+        )
     }
 }
 
@@ -144,7 +217,11 @@ fn churned(system: &System, workload: &Workload, entries: u64) -> io::Result<f64
     let mut tally = Tally::default();
     for index in 0..sets {
         // The first pass creates every key, the others meet them in random order.
-        let number = if index < entries { index } else { random.below(entries) };
+        let number = if index < entries {
+            index
+        } else {
+            random.below(entries)
+        };
         let size = sizes.start() + random.below(sizes.end() - sizes.start() + 1);
         held[number as usize] = size;
         client.set(number, &value[..size as usize], workload.expiry);
@@ -153,14 +230,18 @@ fn churned(system: &System, workload: &Workload, entries: u64) -> io::Result<f64
         }
     }
     if tally.stored != sets {
-        return Err(io::Error::other(format!("{} refused SETs: {tally:?}", system.name)));
+        return Err(io::Error::other(format!(
+            "{} refused SETs: {tally:?}",
+            system.name
+        )));
     }
     let grown = settled(system, &server, &mut client)?.saturating_sub(before) as f64;
     let payload = held.iter().sum::<u64>() + entries * KEY_BYTES as u64;
     Ok((grown - payload as f64) / entries as f64)
 }
 
-/// Resident memory after a batch of GETs, which includes code and connection buffers but no entries.
+/// Resident memory after a batch of GETs, which includes code and connection buffers but no
+/// entries.
 fn awake(system: &System, server: &Server, client: &mut Client) -> io::Result<u64> {
     for number in 0..FILL_BATCH {
         client.get(number);
@@ -183,9 +264,16 @@ fn settled(system: &System, server: &Server, client: &mut Client) -> io::Result<
 /// Redis and Valkey keep a table's old array until all its keys have moved to the larger one.
 fn wait_for_rehash(client: &mut Client) -> io::Result<()> {
     let until = Instant::now() + REHASH_LIMIT;
-    while !client.ask(&["INFO", "memory"])?.text().contains("mem_overhead_db_hashtable_rehashing:0\r") {
+    while !client
+        .ask(&["INFO", "memory"])?
+        .text()
+        .contains("mem_overhead_db_hashtable_rehashing:0\r")
+    {
         if Instant::now() > until {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the rehash did not end"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the rehash did not end",
+            ));
         }
         thread::sleep(SETTLE);
     }

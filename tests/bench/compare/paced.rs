@@ -1,6 +1,6 @@
-//! GETs at a fixed rate, whatever the server does. A latency starts at the scheduled time of its request, so
-//! that a stall counts for every delayed request. The accuracy is about a tenth of a millisecond, the pause
-//! between two rounds.
+//! GETs at a fixed rate, whatever the server does. A latency starts at the scheduled time of its
+//! request, so that a stall counts for every delayed request. The accuracy is about a tenth of a
+//! millisecond, the pause between two rounds.
 
 use std::{
     collections::VecDeque,
@@ -44,8 +44,8 @@ struct Lane {
     due: VecDeque<Instant>,
 }
 
-/// Sends GETs for the keys `first..first + count` in turn until `stop`. Requests scheduled before `boundary`
-/// are counted separately.
+/// Sends GETs for the keys `first..first + count` in turn until `stop`. Requests scheduled before
+/// `boundary` are counted separately.
 pub fn run(
     server: &Server,
     first: u64,
@@ -53,11 +53,20 @@ pub fn run(
     boundary: Instant,
     stop: &AtomicBool,
 ) -> io::Result<Seen> {
-    let mut seen = Seen { before_us: new_histogram(), after_us: new_histogram(), wrong: 0 };
+    let mut seen = Seen {
+        before_us: new_histogram(),
+        after_us: new_histogram(),
+        wrong: 0,
+    };
     let mut lanes = Vec::new();
     for _ in 0..CONNECTIONS {
         let stream = connect(server.address())?;
-        lanes.push(Lane { stream, input: Vec::new(), unsent: Vec::new(), due: VecDeque::new() });
+        lanes.push(Lane {
+            stream,
+            input: Vec::new(),
+            unsent: Vec::new(),
+            due: VecDeque::new(),
+        });
     }
     let started = Instant::now();
     let mut sent: u64 = 0;
@@ -68,7 +77,9 @@ pub fn run(
                 break;
             }
             let lane = &mut lanes[sent as usize % CONNECTIONS];
-            server.protocol().get(&mut lane.unsent, &key(first + sent % count));
+            server
+                .protocol()
+                .get(&mut lane.unsent, &key(first + sent % count));
             lane.due.push_back(due);
             sent += 1;
         }
@@ -86,13 +97,22 @@ pub fn run(
 
 impl Seen {
     fn record(&mut self, due: Instant, boundary: Instant) {
-        let histogram = if due < boundary { &mut self.before_us } else { &mut self.after_us };
+        let histogram = if due < boundary {
+            &mut self.before_us
+        } else {
+            &mut self.after_us
+        };
         histogram.saturating_record(due.elapsed().as_micros() as u64);
     }
 }
 
 impl Lane {
-    fn exchange(&mut self, protocol: Protocol, boundary: Instant, seen: &mut Seen) -> io::Result<()> {
+    fn exchange(
+        &mut self,
+        protocol: Protocol,
+        boundary: Instant,
+        seen: &mut Seen,
+    ) -> io::Result<()> {
         if !self.unsent.is_empty() {
             match self.stream.write(&self.unsent) {
                 Ok(sent) => drop(self.unsent.drain(..sent)),
@@ -112,7 +132,10 @@ impl Lane {
         let mut taken = 0;
         while let Some((answer, length)) = protocol.answer(&self.input[taken..])? {
             taken += length;
-            let due = self.due.pop_front().ok_or_else(|| io::Error::other("a reply without a request"))?;
+            let due = self
+                .due
+                .pop_front()
+                .ok_or_else(|| io::Error::other("a reply without a request"))?;
             seen.record(due, boundary);
             seen.wrong += u64::from(!matches!(answer, Answer::Hit(_)));
         }

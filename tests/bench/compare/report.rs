@@ -8,7 +8,9 @@ pub struct Table {
 impl Table {
     /// An empty table with these column names.
     pub fn new(header: &[&str]) -> Self {
-        Self { rows: vec![header.iter().map(|name| (*name).to_owned()).collect()] }
+        Self {
+            rows: vec![header.iter().map(|name| (*name).to_owned()).collect()],
+        }
     }
 
     /// Adds a row; missing cells at its end are printed empty.
@@ -20,14 +22,23 @@ impl Table {
     pub fn print(&self) {
         let columns = self.rows[0].len();
         let cell = |row: &[String], column: usize| row.get(column).cloned().unwrap_or_default();
-        let width =
-            |column: usize| self.rows.iter().map(|row| cell(row, column).chars().count()).max().unwrap_or(0);
+        let width = |column: usize| {
+            self.rows
+                .iter()
+                .map(|row| cell(row, column).chars().count())
+                .max()
+                .unwrap_or(0)
+        };
         let widths: Vec<usize> = (0..columns).map(width).collect();
         for (index, row) in self.rows.iter().enumerate() {
             let cells: Vec<String> = (0..columns)
                 .map(|column| {
                     let fill = " ".repeat(widths[column] - cell(row, column).chars().count());
-                    if column == 0 { cell(row, column) + &fill } else { fill + &cell(row, column) }
+                    if column == 0 {
+                        cell(row, column) + &fill
+                    } else {
+                        fill + &cell(row, column)
+                    }
                 })
                 .collect();
             println!("| {} |", cells.join(" | "));
@@ -44,9 +55,16 @@ impl Table {
 
 /// Prints one line that compares a measured figure with the largest value that its goal allows.
 pub fn check_goal(what: &str, measured: f64, at_most: f64) {
-    let word = if measured <= at_most { "reached" } else { "MISSED" };
-    let off =
-        if at_most > 0.0 { format!(", {:+.1} %", (measured / at_most - 1.0) * 100.0) } else { String::new() };
+    let word = if measured <= at_most {
+        "reached"
+    } else {
+        "MISSED"
+    };
+    let off = if at_most > 0.0 {
+        format!(", {:+.1} %", (measured / at_most - 1.0) * 100.0)
+    } else {
+        String::new()
+    };
     println!("goal {word}: {what} {measured:.3} (at most {at_most}{off})");
 }
 

@@ -1,7 +1,7 @@
 //! A server process on a free loopback port, in an empty folder, measured through /proc.
 //!
-//! It never outlives this process. `Drop` kills it, also after a panic. The kernel kills it when the thread
-//! that started it ends, so that only the main thread may start servers.
+//! It never outlives this process. `Drop` kills it, also after a panic. The kernel kills it when
+//! the thread that started it ends, so that only the main thread may start servers.
 
 use std::{
     fs, io,
@@ -20,7 +20,8 @@ use crate::{system::System, wire::Protocol};
 pub const SERVER_CORE: usize = 0;
 /// The core for the load.
 pub const LOAD_CORE: usize = 1;
-/// Clock ticks per second in /proc/PID/stat (`USER_HZ`, 100 on every Linux that Rust runs on but Alpha).
+/// Clock ticks per second in /proc/PID/stat (`USER_HZ`, 100 on every Linux that Rust runs on but
+/// Alpha).
 pub const TICKS_PER_SECOND: f64 = 100.0;
 /// Longest time until a server accepts connections.
 const START_LIMIT: Duration = Duration::from_secs(10);
@@ -39,19 +40,25 @@ impl Server {
     pub fn start(system: &System, limit_bytes: Option<u64>) -> io::Result<Self> {
         let mut failure = io::Error::other("not tried");
         for _ in 0..STARTS {
-            let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+            let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
+                .local_addr()?
+                .port();
             let words = system.command(port, limit_bytes);
             match Self::spawn(&words, port, system.protocol()) {
                 Ok(server) => return Ok(server),
                 Err(error) => failure = error,
             }
         }
-        Err(io::Error::new(failure.kind(), format!("{} did not start: {failure}", system.name)))
+        Err(io::Error::new(
+            failure.kind(),
+            format!("{} did not start: {failure}", system.name),
+        ))
     }
 
     fn spawn(words: &[String], port: u16, protocol: Protocol) -> io::Result<Self> {
         // Within the build folder, so that a killed benchmark leaves no files elsewhere.
-        let folders = option_env!("CARGO_TARGET_TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from);
+        let folders =
+            option_env!("CARGO_TARGET_TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let folder = tempfile::tempdir_in(folders)?;
         let log = fs::File::create(folder.path().join("log"))?;
         let core = SERVER_CORE.to_string();
@@ -64,7 +71,12 @@ impl Server {
             .stderr(log)
             .spawn()?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut server = Self { child, address, protocol, _folder: folder };
+        let mut server = Self {
+            child,
+            address,
+            protocol,
+            _folder: folder,
+        };
         server.wait_until_accepting()?;
         Ok(server)
     }
@@ -74,14 +86,20 @@ impl Server {
         while Instant::now() < until {
             if let Some(status) = self.child.try_wait()? {
                 let log = fs::read_to_string(self._folder.path().join("log")).unwrap_or_default();
-                return Err(io::Error::other(format!("it ended with {status}: {}", log.trim())));
+                return Err(io::Error::other(format!(
+                    "it ended with {status}: {}",
+                    log.trim()
+                )));
             }
             if TcpStream::connect_timeout(&self.address, Duration::from_millis(200)).is_ok() {
                 return Ok(());
             }
             thread::sleep(Duration::from_millis(20));
         }
-        Err(io::Error::new(io::ErrorKind::TimedOut, "it did not accept in time"))
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "it did not accept in time",
+        ))
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -94,7 +112,9 @@ impl Server {
 
     /// A reader for the figures of this process, which other threads may use, too.
     pub fn probe(&self) -> Probe {
-        Probe { process: self.child.id() }
+        Probe {
+            process: self.child.id(),
+        }
     }
 }
 
@@ -115,18 +135,32 @@ pub struct Probe {
 impl Probe {
     /// The figures of this process.
     pub fn own() -> Self {
-        Self { process: std::process::id() }
+        Self {
+            process: std::process::id(),
+        }
     }
 
     /// CPU time of all its threads so far, user and system, in microseconds (in steps of 10,000).
     pub fn cpu_us(self) -> io::Result<f64> {
         let text = fs::read_to_string(format!("/proc/{}/stat", self.process))?;
-        let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok());
-        // User and system time are the 14th and 15th fields of the line, the 12th and 13th after the name.
+        let fields: Vec<&str> = text
+            .rsplit(')')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
+        let ticks = |index: usize| {
+            fields
+                .get(index)
+                .and_then(|field| field.parse::<f64>().ok())
+        };
+        // User and system time are the 14th and 15th fields of the line, the 12th and 13th after
+        // the name.
         match (ticks(11), ticks(12)) {
             (Some(user), Some(system)) => Ok((user + system) / TICKS_PER_SECOND * 1e6),
-            _ => Err(io::Error::other("/proc/PID/stat has a form that is not known here")),
+            _ => Err(io::Error::other(
+                "/proc/PID/stat has a form that is not known here",
+            )),
         }
     }
 
@@ -137,6 +171,8 @@ impl Probe {
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:"))
             .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        kibibytes.map(|value| value * 1024).ok_or_else(|| io::Error::other("the server has ended"))
+        kibibytes
+            .map(|value| value * 1024)
+            .ok_or_else(|| io::Error::other("the server has ended"))
     }
 }

@@ -1,5 +1,5 @@
-//! The compared systems: their commands and protocols. Each other server is configured as its documentation
-//! recommends for one thread without persistence.
+//! The compared systems: their commands and protocols. Each other server is configured as its
+//! documentation recommends for one thread without persistence.
 
 use std::{env, io, path::PathBuf, process::Command};
 
@@ -33,7 +33,13 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order in which they take turns.
-    pub const ALL: [Self; 5] = [Self::Larder, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
+    pub const ALL: [Self; 5] = [
+        Self::Larder,
+        Self::Redis,
+        Self::Valkey,
+        Self::Memcached,
+        Self::Pogocache,
+    ];
 
     /// The name in tables and on the command line.
     pub fn name(self) -> &'static str {
@@ -63,48 +69,73 @@ impl Kind {
 impl System {
     /// The systems among `kinds` that are installed.
     pub fn available(kinds: &[Kind]) -> Vec<Self> {
-        let system = |kind: &Kind| Some(Self { kind: *kind, name: kind.name(), program: kind.program()? });
+        let system = |kind: &Kind| {
+            Some(Self {
+                kind: *kind,
+                name: kind.name(),
+                program: kind.program()?,
+            })
+        };
         kinds.iter().filter_map(system).collect()
     }
 
     /// The program's own version text on one line; empty if there is none.
     pub fn version(&self) -> String {
         let output = Command::new(&self.program).arg("--version").output();
-        let text =
-            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let text = output
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default();
         text.lines().next().unwrap_or_default().to_owned()
     }
 
     pub fn protocol(&self) -> Protocol {
-        if self.kind == Kind::Memcached { Protocol::Memcache } else { Protocol::Resp }
+        if self.kind == Kind::Memcached {
+            Protocol::Memcache
+        } else {
+            Protocol::Resp
+        }
     }
 
-    /// The command that starts the system with one thread on a loopback port. With `limit_bytes` it evicts at
-    /// that limit.
+    /// The command that starts the system with one thread on a loopback port. With `limit_bytes` it
+    /// evicts at that limit.
     pub fn command(&self, port: u16, limit_bytes: Option<u64>) -> Vec<String> {
         let mut words = vec![self.program.display().to_string()];
-        let mut add = |text: String| words.extend(text.split_whitespace().map(|word| word.replace("''", "")));
+        let mut add =
+            |text: String| words.extend(text.split_whitespace().map(|word| word.replace("''", "")));
         let limit = limit_bytes.unwrap_or(0);
         match self.kind {
             Kind::Larder => {
-                // A limit that is never reached, so that the run includes the cost of eviction data.
+                // A limit that is never reached, so that the run includes the cost of eviction
+                // data.
                 let limit = limit_bytes.unwrap_or(UNREACHED_BYTES);
                 // Compression would flatter Larder, because the values are filler.
-                add(format!("--port {port} --bind 127.0.0.1 --threads 1 --metrics-port 0 --compression no"));
-                add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
+                add(format!(
+                    "--port {port} --bind 127.0.0.1 --threads 1 --metrics-port 0 --compression no"
+                ));
+                add(format!(
+                    "--maxmemory {limit} --maxmemory-policy allkeys-lru"
+                ));
             }
             Kind::Redis | Kind::Valkey => {
-                add(format!("--port {port} --bind 127.0.0.1 --save '' --appendonly no --io-threads 1"));
+                add(format!(
+                    "--port {port} --bind 127.0.0.1 --save '' --appendonly no --io-threads 1"
+                ));
                 if limit > 0 {
-                    add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
+                    add(format!(
+                        "--maxmemory {limit} --maxmemory-policy allkeys-lru"
+                    ));
                 }
             }
             Kind::Memcached => {
                 let mebibytes = if limit == 0 { 16_384 } else { limit >> 20 };
-                add(format!("-l 127.0.0.1 -p {port} -U 0 -t 1 -c 4096 -u root -m {mebibytes}"));
+                add(format!(
+                    "-l 127.0.0.1 -p {port} -U 0 -t 1 -c 4096 -u root -m {mebibytes}"
+                ));
             }
             Kind::Pogocache => {
-                add(format!("-h 127.0.0.1 -p {port} --threads 1 --maxconns 4096"));
+                add(format!(
+                    "-h 127.0.0.1 -p {port} --threads 1 --maxconns 4096"
+                ));
                 if limit > 0 {
                     add(format!("--maxmemory {limit}"));
                 }
@@ -116,16 +147,23 @@ impl System {
 
 fn on_path(name: &str) -> Option<PathBuf> {
     let folders = env::var_os("PATH")?;
-    env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
+    env::split_paths(&folders)
+        .map(|folder| folder.join(name))
+        .find(|path| path.is_file())
 }
 
 /// Pins this process, and the threads that it starts later, to one core.
 pub fn pin_self(core: usize) -> io::Result<()> {
     let id = std::process::id().to_string();
-    let status = Command::new("taskset").args(["-a", "-c", "-p", &core.to_string(), &id]).output()?.status;
+    let status = Command::new("taskset")
+        .args(["-a", "-c", "-p", &core.to_string(), &id])
+        .output()?
+        .status;
     if status.success() {
         Ok(())
     } else {
-        Err(io::Error::other(format!("taskset could not pin this process to core {core}")))
+        Err(io::Error::other(format!(
+            "taskset could not pin this process to core {core}"
+        )))
     }
 }

@@ -1,7 +1,7 @@
 //! The two protocols of the load: writing requests, and finding the end and the meaning of replies.
 //!
-//! The contents of replies are skipped, only their framing is checked. An announced length is trusted only up
-//! to the end of the caller's buffer.
+//! The contents of replies are skipped, only their framing is checked. An announced length is
+//! trusted only up to the end of the caller's buffer.
 
 use std::io;
 
@@ -74,7 +74,11 @@ impl Protocol {
     pub fn set(self, out: &mut Vec<u8>, key: &[u8; KEY_BYTES], value: &[u8], expiry: Expiry) {
         match self {
             Self::Resp => {
-                let count: &[u8] = if expiry == Expiry::Never { b"*3" } else { b"*5" };
+                let count: &[u8] = if expiry == Expiry::Never {
+                    b"*3"
+                } else {
+                    b"*5"
+                };
                 out.extend_from_slice(count);
                 out.extend_from_slice(b"\r\n$3\r\nSET\r\n$16\r\n");
                 out.extend_from_slice(key);
@@ -87,7 +91,11 @@ impl Protocol {
                 }
             }
             Self::Memcache => {
-                let seconds = if let Expiry::Seconds(seconds) = expiry { seconds } else { 0 };
+                let seconds = if let Expiry::Seconds(seconds) = expiry {
+                    seconds
+                } else {
+                    0
+                };
                 out.extend_from_slice(b"set ");
                 out.extend_from_slice(key);
                 out.extend_from_slice(format!(" 0 {seconds} {}\r\n", value.len()).as_bytes());
@@ -108,7 +116,14 @@ impl Protocol {
 
 fn option(out: &mut Vec<u8>, name: &str, value: u64) {
     let value = value.to_string();
-    out.extend_from_slice(format!("\r\n${}\r\n{name}\r\n${}\r\n{value}", name.len(), value.len()).as_bytes());
+    out.extend_from_slice(
+        format!(
+            "\r\n${}\r\n{name}\r\n${}\r\n{value}",
+            name.len(),
+            value.len()
+        )
+        .as_bytes(),
+    );
 }
 
 /// The line that `input` starts with, without its CRLF, and where the next one starts.
@@ -130,7 +145,10 @@ pub fn number(digits: &[u8]) -> Option<usize> {
 /// The error for a reply whose framing is wrong.
 pub fn broken(input: &[u8]) -> io::Error {
     let start = String::from_utf8_lossy(&input[..input.len().min(80)]).into_owned();
-    io::Error::new(io::ErrorKind::InvalidData, format!("the server's reply has a wrong frame: {start:?}"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("the server's reply has a wrong frame: {start:?}"),
+    )
 }
 
 fn resp_answer(input: &[u8]) -> io::Result<Option<(Answer, usize)>> {
@@ -155,8 +173,11 @@ fn memcache_answer(input: &[u8]) -> io::Result<Option<(Answer, usize)>> {
         return Ok(None);
     };
     if line.starts_with(b"VALUE ") {
-        let length =
-            line.rsplit(|byte| *byte == b' ').next().and_then(number).ok_or_else(|| broken(input))?;
+        let length = line
+            .rsplit(|byte| *byte == b' ')
+            .next()
+            .and_then(number)
+            .ok_or_else(|| broken(input))?;
         return framed(input, next, length, b"\r\nEND\r\n".len());
     }
     let answer = match line {
@@ -169,8 +190,14 @@ fn memcache_answer(input: &[u8]) -> io::Result<Option<(Answer, usize)>> {
     Ok(Some((answer, next)))
 }
 
-/// A value of `length` bytes from `start`, followed by `trailer` bytes of which the last two are CRLF.
-fn framed(input: &[u8], start: usize, length: usize, trailer: usize) -> io::Result<Option<(Answer, usize)>> {
+/// A value of `length` bytes from `start`, followed by `trailer` bytes of which the last two are
+/// CRLF.
+fn framed(
+    input: &[u8],
+    start: usize,
+    length: usize,
+    trailer: usize,
+) -> io::Result<Option<(Answer, usize)>> {
     let end = start + length + trailer;
     if input.len() < end {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! Runs a trace against the real store, as a client that fills each missing key, and feeds the simulations.
+//! Runs a trace against the real store, as a client that fills each missing key, and feeds the
+//! simulations.
 
 use larder::store::curve::SampledKey;
 use larder::store::curve::forecast::{Prediction, ReadTotals};
@@ -34,11 +35,17 @@ pub struct Outcome {
 }
 
 fn keyspace(limit_bytes: u64) -> Keyspace {
-    Keyspace::new(ShardMap::seeded(SHARD_BITS, 1), Policy::AllkeysLru, limit_bytes, 1, START_MS)
+    Keyspace::new(
+        ShardMap::seeded(SHARD_BITS, 1),
+        Policy::AllkeysLru,
+        limit_bytes,
+        1,
+        START_MS,
+    )
 }
 
-/// Runs a workload with a limit. A server's sample depends on its random hash seed, so this makes several predictions,
-/// each from another sample.
+/// Runs a workload with a limit. A server's sample depends on its random hash seed, so this makes
+/// several predictions, each from another sample.
 pub fn replay(workload: Workload<'_>, limit_bytes: u64, samples: u64) -> Outcome {
     let real = keyspace(limit_bytes);
     // These keyspaces stay empty. Only their simulations are used.
@@ -58,20 +65,36 @@ pub fn replay(workload: Workload<'_>, limit_bytes: u64, samples: u64) -> Outcome
         for (at, &number) in requests.iter().enumerate() {
             now_ms += u64::from(at.is_multiple_of(REQUESTS_PER_MS));
             let length = workload.value_bytes * (4 + number as usize % 9) / 8;
-            let expiry =
-                workload.ttl_ms.map_or(ExpiryUpdate::Clear, |ttl_ms| ExpiryUpdate::At(now_ms + ttl_ms));
-            let is_hit =
-                request(&real, &samplers, Request { number, value: &value[..length], expiry, now_ms });
+            let expiry = workload.ttl_ms.map_or(ExpiryUpdate::Clear, |ttl_ms| {
+                ExpiryUpdate::At(now_ms + ttl_ms)
+            });
+            let is_hit = request(
+                &real,
+                &samplers,
+                Request {
+                    number,
+                    value: &value[..length],
+                    expiry,
+                    now_ms,
+                },
+            );
             reads.hits += u64::from(is_hit);
             reads.misses += u64::from(!is_hit);
         }
     }
     let predict = |sampler: &Keyspace| {
         sampler.tick_curve(reads, now_ms);
-        sampler.curve.predict().expect("the trace is long enough for a prediction")
+        sampler
+            .curve
+            .predict()
+            .expect("the trace is long enough for a prediction")
     };
     let hit_ratio = reads.hits as f64 / workload.trace.len() as f64;
-    Outcome { hit_ratio, predictions: samplers.iter().map(predict).collect(), simulation_bytes }
+    Outcome {
+        hit_ratio,
+        predictions: samplers.iter().map(predict).collect(),
+        simulation_bytes,
+    }
 }
 
 /// A read, and the fill that follows a miss.
@@ -84,14 +107,26 @@ struct Request<'a> {
 
 /// Returns whether the read was a hit.
 fn request(real: &Keyspace, samplers: &[Keyspace], request: Request<'_>) -> bool {
-    let Request { number, value, expiry, now_ms } = request;
+    let Request {
+        number,
+        value,
+        expiry,
+        now_ms,
+    } = request;
     let name = number.to_be_bytes();
     let key = real.shard_map().key(&name);
     let sampled = || {
         samplers.iter().zip(0..).filter_map(|(sampler, sample)| {
             // The high bits select the sample, so each rotation selects another.
             let hash = key.hashed.hash.rotate_left(sample * 7);
-            sampler.curve.samples(hash).then_some((&sampler.curve, SampledKey { db: 0, hash, now_ms }))
+            sampler.curve.samples(hash).then_some((
+                &sampler.curve,
+                SampledKey {
+                    db: 0,
+                    hash,
+                    now_ms,
+                },
+            ))
         })
     };
     let mut shard = real.lock(key.shard);
@@ -104,12 +139,28 @@ fn request(real: &Keyspace, samplers: &[Keyspace], request: Request<'_>) -> bool
         return true;
     }
     drop(shard);
-    real.reclaimer(key.shard).before_write(value.len()).expect("a key can be evicted");
+    real.reclaimer(key.shard)
+        .before_write(value.len())
+        .expect("a key can be evicted");
     let mut shard = real.lock(key.shard);
     let db = shard.db(0);
-    db.set_string(&key, None, NewString { bytes: value, raw: false }, expiry, now_ms).expect("there is room");
+    db.set_string(
+        &key,
+        None,
+        NewString {
+            bytes: value,
+            raw: false,
+        },
+        expiry,
+        now_ms,
+    )
+    .expect("there is room");
     for (curve, sampled_key) in sampled() {
-        curve.write(sampled_key, db, db.peek(&key).expect("the key was just stored"));
+        curve.write(
+            sampled_key,
+            db,
+            db.peek(&key).expect("the key was just stored"),
+        );
     }
     false
 }

@@ -1,12 +1,15 @@
 //! Java, Go and Valkey clients stay served while one node joins, one drains and one is killed.
 //!
-//! Three programs run eight clients at once, each with its defaults, except for GLIDE's request timeout. First they
-//! use a single node, and the cluster's gateway. Then they use the cluster, in these phases:
+//! Three programs run eight clients at once, each with its defaults, except for GLIDE's request
+//! timeout. First they use a single node, and the cluster's gateway. Then they use the cluster, in
+//! these phases:
 //! 1. Each client writes 10,000 keys. The program prints `filled`.
-//! 2. The clients read and write them while a node joins and another drains. No call may fail, and in the nightly
-//!    run none may take longer than 3 s. After a line on standard input the program prints `served`.
-//! 3. A node is killed. Calls may fail until standard input ends, as the cluster is well again then. Within 30 s
-//!    of that, each client must write and read 200 keys on all nodes without an error. The program prints `: ok`.
+//! 2. The clients read and write them while a node joins and another drains. No call may fail, and
+//!    in the nightly run none may take longer than 3 s. After a line on standard input the program
+//!    prints `served`.
+//! 3. A node is killed. Calls may fail until standard input ends, as the cluster is well again
+//!    then. Within 30 s of that, each client must write and read 200 keys on all nodes without an
+//!    error. The program prints `: ok`.
 //!
 //! `.ci/run nightly` builds the programs; without `CI=true` the test is skipped if one is missing.
 
@@ -40,22 +43,38 @@ pub fn programs() -> Option<[(&'static str, Command); 3]> {
         .arg(sources.join("java/Clients.java"));
     let mut glide = Command::new(python());
     glide.arg(sources.join("valkey_glide.py"));
-    are_installed.then(|| [("Java", java), ("Go", Command::new(go)), ("Valkey GLIDE", glide)])
+    are_installed.then(|| {
+        [
+            ("Java", java),
+            ("Go", Command::new(go)),
+            ("Valkey GLIDE", glide),
+        ]
+    })
 }
 
 #[test]
 #[ignore = "nightly"]
 fn clients_stay_served() {
-    let Some(mut programs) = programs() else { return };
+    let Some(mut programs) = programs() else {
+        return;
+    };
     let server = Server::start(&[]);
     let single = format!("127.0.0.1:{}", server.port());
-    let flags = ["--gateway-port", &GATEWAY_PORT.to_string(), "--cluster-join-delay", JOIN_DELAY_S];
+    let flags = [
+        "--gateway-port",
+        &GATEWAY_PORT.to_string(),
+        "--cluster-join-delay",
+        JOIN_DELAY_S,
+    ];
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, LINGER, &flags].concat());
     cluster.wait_ok();
     let address = cluster.address(0);
     let gateway = SocketAddr::new(address.ip(), GATEWAY_PORT).to_string();
     let start = |(name, program): &mut (&str, Command)| {
-        Load::start(name, program.args([&address.to_string(), &single, &gateway]))
+        Load::start(
+            name,
+            program.args([&address.to_string(), &single, &gateway]),
+        )
     };
     let mut loads: Vec<Load> = programs.iter_mut().map(start).collect();
     for load in &mut loads {
@@ -64,7 +83,10 @@ fn clients_stay_served() {
 
     let joined = cluster.join();
     cluster.wait("the new node has its share", || {
-        cluster.info(joined, "cluster_slots_owned").parse().is_ok_and(|slots: usize| slots > 16_384 / 5)
+        cluster
+            .info(joined, "cluster_slots_owned")
+            .parse()
+            .is_ok_and(|slots: usize| slots > 16_384 / 5)
     });
     cluster.wait_ok();
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());

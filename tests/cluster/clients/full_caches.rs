@@ -1,5 +1,5 @@
-//! Nodes whose memory is full restart one by one. They keep 98 % of their keys, and no caller of redis-py, ioredis or redis-rs sees an
-//! error.
+//! Nodes whose memory is full restart one by one. They keep 98 % of their keys, and no caller of
+//! redis-py, ioredis or redis-rs sees an error.
 
 use crate::clients::callers::under_load;
 use support::cluster::{Cluster, LINGER};
@@ -11,14 +11,24 @@ const METRICS_PORT: u16 = 9121;
 /// More keys than fit.
 const WRITTEN_KEYS: usize = 150_000;
 
-/// Fills three nodes until they evict, and runs `restart` while the clients read and overwrite their own keys.
+/// Fills three nodes until they evict, and runs `restart` while the clients read and overwrite
+/// their own keys.
 fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
     let port = METRICS_PORT.to_string();
-    let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
+    let common = [
+        "--metrics-bind",
+        "{ip}",
+        "--metrics-port",
+        &port,
+        "--maxmemory",
+        "24mb",
+    ];
     let mut cluster = Cluster::start(3, &[LINGER, &common, flags].concat());
     cluster.wait_ok();
-    cluster
-        .fill((0..WRITTEN_KEYS).map(|number| (format!("other:{number}"), noise(number, 16 << (number % 7)))));
+    cluster.fill(
+        (0..WRITTEN_KEYS)
+            .map(|number| (format!("other:{number}"), noise(number, 16 << (number % 7)))),
+    );
     under_load(cluster.address(0), || {
         let keys = steady("the number of keys", || cluster.key_count());
         assert!((keys as usize) < WRITTEN_KEYS, "all {keys} keys fit");
@@ -26,7 +36,11 @@ fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
         restart(&mut cluster);
         cluster.wait_ok();
         let kept = cluster.key_count();
-        assert!(kept * 100 >= keys * 98, "{kept} of {keys} keys\n{}", cluster.output());
+        assert!(
+            kept * 100 >= keys * 98,
+            "{kept} of {keys} keys\n{}",
+            cluster.output()
+        );
     });
 }
 
@@ -36,7 +50,8 @@ fn by_hand() {
     restart_full_nodes(&[], Cluster::restart_in_turn);
 }
 
-/// Each node returns at a new address with its volume, and the next one stops as soon as it is ready.
+/// Each node returns at a new address with its volume, and the next one stops as soon as it is
+/// ready.
 #[test]
 #[ignore = "nightly: keeps a core busy for a minute"]
 fn as_a_stateful_set_does() {

@@ -1,9 +1,9 @@
-//! redis-cli, redis-benchmark, redis-py, node-redis, ioredis and phpredis against clusters of server
-//! processes.
+//! redis-cli, redis-benchmark, redis-py, node-redis, ioredis and phpredis against clusters of
+//! server processes.
 //!
-//! Each client finds every slot and follows migrations. No caller sees an error while a node joins and
-//! another leaves. `.ci/run nightly` installs these programs; without `CI=true` a test with a missing program is
-//! skipped.
+//! Each client finds every slot and follows migrations. No caller sees an error while a node joins
+//! and another leaves. `.ci/run nightly` installs these programs; without `CI=true` a test with a
+//! missing program is skipped.
 
 use std::collections::HashSet;
 use std::process::Command;
@@ -15,14 +15,19 @@ use support::nightly::is_nightly;
 use support::paths::in_repository;
 use support::tool;
 
-/// Keys that redis-cli writes, with a new connection for each redirect. The scripts write one key for each of the 16384 slots.
+/// Keys that redis-cli writes, with a new connection for each redirect. The scripts write one key
+/// for each of the 16384 slots.
 const KEYS: usize = 2_000;
 
 fn has_php() -> bool {
-    tool::is_installed("php", &["-r", "exit(class_exists('RedisCluster') ? 0 : 1);"])
+    tool::is_installed(
+        "php",
+        &["-r", "exit(class_exists('RedisCluster') ? 0 : 1);"],
+    )
 }
 
-/// Cluster sizes that every client is tested against. The clients of `rust.rs` always meet five nodes, too.
+/// Cluster sizes that every client is tested against. The clients of `rust.rs` always meet five
+/// nodes, too.
 fn sizes() -> Vec<usize> {
     if is_nightly() { vec![3, 5] } else { vec![3] }
 }
@@ -41,7 +46,12 @@ fn script(cluster: &Cluster, client: [&str; 3], protocol: &str, mode: &str) -> C
 #[track_caller]
 fn succeed(cluster: &Cluster, command: &mut Command, input: &[u8]) -> String {
     let finished = tool::run(command, input);
-    assert!(finished.status.success(), "{command:?}: {}\n{}", finished.all(), cluster.output());
+    assert!(
+        finished.status.success(),
+        "{command:?}: {}\n{}",
+        finished.all(),
+        cluster.output()
+    );
     finished.all()
 }
 
@@ -51,7 +61,11 @@ fn works(clients: &[[&str; 3]]) {
         let cluster = cluster_of(nodes);
         for client in clients {
             for protocol in ["2", "3"] {
-                let text = succeed(&cluster, &mut script(&cluster, *client, protocol, "all"), b"");
+                let text = succeed(
+                    &cluster,
+                    &mut script(&cluster, *client, protocol, "all"),
+                    b"",
+                );
                 assert!(text.contains(": ok"), "{text}");
             }
         }
@@ -65,7 +79,9 @@ fn cli(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> String {
 /// The number of keys on each node.
 fn keys(cluster: &Cluster) -> Vec<i64> {
     let running = cluster.running().into_iter();
-    running.map(|number| cluster.connect(number).cmd(&["DBSIZE"]).integer()).collect()
+    running
+        .map(|number| cluster.connect(number).cmd(&["DBSIZE"]).integer())
+        .collect()
 }
 
 #[test]
@@ -79,7 +95,11 @@ fn glide_reaches_all_nodes_if_replicas_are_announced() {
     let address = cluster.address(0);
     let mut glide = Command::new(callers::python());
     glide.arg(in_repository("tests/cluster/clients/glide_replicas.py"));
-    succeed(&cluster, glide.args([address.ip().to_string(), address.port().to_string()]), b"");
+    succeed(
+        &cluster,
+        glide.args([address.ip().to_string(), address.port().to_string()]),
+        b"",
+    );
     assert_eq!(keys(&cluster), [0; 3], "FLUSHALL has left keys");
 }
 
@@ -99,25 +119,44 @@ fn cli_works(nodes: usize) {
     let host = address.ip().to_string();
     let port = address.port().to_string();
     let on = ["-c", "-h", &host, "-p", &port];
-    let written: String = (0..KEYS).map(|number| format!("SET key:{number} v{number}\n")).collect();
+    let written: String = (0..KEYS)
+        .map(|number| format!("SET key:{number} v{number}\n"))
+        .collect();
     let said = cli(&cluster, &on, written.as_bytes());
     assert_eq!(said.lines().filter(|line| *line == "OK").count(), KEYS);
-    let read: String = (0..KEYS).map(|number| format!("GET key:{number}\n")).collect();
+    let read: String = (0..KEYS)
+        .map(|number| format!("GET key:{number}\n"))
+        .collect();
     let said = cli(&cluster, &on, read.as_bytes());
     let values: HashSet<&str> = said.lines().filter(|line| line.starts_with('v')).collect();
     assert_eq!(values.len(), KEYS);
-    let said = cli(&cluster, &on, b"GET {t}1\nMULTI\nSET {t}1 1\nINCR {t}1\nEXEC\n");
+    let said = cli(
+        &cluster,
+        &on,
+        b"GET {t}1\nMULTI\nSET {t}1 1\nINCR {t}1\nEXEC\n",
+    );
     assert!(said.contains("OK\nQUEUED\nQUEUED\nOK\n2"), "{said}");
 
     let address = address.to_string();
     let said = cli(&cluster, &["--cluster", "check", &address], b"");
-    assert!(said.contains("[OK] All nodes agree about slots configuration."), "{said}");
+    assert!(
+        said.contains("[OK] All nodes agree about slots configuration."),
+        "{said}"
+    );
     assert!(said.contains("[OK] All 16384 slots covered."), "{said}");
-    assert!(!said.contains("[ERR]") && !said.contains("[WARNING]"), "{said}");
+    assert!(
+        !said.contains("[ERR]") && !said.contains("[WARNING]"),
+        "{said}"
+    );
     let said = cli(&cluster, &["--cluster", "info", &address], b"");
-    assert!(said.contains(&format!("[OK] {} keys in {nodes} masters.", KEYS + 1)), "{said}");
+    assert!(
+        said.contains(&format!("[OK] {} keys in {nodes} masters.", KEYS + 1)),
+        "{said}"
+    );
     let said = cli(&cluster, &["--cluster", "call", &address, "DBSIZE"], b"");
-    let counts = said.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse::<usize>().ok());
+    let counts = said
+        .lines()
+        .filter_map(|line| line.rsplit_once(": ")?.1.parse::<usize>().ok());
     assert_eq!(counts.sum::<usize>(), KEYS + 1, "{said}");
     cli(&cluster, &["--cluster", "call", &address, "FLUSHALL"], b"");
     assert_eq!(keys(&cluster), vec![0; nodes]);
@@ -139,15 +178,48 @@ fn benchmark_works(nodes: usize) {
     let address = cluster.address(1);
     let host = address.ip().to_string();
     let port = address.port().to_string();
-    for options in [vec!["-P", "16"], vec!["--threads", "2", "-P", "4"], vec!["-3"]] {
+    for options in [
+        vec!["-P", "16"],
+        vec!["--threads", "2", "-P", "4"],
+        vec!["-3"],
+    ] {
         let mut command = Command::new("redis-benchmark");
-        command.args(["--cluster", "-h", &host, "-p", &port, "-t", "set,get,incr", "-q", "--csv"]);
-        let said = succeed(&cluster, command.args(["-n", "10000", "-r", "100000"]).args(options), b"");
-        assert!(said.contains(&format!("Cluster has {nodes} master nodes")), "{said}");
-        assert!(!said.to_lowercase().contains("error") && !said.contains("WARN"), "{said}");
-        assert_eq!(said.lines().filter(|line| line.starts_with('"') && !line.contains("rps")).count(), 3);
+        command.args([
+            "--cluster",
+            "-h",
+            &host,
+            "-p",
+            &port,
+            "-t",
+            "set,get,incr",
+            "-q",
+            "--csv",
+        ]);
+        let said = succeed(
+            &cluster,
+            command.args(["-n", "10000", "-r", "100000"]).args(options),
+            b"",
+        );
+        assert!(
+            said.contains(&format!("Cluster has {nodes} master nodes")),
+            "{said}"
+        );
+        assert!(
+            !said.to_lowercase().contains("error") && !said.contains("WARN"),
+            "{said}"
+        );
+        assert_eq!(
+            said.lines()
+                .filter(|line| line.starts_with('"') && !line.contains("rps"))
+                .count(),
+            3
+        );
     }
-    assert!(keys(&cluster).iter().all(|count| *count > 1000), "{:?}", keys(&cluster));
+    assert!(
+        keys(&cluster).iter().all(|count| *count > 1000),
+        "{:?}",
+        keys(&cluster)
+    );
 }
 
 #[test]
@@ -165,8 +237,8 @@ fn node_redis_and_ioredis_work_with_all_slots() {
     }
 }
 
-/// phpredis speaks RESP2 only. Version 5.3 crashes when a node leaves, so that it is tested on a stable
-/// cluster.
+/// phpredis speaks RESP2 only. Version 5.3 crashes when a node leaves, so that it is tested on a
+/// stable cluster.
 #[test]
 #[ignore = "nightly"]
 fn phpredis_works_with_all_slots() {
@@ -186,13 +258,19 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let mut clients = Vec::new();
     if has_python() {
         let file = "redis_py.py";
-        clients.extend([(["python", file, "sync"], "2"), (["python", file, "asyncio"], "3")]);
+        clients.extend([
+            (["python", file, "sync"], "2"),
+            (["python", file, "asyncio"], "3"),
+        ]);
     }
-    // node-redis keeps commands to a vanished node until they time out. It sees no error only if it learns of
-    // every migration before the node leaves.
+    // node-redis keeps commands to a vanished node until they time out. It sees no error only if it
+    // learns of every migration before the node leaves.
     if has_node() {
         let file = "node.js";
-        clients.extend([(["node", file, "ioredis"], "2"), (["node", file, "redis"], "3")]);
+        clients.extend([
+            (["node", file, "ioredis"], "2"),
+            (["node", file, "redis"], "3"),
+        ]);
     }
     let mut cluster = Cluster::start(3, LINGER);
     cluster.wait_ok();

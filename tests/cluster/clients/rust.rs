@@ -1,7 +1,7 @@
 //! redis-rs and fred against clusters of server processes.
 //!
-//! They write and read one key in each of the 16384 slots. No caller may see an error, and the tests do not
-//! retry.
+//! They write and read one key in each of the 16384 slots. No caller may see an error, and the
+//! tests do not retry.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ const SIZES: [usize; 2] = [3, 5];
 const BATCH: usize = 512;
 /// Connections that fred tries for one command.
 const ATTEMPTS: u32 = 1_000;
-/// Redirections that fred follows for one command, and its pause before each. Together they last 2 s.
+/// Redirections that fred follows for one command, and its pause before each. Together they last
+/// 2 s.
 const REDIRECTIONS: u32 = 1_000;
 const SLOTS_DELAY: Duration = Duration::from_millis(2);
 /// Longest wait until the load has written all its keys.
@@ -45,11 +46,16 @@ fn cluster_of(nodes: usize) -> Cluster {
 
 fn fred_client(address: SocketAddr, version: RespVersion) -> fred::clients::Client {
     let server = ServerConfig::new_clustered(vec![(address.ip().to_string(), address.port())]);
-    let config = Config { server, version, ..Config::default() };
+    let config = Config {
+        server,
+        version,
+        ..Config::default()
+    };
     let mut builder = fred::types::Builder::from_config(config);
     builder.set_policy(ReconnectPolicy::new_constant(0, 100));
-    // By default fred fails a command after three connections, which many small migrations can exhaust.
-    // After MOVED, fred ignores the address and asks any node for the slots. That node may get the new table later.
+    // By default fred fails a command after three connections, which many small migrations can
+    // exhaust. After MOVED, fred ignores the address and asks any node for the slots. That node may
+    // get the new table later.
     builder.with_connection_config(|connection| {
         connection.max_command_attempts = ATTEMPTS;
         connection.max_redirections = REDIRECTIONS;
@@ -66,17 +72,23 @@ trait Asynchronous: Clone + Send + 'static {
 
 impl Asynchronous for ClusterConnection {
     async fn set(mut self, key: String, value: String) {
-        redis::AsyncCommands::set(&mut self, key, value).await.expect("an answer")
+        redis::AsyncCommands::set(&mut self, key, value)
+            .await
+            .expect("an answer")
     }
 
     async fn get(mut self, key: String) -> Option<String> {
-        redis::AsyncCommands::get(&mut self, key).await.expect("an answer")
+        redis::AsyncCommands::get(&mut self, key)
+            .await
+            .expect("an answer")
     }
 }
 
 impl Asynchronous for fred::clients::Client {
     async fn set(self, key: String, value: String) {
-        KeysInterface::set(&self, key, value, None, None, false).await.expect("an answer")
+        KeysInterface::set(&self, key, value, None, None, false)
+            .await
+            .expect("an answer")
     }
 
     async fn get(self, key: String) -> Option<String> {
@@ -106,8 +118,8 @@ async fn check(client: &impl Asynchronous, keys: &[String]) {
     }
 }
 
-/// Reads and writes until `is_over`, then checks every key. Reports through `filled` when all keys are
-/// written.
+/// Reads and writes until `is_over`, then checks every key. Reports through `filled` when all keys
+/// are written.
 async fn load(client: impl Asynchronous, filled: Sender<()>, is_over: Arc<AtomicBool>) {
     let keys = one_key_per_slot();
     for batch in keys.chunks(BATCH) {
@@ -130,13 +142,20 @@ async fn load(client: impl Asynchronous, filled: Sender<()>, is_over: Arc<Atomic
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {
-    Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)
+    Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(work)
 }
 
 #[test]
 fn redis_rs_works_with_all_slots() {
     let keys = one_key_per_slot();
-    for (nodes, protocol) in SIZES.into_iter().zip([ProtocolVersion::RESP2, ProtocolVersion::RESP3]) {
+    for (nodes, protocol) in SIZES
+        .into_iter()
+        .zip([ProtocolVersion::RESP2, ProtocolVersion::RESP3])
+    {
         let cluster = cluster_of(nodes);
         let client = redis_rs(cluster.address(0), protocol);
         let mut link = client.get_connection().expect("a connection");
@@ -155,7 +174,10 @@ fn redis_rs_works_with_all_slots() {
         // A sample over many slots, and so over all nodes.
         let some: Vec<&String> = keys.iter().step_by(100).collect();
         let values: Vec<String> = link.mget(&some).expect("an answer");
-        assert_eq!(values, some.iter().map(|key| value(key)).collect::<Vec<_>>());
+        assert_eq!(
+            values,
+            some.iter().map(|key| value(key)).collect::<Vec<_>>()
+        );
         assert_eq!(link.del::<_, usize>(&some).expect("an answer"), some.len());
     }
 }
@@ -164,7 +186,10 @@ fn redis_rs_works_with_all_slots() {
 #[ignore = "nightly"]
 fn redis_rs_asynchronous_works_with_all_slots() {
     let keys = one_key_per_slot();
-    for (nodes, protocol) in SIZES.into_iter().zip([ProtocolVersion::RESP3, ProtocolVersion::RESP2]) {
+    for (nodes, protocol) in SIZES
+        .into_iter()
+        .zip([ProtocolVersion::RESP3, ProtocolVersion::RESP2])
+    {
         let cluster = cluster_of(nodes);
         block_on(async {
             let client = redis_rs(cluster.address(0), protocol);
@@ -173,7 +198,13 @@ fn redis_rs_asynchronous_works_with_all_slots() {
                 exchange(&link, batch).await;
             }
             let mut pipe = redis::pipe();
-            pipe.atomic().set("{t}1", 1).ignore().incr("{t}1", 1).ignore().get("{t}1").del("{t}1");
+            pipe.atomic()
+                .set("{t}1", 1)
+                .ignore()
+                .incr("{t}1", 1)
+                .ignore()
+                .get("{t}1")
+                .del("{t}1");
             let replies: (String, i64) = pipe.query_async(&mut link).await.expect("an answer");
             assert_eq!(replies, ("2".to_owned(), 1));
         });
@@ -185,11 +216,16 @@ fn redis_rs_asynchronous_works_with_all_slots() {
 async fn await_value(link: &mut ClusterConnection, key: &str, wanted: Option<&str>) {
     let deadline = Instant::now() + REPLY_LIMIT;
     loop {
-        let found: Option<String> = redis::AsyncCommands::get(link, key).await.expect("an answer");
+        let found: Option<String> = redis::AsyncCommands::get(link, key)
+            .await
+            .expect("an answer");
         if found.as_deref() == wanted {
             return;
         }
-        assert!(Instant::now() < deadline, "{key} is {found:?}, not {wanted:?}");
+        assert!(
+            Instant::now() < deadline,
+            "{key} is {found:?}, not {wanted:?}"
+        );
     }
 }
 
@@ -201,28 +237,43 @@ fn redis_rs_caches_values_and_drops_stale_ones() {
     let address = cluster.address(0);
     block_on(async {
         let builder = ClusterClient::builder(vec![format!("redis://{address}")]);
-        let caching =
-            builder.use_protocol(ProtocolVersion::RESP3).cache_config(CacheConfig::default()).build();
-        let mut link = caching.expect("a client").get_async_connection().await.expect("a connection");
+        let caching = builder
+            .use_protocol(ProtocolVersion::RESP3)
+            .cache_config(CacheConfig::default())
+            .build();
+        let mut link = caching
+            .expect("a client")
+            .get_async_connection()
+            .await
+            .expect("a connection");
         let other = redis_rs(address, ProtocolVersion::RESP2);
         let mut other = other.get_async_connection().await.expect("a connection");
         exchange(&other, &keys).await;
         for _ in 0..READS {
             for key in &keys {
-                let found: String = redis::AsyncCommands::get(&mut link, key).await.expect("an answer");
+                let found: String = redis::AsyncCommands::get(&mut link, key)
+                    .await
+                    .expect("an answer");
                 assert_eq!(found, value(key));
             }
         }
         let counted = link.get_cache_statistics().expect("a cache");
-        assert_eq!((counted.miss, counted.hit), (keys.len(), keys.len() * (READS - 1)));
+        assert_eq!(
+            (counted.miss, counted.hit),
+            (keys.len(), keys.len() * (READS - 1))
+        );
 
         for key in &keys {
-            let _: () = redis::AsyncCommands::set(&mut other, key, "changed").await.expect("an answer");
+            let _: () = redis::AsyncCommands::set(&mut other, key, "changed")
+                .await
+                .expect("an answer");
         }
         for key in &keys {
             await_value(&mut link, key, Some("changed")).await;
         }
-        let _: usize = redis::AsyncCommands::del(&mut other, &keys).await.expect("an answer");
+        let _: usize = redis::AsyncCommands::del(&mut other, &keys)
+            .await
+            .expect("an answer");
         for key in &keys {
             await_value(&mut link, key, None).await;
         }
@@ -233,7 +284,10 @@ fn redis_rs_caches_values_and_drops_stale_ones() {
 #[ignore = "nightly"]
 fn fred_works_with_all_slots() {
     let keys = one_key_per_slot();
-    for (nodes, version) in SIZES.into_iter().zip([RespVersion::RESP3, RespVersion::RESP2]) {
+    for (nodes, version) in SIZES
+        .into_iter()
+        .zip([RespVersion::RESP3, RespVersion::RESP2])
+    {
         let cluster = cluster_of(nodes);
         block_on(async {
             let client = fred_client(cluster.address(0), version);
@@ -247,8 +301,8 @@ fn fred_works_with_all_slots() {
     }
 }
 
-/// The asynchronous client of redis-rs 1.8 is excluded. It sometimes waits forever after a node has left,
-/// although every node has answered all its requests.
+/// The asynchronous client of redis-rs 1.8 is excluded. It sometimes waits forever after a node has
+/// left, although every node has answered all its requests.
 #[test]
 #[ignore = "nightly"]
 fn no_caller_notices_nodes_that_join_leave_and_restart() {
@@ -269,7 +323,9 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
         });
     });
     for _ in 0..2 {
-        is_filled.recv_timeout(FILL_LIMIT).expect("both clients write all keys");
+        is_filled
+            .recv_timeout(FILL_LIMIT)
+            .expect("both clients write all keys");
     }
     cluster.join();
     println!("a fourth node serves after {:?}", cluster.wait_ok());

@@ -27,9 +27,17 @@ impl Demo {
         let gateway = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
         let output = NamedTempFile::new().expect("a file");
         let mut command = Command::new(larder_path());
-        command.args(["cluster", "demo", "-p", &gateway.port().to_string()]).args(flags);
-        command.env("LARDER_REQUIREPASS", "for another server").stdout(output.reopen().expect("a file"));
-        let demo = Self { process: Background::start(&mut command), output, gateway };
+        command
+            .args(["cluster", "demo", "-p", &gateway.port().to_string()])
+            .args(flags);
+        command
+            .env("LARDER_REQUIREPASS", "for another server")
+            .stdout(output.reopen().expect("a file"));
+        let demo = Self {
+            process: Background::start(&mut command),
+            output,
+            gateway,
+        };
         demo.wait_for("Ctrl-C stops");
         demo
     }
@@ -45,17 +53,20 @@ impl Demo {
 
     /// Runs the first printed line with this word.
     fn run_suggestion(&self, word: &str) -> Finished {
-        let line = self.printed().lines().find(|line| line.contains(word)).expect(word).replacen(
-            "larder",
-            larder_path(),
-            1,
-        );
+        let line = self
+            .printed()
+            .lines()
+            .find(|line| line.contains(word))
+            .expect(word)
+            .replacen("larder", larder_path(), 1);
         tool::run(Command::new("sh").args(["-c", &line]), b"")
     }
 
     fn cli(&self, words: &[&str]) -> Finished {
         tool::run(
-            Command::new(larder_path()).args(["cli", "-p", &self.gateway.port().to_string()]).args(words),
+            Command::new(larder_path())
+                .args(["cli", "-p", &self.gateway.port().to_string()])
+                .args(words),
             b"",
         )
     }
@@ -68,11 +79,16 @@ impl Demo {
     fn ports(&self) -> Vec<u16> {
         let printed = self.printed();
         let rows = printed.lines().filter(|line| line.starts_with("node-"));
-        rows.flat_map(|row| row.split([' ', ':', '/'])).filter_map(|word| word.parse().ok()).collect()
+        rows.flat_map(|row| row.split([' ', ':', '/']))
+            .filter_map(|word| word.parse().ok())
+            .collect()
     }
 
     fn interrupt(&mut self) -> Option<i32> {
-        tool::run(Command::new("kill").args(["-INT", &self.process.0.id().to_string()]), b"");
+        tool::run(
+            Command::new("kill").args(["-INT", &self.process.0.id().to_string()]),
+            b"",
+        );
         self.process.0.wait().ok()?.code()
     }
 }
@@ -91,9 +107,13 @@ impl Drop for Demo {
 #[test]
 fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
     let mut demo = Demo::start(&["--no-traffic", "--crash-after", "0"]);
-    wait_until("the key is stored", || demo.run_suggestion(" SET ").stdout == "OK\n");
+    wait_until("the key is stored", || {
+        demo.run_suggestion(" SET ").stdout == "OK\n"
+    });
     assert!(demo.run_suggestion(" status ").stdout.contains("node-3"));
-    wait_until("its replica has it", || demo.cli(&["APPEND", "greeting", ""]).status.success());
+    wait_until("its replica has it", || {
+        demo.cli(&["APPEND", "greeting", ""]).status.success()
+    });
     assert!(demo.run_suggestion("kill -9").status.success());
     demo.wait_for("node-3 has ended");
 
@@ -102,9 +122,22 @@ fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
         Command::new(larder_path()).args(["cluster", "demo", "-p", &demo.ports()[6].to_string()]),
         b"",
     );
-    assert!(refused.stderr.contains("stop the demo or server that has it"), "{}", refused.all());
+    assert!(
+        refused
+            .stderr
+            .contains("stop the demo or server that has it"),
+        "{}",
+        refused.all()
+    );
     let other = Demo::start(&["--no-traffic"]);
-    assert!(other.ports().iter().all(|port| !demo.ports().contains(port)), "{}", other.printed());
+    assert!(
+        other
+            .ports()
+            .iter()
+            .all(|port| !demo.ports().contains(port)),
+        "{}",
+        other.printed()
+    );
     drop(other);
 
     demo.wait_for("node-3 starts");
@@ -117,10 +150,18 @@ fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
         .filter_map(|part| part.strip_prefix("kill -9 "))
         .map(str::to_owned)
         .collect();
-    let runs = || tool::run(Command::new("kill").args(["-0", &pids[0]]), b"").status.success();
+    let runs = || {
+        tool::run(Command::new("kill").args(["-0", &pids[0]]), b"")
+            .status
+            .success()
+    };
     assert!(runs());
     assert_eq!(demo.interrupt(), Some(0));
-    assert!(demo.printed().ends_with("The nodes have stopped.\n"), "{}", demo.printed());
+    assert!(
+        demo.printed().ends_with("The nodes have stopped.\n"),
+        "{}",
+        demo.printed()
+    );
     assert!(TcpStream::connect(demo.gateway).is_err() && !runs());
 }
 
@@ -146,13 +187,20 @@ fn the_demo_has_traffic_and_shows_a_crash_and_the_healing() {
     };
     let mut reached = 0;
     while !has_gained() {
-        wait_until("the shop fills the nodes", || has_gained() || plain_megabytes() > reached);
+        wait_until("the shop fills the nodes", || {
+            has_gained() || plain_megabytes() > reached
+        });
         reached += 1;
     }
     assert!(demo.overview().nodes.iter().all(|node| node.slots > 5000));
     wait_until("hits and misses of three prefixes", || {
         let seen = demo.overview();
         seen.total.hits > 0.0
-            && seen.prefixes.iter().filter(|row| row.hits > 0 && row.misses > 0).count() == 3
+            && seen
+                .prefixes
+                .iter()
+                .filter(|row| row.hits > 0 && row.misses > 0)
+                .count()
+                == 3
     });
 }

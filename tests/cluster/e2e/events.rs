@@ -39,15 +39,21 @@ fn larder_events(cluster: &Cluster, number: usize, flag: &str) -> Command {
     command
 }
 
-/// Waits until node 0 lists an event of this kind about a node, or about any if `node` is `None`. Returns all of them.
+/// Waits until node 0 lists an event of this kind about a node, or about any if `node` is `None`.
+/// Returns all of them.
 fn wait_for(cluster: &Cluster, kind: EventKind, node: Option<usize>) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     cluster.wait(&format!("{kind:?} of {node:?} is listed"), || {
         let finished = tool::run(&mut larder_events(cluster, 0, "--json"), b"");
         assert!(finished.status.success(), "{}", finished.all());
-        events = finished.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect();
-        events
-            .retain(|event| event.kind == kind && node.is_none_or(|node| event.node == name(cluster, node)));
+        events = finished
+            .stdout
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("an event"))
+            .collect();
+        events.retain(|event| {
+            event.kind == kind && node.is_none_or(|node| event.node == name(cluster, node))
+        });
         !events.is_empty()
     });
     events
@@ -55,17 +61,24 @@ fn wait_for(cluster: &Cluster, kind: EventKind, node: Option<usize>) -> Vec<Even
 
 #[track_caller]
 fn assert_one(events: &[Event], part: &str) {
-    assert!(events.len() == 1 && events[0].text.contains(part), "{part}: {events:#?}");
+    assert!(
+        events.len() == 1 && events[0].text.contains(part),
+        "{part}: {events:#?}"
+    );
 }
 
 #[track_caller]
 fn assert_no_warning(cluster: &Cluster) {
     let log = cluster.output();
     let is_noise = |line: &&str| {
-        ["WARN", "ERROR", "lease", " term ", "table version"].iter().any(|word| line.contains(word))
+        ["WARN", "ERROR", "lease", " term ", "table version"]
+            .iter()
+            .any(|word| line.contains(word))
     };
     // On a busy machine, a node may remind of its wait for the first lease.
-    let mut lines = log.lines().filter(|line| !line.contains("INFO this node does not serve yet"));
+    let mut lines = log
+        .lines()
+        .filter(|line| !line.contains("INFO this node does not serve yet"));
     assert_eq!(lines.find(is_noise), None, "{log}");
 }
 
@@ -75,20 +88,41 @@ fn a_crash_is_one_warning_and_the_return_has_its_downtime() {
     cluster.kill(2);
     let failures = wait_for(&cluster, EventKind::Failed, Some(2));
     assert_one(&failures, "; replicas take over 5,46");
-    assert!(failures[0].is_warning && cluster.output().contains(&format!("WARN {}", failures[0].text)));
+    assert!(
+        failures[0].is_warning
+            && cluster
+                .output()
+                .contains(&format!("WARN {}", failures[0].text))
+    );
     cluster.run(2, 3);
     cluster.wait_ok();
-    assert_one(&wait_for(&cluster, EventKind::Restarted, Some(2)), "after it was declared down");
-    assert!(!cluster.output().contains("the cluster lost"), "{}", cluster.output());
+    assert_one(
+        &wait_for(&cluster, EventKind::Restarted, Some(2)),
+        "after it was declared down",
+    );
+    assert!(
+        !cluster.output().contains("the cluster lost"),
+        "{}",
+        cluster.output()
+    );
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_crash_without_replicas_names_the_lost_slots() {
-    let mut cluster = start(&[SHORT_TIMEOUT, &["--cluster-replicas", "0", "--cluster-failure-grace", "1"]]);
+    let mut cluster = start(&[
+        SHORT_TIMEOUT,
+        &["--cluster-replicas", "0", "--cluster-failure-grace", "1"],
+    ]);
     cluster.kill(2);
-    assert_one(&wait_for(&cluster, EventKind::Failed, Some(2)), "the cluster waits 1 s for its 5,46");
-    assert_one(&wait_for(&cluster, EventKind::KeysLost, None), "the cluster lost 5,46");
+    assert_one(
+        &wait_for(&cluster, EventKind::Failed, Some(2)),
+        "the cluster waits 1 s for its 5,46",
+    );
+    assert_one(
+        &wait_for(&cluster, EventKind::KeysLost, None),
+        "the cluster lost 5,46",
+    );
 }
 
 #[test]
@@ -107,12 +141,24 @@ fn scaling_out_and_in_is_told_without_a_warning() {
     let mut cluster = start(&[]);
     let new = cluster.join();
     cluster.wait_ok();
-    assert_one(&wait_for(&cluster, EventKind::Joined, Some(new)), "joined; the cluster has 4 nodes");
-    assert_one(&wait_for(&cluster, EventKind::RebalanceBegan, None), "4,096 slots");
-    assert_one(&wait_for(&cluster, EventKind::RebalanceEnded, None), "moved 4,096 slots");
+    assert_one(
+        &wait_for(&cluster, EventKind::Joined, Some(new)),
+        "joined; the cluster has 4 nodes",
+    );
+    assert_one(
+        &wait_for(&cluster, EventKind::RebalanceBegan, None),
+        "4,096 slots",
+    );
+    assert_one(
+        &wait_for(&cluster, EventKind::RebalanceEnded, None),
+        "moved 4,096 slots",
+    );
     assert_eq!(cluster.stop(new), Some(0));
     cluster.wait_ok();
-    assert_one(&wait_for(&cluster, EventKind::Left, Some(new)), "left the cluster");
+    assert_one(
+        &wait_for(&cluster, EventKind::Left, Some(new)),
+        "left the cluster",
+    );
     assert_no_warning(&cluster);
 }
 
@@ -125,14 +171,19 @@ fn a_rolling_restart_does_not_warn_and_follow_prints_each_event_once() {
         larder_events(&cluster, 0, "--follow").stdout(File::create(&path).expect("a file")),
     );
     let printed = || fs::read_to_string(&path).expect("the output");
-    cluster.wait("the joins are printed", || printed().matches(" joined; ").count() == 3);
+    cluster.wait("the joins are printed", || {
+        printed().matches(" joined; ").count() == 3
+    });
     cluster.restart_in_turn();
     cluster.wait("the last restart is printed", || {
         printed().contains(&format!("({}) restarted, ", cluster.address(2).ip()))
     });
     let text = printed();
     for number in 0..3 {
-        let count = |what: &str| text.matches(&format!("({}) {what}", cluster.address(number).ip())).count();
+        let count = |what: &str| {
+            text.matches(&format!("({}) {what}", cluster.address(number).ip()))
+                .count()
+        };
         assert!(count("joined") == 1 && count("restarted") <= 1, "{text}");
     }
     assert_no_warning(&cluster);
@@ -143,13 +194,20 @@ fn a_rolling_restart_does_not_warn_and_follow_prints_each_event_once() {
 fn a_command_for_all_nodes_is_one_event() {
     let cluster = start(&[&["--gateway-port", "6380"]]);
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "v".to_owned())));
-    let mut client = Client::connect(SocketAddr::new(cluster.address(1).ip(), 6380)).expect("the gateway");
+    let mut client =
+        Client::connect(SocketAddr::new(cluster.address(1).ip(), 6380)).expect("the gateway");
     client.check_all("PURGE PREFIX key:1 => 1111\nPREFIX SET key: TTL 5 => OK\nFLUSHALL => OK");
     let at = format!("at {}", name(&cluster, 1));
     assert_one(
         &wait_for(&cluster, EventKind::Flushed, None),
         &format!("FLUSHALL {at} removed 1,889 keys in "),
     );
-    assert_one(&wait_for(&cluster, EventKind::Purged, None), &format!("PURGE {at} removed 1,111 keys in "));
-    assert_one(&wait_for(&cluster, EventKind::Changed, None), &format!("PREFIX SET {at} set 1 rule"));
+    assert_one(
+        &wait_for(&cluster, EventKind::Purged, None),
+        &format!("PURGE {at} removed 1,111 keys in "),
+    );
+    assert_one(
+        &wait_for(&cluster, EventKind::Changed, None),
+        &format!("PREFIX SET {at} set 1 rule"),
+    );
 }

@@ -15,16 +15,31 @@ const WRITTEN_KEYS: usize = 60_000;
 fn keep_keys_through_changes(flags: &[&str]) {
     let mut cluster = Cluster::start(
         3,
-        &[&["--maxmemory", "128mb", "--compression", "no", "--cluster-node-timeout", "6000"], flags].concat(),
+        &[
+            &[
+                "--maxmemory",
+                "128mb",
+                "--compression",
+                "no",
+                "--cluster-node-timeout",
+                "6000",
+            ],
+            flags,
+        ]
+        .concat(),
     );
     cluster.wait_ok();
     let value = "x".repeat(VALUE_BYTES);
     cluster.fill((0..WRITTEN_KEYS).map(|number| (format!("key:{number}"), value.clone())));
     let keys = steady("the number of keys", || cluster.key_count());
-    assert!((WRITTEN_KEYS * 3 / 4..WRITTEN_KEYS).contains(&(keys as usize)), "{keys} keys fit");
+    assert!(
+        (WRITTEN_KEYS * 3 / 4..WRITTEN_KEYS).contains(&(keys as usize)),
+        "{keys} keys fit"
+    );
     let is_over = AtomicBool::new(false);
     let written = AtomicUsize::new(0);
-    // It learns each slot from a seed. A dead seed would fail writes to the other nodes, too, and in a pattern that loads the slots unevenly.
+    // It learns each slot from a seed. A dead seed would fail writes to the other nodes, too, and
+    // in a pattern that loads the slots unevenly.
     let mut writer = ClusterClient::new(vec![cluster.address(0), cluster.address(1)]);
     thread::scope(|scope| {
         let _end = SetOnDrop(&is_over);
@@ -53,7 +68,9 @@ fn keep_keys_through_changes(flags: &[&str]) {
         cluster.kill(2);
         // A node shows the new table a moment before it counts the keys of its new slots.
         cluster.wait("the failover", || {
-            (0..2).all(|number| cluster.has_failed_over(number, &victim) && cluster.serves_its_slots(number))
+            (0..2).all(|number| {
+                cluster.has_failed_over(number, &victim) && cluster.serves_its_slots(number)
+            })
         });
         check(&cluster, "a crash");
         cluster.run(2, 3);
@@ -95,7 +112,8 @@ fn counters_outlive_their_pages_on_the_next_owner() {
         ];
         let mut cluster = Cluster::start(2, &flags);
         cluster.wait_ok();
-        let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
+        let mut client =
+            Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
         Site::DRUPAL.publish_and_invalidate(&mut client);
         for round in 0..20 {
             Flood::PagesInUse.write(1000 + round, &mut client);

@@ -1,4 +1,5 @@
-//! Neither the size of the agreed settings nor the number of their changes delays a failover or a restart.
+//! Neither the size of the agreed settings nor the number of their changes delays a failover or a
+//! restart.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ fn large_library(release: usize) -> String {
     )
 }
 
-/// Sends a change of settings until it is decided. A busy machine can cost the cluster its leader for a moment.
+/// Sends a change of settings until it is decided. A busy machine can cost the cluster its leader
+/// for a moment.
 fn change(cluster: &Cluster, client: &mut Client, words: &[&str]) -> String {
     let mut reply = String::new();
     cluster.wait("a leader decides on the change", || {
@@ -36,7 +38,11 @@ fn fill(cluster: &Cluster, sizes: &[usize], request: impl Fn(usize, &str) -> Str
         let refusal = loop {
             number += 1;
             let request = request(number, &"x".repeat(bytes));
-            let reply = change(cluster, &mut client, &request.split('|').collect::<Vec<_>>());
+            let reply = change(
+                cluster,
+                &mut client,
+                &request.split('|').collect::<Vec<_>>(),
+            );
             if reply.starts_with('-') {
                 break reply;
             }
@@ -47,18 +53,29 @@ fn fill(cluster: &Cluster, sizes: &[usize], request: impl Fn(usize, &str) -> Str
 
 fn assert_short_files(cluster: &Cluster) {
     for number in 0..3 {
-        let bytes = fs::metadata(cluster.dir(number).join("cluster.state")).expect("a file").len();
-        assert!(bytes <= STATE_MAX_BYTES, "the state file of node {number} has {bytes} bytes");
+        let bytes = fs::metadata(cluster.dir(number).join("cluster.state"))
+            .expect("a file")
+            .len();
+        assert!(
+            bytes <= STATE_MAX_BYTES,
+            "the state file of node {number} has {bytes} bytes"
+        );
     }
 }
 
-/// Waits until all running nodes have a lease, and checks that they have this release of the library.
+/// Waits until all running nodes have a lease, and checks that they have this release of the
+/// library.
 fn wait_until_served(cluster: &Cluster, release: usize) {
     let running = cluster.running();
-    cluster
-        .wait("the nodes serve", || running.iter().all(|node| cluster.info(*node, "cluster_state") == "ok"));
+    cluster.wait("the nodes serve", || {
+        running
+            .iter()
+            .all(|node| cluster.info(*node, "cluster_state") == "ok")
+    });
     for number in running {
-        cluster.connect(number).check("FCALL release 0", &release.to_string());
+        cluster
+            .connect(number)
+            .check("FCALL release 0", &release.to_string());
     }
 }
 
@@ -74,11 +91,24 @@ fn a_cluster_with_full_settings_fails_over_and_restarts_after_many_reloads() {
         format!("PREFIX|SET|{number}{}|TTL|60", text.replace('x', "\x01"))
     });
     let mut shop = cluster.connect(1);
-    let rules = ["ACL", "SETUSER", "shop", "on", ">secret", "~cart:*", "+@all", "-@dangerous"];
+    let rules = [
+        "ACL",
+        "SETUSER",
+        "shop",
+        "on",
+        ">secret",
+        "~cart:*",
+        "+@all",
+        "-@dangerous",
+    ];
     assert_eq!(change(&cluster, &mut shop, &rules), "OK");
     shop.check("AUTH shop secret", "OK");
     let mut reload = |cluster: &Cluster, release: usize| {
-        let reply = change(cluster, &mut shop, &["FUNCTION", "LOAD", "REPLACE", &large_library(release)]);
+        let reply = change(
+            cluster,
+            &mut shop,
+            &["FUNCTION", "LOAD", "REPLACE", &large_library(release)],
+        );
         assert_eq!(reply, "\"large\"");
     };
     // No later release is longer.
@@ -88,7 +118,9 @@ fn a_cluster_with_full_settings_fails_over_and_restarts_after_many_reloads() {
             "FUNCTION|LOAD|REPLACE|#!lua name=l{number}\nredis.register_function('f{number}', function() end) --{text}"
         )
     });
-    fill(&cluster, &[10_000, 1_000, 10], |number, text| format!("ACL|SETUSER|u{number}|~{text}"));
+    fill(&cluster, &[10_000, 1_000, 10], |number, text| {
+        format!("ACL|SETUSER|u{number}|~{text}")
+    });
     for release in 1..=reloads {
         reload(&cluster, release);
         assert_short_files(&cluster);
@@ -100,10 +132,17 @@ fn a_cluster_with_full_settings_fails_over_and_restarts_after_many_reloads() {
     let began = Instant::now();
     cluster.kill(leader);
     cluster.wait("the slots fail over", || {
-        cluster.running().iter().all(|node| cluster.has_failed_over(*node, &id))
+        cluster
+            .running()
+            .iter()
+            .all(|node| cluster.has_failed_over(*node, &id))
     });
     wait_until_served(&cluster, reloads);
-    assert_within("the failover of a leader with full settings", began.elapsed(), Duration::from_secs(5));
+    assert_within(
+        "the failover of a leader with full settings",
+        began.elapsed(),
+        Duration::from_secs(5),
+    );
 
     cluster.run(leader, 3);
     cluster.wait_ok();
@@ -115,6 +154,10 @@ fn a_cluster_with_full_settings_fails_over_and_restarts_after_many_reloads() {
         cluster.run(number, 3);
     }
     wait_until_served(&cluster, reloads);
-    assert_within("a restart of all nodes with full settings", began.elapsed(), Duration::from_secs(6));
+    assert_within(
+        "a restart of all nodes with full settings",
+        began.elapsed(),
+        Duration::from_secs(6),
+    );
     assert_short_files(&cluster);
 }

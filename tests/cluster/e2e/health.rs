@@ -1,4 +1,5 @@
-//! The health status of a cluster or a single server, at the command line, in INFO and in the metrics.
+//! The health status of a cluster or a single server, at the command line, in INFO and in the
+//! metrics.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -13,7 +14,14 @@ use support::server::{Server, wait_until};
 use support::tool::{self, Finished};
 
 /// Flags for a gateway and the metrics.
-pub const PORTS: &[&str] = &["--gateway-port", "6380", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
+pub const PORTS: &[&str] = &[
+    "--gateway-port",
+    "6380",
+    "--metrics-bind",
+    "{ip}",
+    "--metrics-port",
+    "9121",
+];
 
 pub fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
     SocketAddr::new(cluster.address(number).ip(), 6380)
@@ -22,31 +30,49 @@ pub fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
 /// Runs a subcommand for the server at this address.
 pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
     let mut command = Command::new(larder_path());
-    command.args(words).args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
+    command.args(words).args([
+        "--host",
+        &address.ip().to_string(),
+        "--port",
+        &address.port().to_string(),
+    ]);
     tool::run(&mut command, b"")
 }
 
 /// Runs the first command that an output has in backticks, as it stands there.
 fn run_suggestion(finished: &Finished) -> Finished {
     let suggestion = finished.stdout.split('`').nth(1).expect("a command");
-    tool::run(Command::new(larder_path()).args(suggestion.split(' ').skip(1)), b"")
+    tool::run(
+        Command::new(larder_path()).args(suggestion.split(' ').skip(1)),
+        b"",
+    )
 }
 
 fn page(cluster: &Cluster, number: usize, path: &str) -> String {
-    http::get(SocketAddr::new(cluster.address(number).ip(), 9121), path).unwrap_or_default().1
+    http::get(SocketAddr::new(cluster.address(number).ip(), 9121), path)
+        .unwrap_or_default()
+        .1
 }
 
 #[track_caller]
 fn check(finished: &Finished, exit_code: i32, start: &str, parts: &[&str]) {
-    let has_all =
-        finished.stdout.starts_with(start) && parts.iter().all(|part| finished.stdout.contains(part));
-    assert!(finished.status.code() == Some(exit_code) && has_all, "{start} {parts:?}: {}", finished.all());
+    let has_all = finished.stdout.starts_with(start)
+        && parts.iter().all(|part| finished.stdout.contains(part));
+    assert!(
+        finished.status.code() == Some(exit_code) && has_all,
+        "{start} {parts:?}: {}",
+        finished.all()
+    );
 }
 
 /// Waits until `larder status` at node 0 has this text.
 #[track_caller]
 fn wait_for_status(cluster: &Cluster, text: &str) {
-    cluster.wait(text, || larder(cluster.address(0), &["status"]).stdout.contains(text));
+    cluster.wait(text, || {
+        larder(cluster.address(0), &["status"])
+            .stdout
+            .contains(text)
+    });
 }
 
 #[test]
@@ -69,17 +95,32 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
     wait_for_status(&cluster, "down since");
     wait_for_status(&cluster, "degraded");
     for port in ports {
-        let parts =
-            ["\nnext     start the node", "\nsurvives 0 more", "\ndown     third:", "is down since", " -p "];
+        let parts = [
+            "\nnext     start the node",
+            "\nsurvives 0 more",
+            "\ndown     third:",
+            "is down since",
+            " -p ",
+        ];
         for words in [&["cluster", "status"][..], &["status"]] {
-            check(&larder(port, words), 2, "health   degraded: 2 of 3 nodes serve; third:", &parts);
+            check(
+                &larder(port, words),
+                2,
+                "health   degraded: 2 of 3 nodes serve; third:",
+                &parts,
+            );
             let parts = [
                 r#""health":"degraded""#,
                 r#""survivable_failures":0"#,
                 r#""state":"down""#,
                 r#""down_since_ms":1"#,
             ];
-            check(&larder(port, &[words, &["--json"]].concat()), 2, "{", &parts);
+            check(
+                &larder(port, &[words, &["--json"]].concat()),
+                2,
+                "{",
+                &parts,
+            );
         }
     }
     let metrics = page(&cluster, 0, "/metrics");
@@ -88,11 +129,27 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
         r#"larder_health{status="ok"} 0"#,
         "larder_cluster_members_down 1",
     ] {
-        assert!(metrics.lines().any(|line| line == series), "{series} not in\n{metrics}");
+        assert!(
+            metrics.lines().any(|line| line == series),
+            "{series} not in\n{metrics}"
+        );
     }
-    check(&larder(cluster.address(failing), &["cluster", "status"]), 1, "", &[]);
-    check(&larder(ports[0], &["cluster", "wait", "--size", "2"]), 0, "2 nodes serve", &[]);
-    let too_few = larder(ports[0], &["cluster", "wait", "--size", "3", "--timeout", "1"]);
+    check(
+        &larder(cluster.address(failing), &["cluster", "status"]),
+        1,
+        "",
+        &[],
+    );
+    check(
+        &larder(ports[0], &["cluster", "wait", "--size", "2"]),
+        0,
+        "2 nodes serve",
+        &[],
+    );
+    let too_few = larder(
+        ports[0],
+        &["cluster", "wait", "--size", "3", "--timeout", "1"],
+    );
     assert!(too_few.stderr.contains("2 of 3 nodes"), "{}", too_few.all());
 
     let drained = run_suggestion(&larder(ports[1], &["status"]));
@@ -110,9 +167,18 @@ fn a_cluster_without_a_quorum_is_down() {
     cluster.kill(1);
     cluster.kill(2);
     wait_for_status(&cluster, "1 of 3 voters");
-    let parts = ["larder cluster recover", "this node is without a quorum", " unreachable "];
+    let parts = [
+        "larder cluster recover",
+        "this node is without a quorum",
+        " unreachable ",
+    ];
     for port in [cluster.address(0), gateway(&cluster, 0)] {
-        check(&larder(port, &["cluster", "status"]), 3, "health   down: ", &parts);
+        check(
+            &larder(port, &["cluster", "status"]),
+            3,
+            "health   down: ",
+            &parts,
+        );
     }
 }
 
@@ -135,22 +201,46 @@ fn status_shows_every_node_and_every_migration() {
     cluster.signal(paused, "STOP");
     let new = cluster.join();
     let mut status = Value::Null;
-    cluster.wait("the new node is up, and only the paused one has slots for it", || {
-        status = status_json(cluster.address(leader));
-        let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
-        let migrations = list("migrations");
-        list("nodes").iter().filter(|node| node["condition"] == "up").count() == 3
-            && !migrations.is_empty()
-            && migrations.iter().all(|migration| migration["source"] == source)
-    });
-    assert_eq!(status["migrations"][0]["target"], cluster.id(new), "{status}");
+    cluster.wait(
+        "the new node is up, and only the paused one has slots for it",
+        || {
+            status = status_json(cluster.address(leader));
+            let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
+            let migrations = list("migrations");
+            list("nodes")
+                .iter()
+                .filter(|node| node["condition"] == "up")
+                .count()
+                == 3
+                && !migrations.is_empty()
+                && migrations
+                    .iter()
+                    .all(|migration| migration["source"] == source)
+        },
+    );
+    assert_eq!(
+        status["migrations"][0]["target"],
+        cluster.id(new),
+        "{status}"
+    );
     let facts = ["node_state", "leader", "notes"].map(|name| status[name].clone());
-    assert_eq!(facts, [json!("serving"), json!(cluster.id(leader)), json!([])], "{status}");
+    assert_eq!(
+        facts,
+        [json!("serving"), json!(cluster.id(leader)), json!([])],
+        "{status}"
+    );
 
     let text = larder(cluster.address(leader), &["cluster", "status"]).stdout;
-    for (number, state, id) in [(new, " up ", cluster.id(new)), (paused, " unreachable ", source)] {
+    for (number, state, id) in [
+        (new, " up ", cluster.id(new)),
+        (paused, " unreachable ", source),
+    ] {
         let cells = [state, &cluster.address(number).to_string(), &id[..8]].map(str::to_owned);
-        assert!(text.lines().any(|line| cells.iter().all(|cell| line.contains(cell))), "{text}");
+        assert!(
+            text.lines()
+                .any(|line| cells.iter().all(|cell| line.contains(cell))),
+            "{text}"
+        );
     }
     assert!(text.contains("\nmoving   1,36"), "{text}");
 }
@@ -165,7 +255,12 @@ fn a_single_server_has_a_health_status() {
     std::fs::remove_dir_all(dir.path()).expect("the directory is removed");
     server.connect().line("BGSAVE");
     wait_until("the snapshot has failed", || !status().status.success());
-    check(&status(), 2, "health   degraded: the last snapshot of the server failed", &["\nnext "]);
+    check(
+        &status(),
+        2,
+        "health   degraded: the last snapshot of the server failed",
+        &["\nnext "],
+    );
 }
 
 /// No node has the password in its configuration.
@@ -174,7 +269,9 @@ fn a_single_server_has_a_health_status() {
 fn the_gateways_work_after_a_new_password_and_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER default >secret", "OK");
+    cluster
+        .connect(0)
+        .check("ACL SETUSER default >secret", "OK");
     cluster.password = Some("secret".to_owned());
     cluster.wait_ok();
     use_each_gateway(&cluster);

@@ -1,4 +1,5 @@
-//! One hash tag has very many keys, and a client overwrites them as fast as it can. The nightly run has a million keys.
+//! One hash tag has very many keys, and a client overwrites them as fast as it can. The nightly run
+//! has a million keys.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -42,7 +43,9 @@ fn a_slot_with_many_busy_keys_gets_its_replica() {
         let _end = SetOnDrop(&is_over);
         scope.spawn(|| overwrite(cluster.connect(primary), keys, &writes, &is_over));
         cluster.wait("all keys exist", || writes.load(Ordering::Relaxed) >= keys);
-        cluster.connect(primary).check("CLUSTER SET-REPLICAS 1", "OK");
+        cluster
+            .connect(primary)
+            .check("CLUSTER SET-REPLICAS 1", "OK");
         let took = cluster.wait("all slots have a replica", || {
             cluster.info(primary, "cluster_replicas") == "1"
                 && cluster.info(primary, "cluster_slots_under_replicated") == "0"
@@ -56,7 +59,12 @@ fn a_slot_with_many_busy_keys_gets_its_replica() {
     let writes = writes.into_inner();
     for first in (writes - keys..writes).step_by(BATCH) {
         let names = (first..first + BATCH).map(|write| key(write % keys));
-        let values = client.cmd(&["MGET".to_owned()].into_iter().chain(names).collect::<Vec<_>>());
+        let values = client.cmd(
+            &["MGET".to_owned()]
+                .into_iter()
+                .chain(names)
+                .collect::<Vec<_>>(),
+        );
         for (write, value) in (first..).zip(values.items()) {
             assert_eq!(value.text(), write.to_string(), "{}", key(write % keys));
         }

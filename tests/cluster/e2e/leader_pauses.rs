@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 
-/// Length of a pause: less than half a lease, after which the leader would grant new leases to all members.
+/// Length of a pause: less than half a lease, after which the leader would grant new leases to all
+/// members.
 const PAUSE: Duration = Duration::from_millis(900);
 /// Time that the leader runs between two pauses.
 const RUN: Duration = Duration::from_millis(100);
@@ -18,8 +19,9 @@ const PAUSES: usize = 8;
 fn a_leader_with_short_pauses_declares_no_node_dead() {
     let cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
-    let ids: Vec<String> =
-        (0..3).map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text()).collect();
+    let ids: Vec<String> = (0..3)
+        .map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text())
+        .collect();
     for _ in 0..PAUSES {
         let mut leader = None;
         cluster.wait("the cluster has a leader", || {
@@ -35,6 +37,11 @@ fn a_leader_with_short_pauses_declares_no_node_dead() {
     }
     cluster.wait_ok();
     for number in 0..3 {
-        assert_eq!(cluster.info(number, "cluster_stats_nodes_failed"), "0", "{}", cluster.output());
+        assert_eq!(
+            cluster.info(number, "cluster_stats_nodes_failed"),
+            "0",
+            "{}",
+            cluster.output()
+        );
     }
 }

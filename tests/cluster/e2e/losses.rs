@@ -1,4 +1,5 @@
-//! A loss of slots or databases is reported with its keys: in the events, the status and the metrics.
+//! A loss of slots or databases is reported with its keys: in the events, the status and the
+//! metrics.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -19,12 +20,16 @@ const UNREPLICATED: &[&str] = &["--dir", "{dir}", "--cluster-replicas", "0"];
 const KEYS: u64 = 3000;
 const DATABASE_KEYS: u64 = 50;
 
-/// Starts a cluster with keys in database 0, and in database 1 on the last node. Waits until all nodes know their numbers.
+/// Starts a cluster with keys in database 0, and in database 1 on the last node. Waits until all
+/// nodes know their numbers.
 fn start_filled(nodes: usize, flags: &[&str]) -> Cluster {
     let cluster = Cluster::start(nodes, &[PORTS, UNREPLICATED, flags].concat());
     cluster.wait_ok();
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "v".to_owned())));
-    cluster.connect(0).check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(nodes - 1)), "OK");
+    cluster.connect(0).check(
+        &format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(nodes - 1)),
+        "OK",
+    );
     let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
     client.check("SELECT 1", "OK");
     for number in 0..DATABASE_KEYS {
@@ -38,7 +43,9 @@ fn start_filled(nodes: usize, flags: &[&str]) -> Cluster {
         keys.sum(SlotSet::hash_slots().iter()) >= KEYS * 985 / 1000
             && keys.sum(Slot::of_database(1).into_iter()) == DATABASE_KEYS
     };
-    cluster.wait("all nodes have saved the numbers of keys", || (0..nodes).all(has_saved_counts));
+    cluster.wait("all nodes have saved the numbers of keys", || {
+        (0..nodes).all(has_saved_counts)
+    });
     cluster
 }
 
@@ -55,7 +62,10 @@ fn assert_loss_has_counts(cluster: &Cluster) {
         loss.is_some()
     });
     let loss = loss.expect("an event");
-    assert!(loss.contains(" slots with about ") && loss.contains("database 1 with about 50 keys"), "{loss}");
+    assert!(
+        loss.contains(" slots with about ") && loss.contains("database 1 with about 50 keys"),
+        "{loss}"
+    );
 }
 
 fn http_port(cluster: &Cluster) -> SocketAddr {
@@ -64,8 +74,12 @@ fn http_port(cluster: &Cluster) -> SocketAddr {
 
 #[track_caller]
 fn metric(cluster: &Cluster, name: &str) -> f64 {
-    let page = http::get(http_port(cluster), "/metrics").expect("the metrics").1;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    let page = http::get(http_port(cluster), "/metrics")
+        .expect("the metrics")
+        .1;
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
     value.unwrap_or_else(|| panic!("no {name} in {page}"))
 }
 
@@ -75,22 +89,36 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
         "the cluster lost 16,384 slots with about 3,000 keys and database 1 with about 50 keys";
     const LAST_LOSS: &str = "larder_cluster_last_loss_timestamp_seconds";
     let mut cluster = start_filled(1, &[]);
-    assert_eq!([LAST_LOSS, "larder_cluster_slots_lost_total"].map(|name| metric(&cluster, name)), [0.0; 2]);
+    assert_eq!(
+        [LAST_LOSS, "larder_cluster_slots_lost_total"].map(|name| metric(&cluster, name)),
+        [0.0; 2]
+    );
     cluster.kill(0);
     cluster.run(0, 1);
     cluster.wait_ok();
     let overview = overview_when(&mut cluster.connect(0), "the loss is listed", |overview| {
-        overview.events.iter().any(|event| event.kind == EventKind::KeysLost)
+        overview
+            .events
+            .iter()
+            .any(|event| event.kind == EventKind::KeysLost)
     });
-    assert!(!overview.checks[0].is_ok && overview.checks[0].finding.contains(LOSS), "{:?}", overview.checks);
-    assert_eq!(metric(&cluster, "larder_cluster_slots_lost_total"), 16_384.0);
+    assert!(
+        !overview.checks[0].is_ok && overview.checks[0].finding.contains(LOSS),
+        "{:?}",
+        overview.checks
+    );
+    assert_eq!(
+        metric(&cluster, "larder_cluster_slots_lost_total"),
+        16_384.0
+    );
     assert_eq!(metric(&cluster, "larder_cluster_databases_lost_total"), 1.0);
     assert!((3000.0..=3050.0).contains(&metric(&cluster, "larder_cluster_keys_lost_total")));
     let lost_at = metric(&cluster, LAST_LOSS);
     assert!(lost_at > 0.0);
 
     cluster.wait("the loss is saved", || {
-        fs::read_to_string(cluster.dir(0).join("cluster.losses")).is_ok_and(|text| text.contains(LOSS))
+        fs::read_to_string(cluster.dir(0).join("cluster.losses"))
+            .is_ok_and(|text| text.contains(LOSS))
     });
     assert_eq!(cluster.stop(0), Some(0));
     cluster.run(0, 1);
@@ -108,7 +136,10 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
     );
     let status = larder(cluster.address(0), &["cluster", "status"]).all();
     assert!(status.contains(LOSS), "{status}");
-    assert_eq!(page_overview(http_port(&cluster)).checks[0].subject, "Lost keys");
+    assert_eq!(
+        page_overview(http_port(&cluster)).checks[0].subject,
+        "Lost keys"
+    );
     assert_eq!(
         [LAST_LOSS, "larder_cluster_slots_lost_total"].map(|name| metric(&cluster, name)),
         [lost_at, 0.0]
@@ -118,7 +149,10 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
 #[test]
 #[ignore = "nightly"]
 fn the_keys_of_a_node_that_misses_a_restart_of_all_are_known_from_before() {
-    let mut cluster = start_filled(3, &[SHORT_TIMEOUT, &["--cluster-restart-grace", "1"]].concat());
+    let mut cluster = start_filled(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-restart-grace", "1"]].concat(),
+    );
     cluster.stop_together(&[0, 1, 2]);
     for number in [0, 1] {
         cluster.run(number, 3);
@@ -129,13 +163,18 @@ fn the_keys_of_a_node_that_misses_a_restart_of_all_are_known_from_before() {
 #[test]
 #[ignore = "nightly: slow; the test of a restart of all nodes uses the saved numbers, too"]
 fn the_keys_that_a_recovery_loses_are_counted() {
-    let mut cluster = start_filled(3, &[SHORT_TIMEOUT, &["--cluster-restart-grace", "1"]].concat());
+    let mut cluster = start_filled(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-restart-grace", "1"]].concat(),
+    );
     for number in 0..3 {
         cluster.kill(number);
     }
     cluster.run(0, 3);
     cluster.wait("the cluster is recovered", || {
-        larder(cluster.address(0), &["cluster", "recover", "--force"]).status.success()
+        larder(cluster.address(0), &["cluster", "recover", "--force"])
+            .status
+            .success()
     });
     assert_loss_has_counts(&cluster);
 }

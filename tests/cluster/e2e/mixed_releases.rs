@@ -1,7 +1,8 @@
 //! A cluster of the last release is upgraded to this build, node by node, while clients write.
 //!
-//! `LARDER_TEST_LAST_RELEASE` is the path of that release's program, as `tests/last-release` prints it. If it is empty or
-//! not set, this build plays both parts: it is upgraded from its own format level to the next one.
+//! `LARDER_TEST_LAST_RELEASE` is the path of that release's program, as `tests/last-release` prints
+//! it. If it is empty or not set, this build plays both parts: it is upgraded from its own format
+//! level to the next one.
 
 use std::env;
 
@@ -26,9 +27,18 @@ struct Release {
 
 /// The old release and the new one.
 fn releases() -> [Release; 2] {
-    let this_build = |pretended_level| Release { program: larder_path().to_owned(), pretended_level };
+    let this_build = |pretended_level| Release {
+        program: larder_path().to_owned(),
+        pretended_level,
+    };
     match env::var("LARDER_TEST_LAST_RELEASE") {
-        Ok(program) if !program.is_empty() => [Release { program, pretended_level: 0 }, this_build(0)],
+        Ok(program) if !program.is_empty() => [
+            Release {
+                program,
+                pretended_level: 0,
+            },
+            this_build(0),
+        ],
         _ => [this_build(0), this_build(RELEASE_LEVEL + 1)],
     }
 }
@@ -50,7 +60,11 @@ impl Upgrade {
         // The new database needs its replica before a node may crash.
         cluster.wait_ok();
         let writers = Writers::start(&cluster);
-        Self { cluster, descriptions, writers }
+        Self {
+            cluster,
+            descriptions,
+            writers,
+        }
     }
 
     fn start(&mut self, node: usize, release: &Release) {
@@ -64,12 +78,19 @@ impl Upgrade {
     }
 
     fn restart(&mut self, node: usize, release: &Release) {
-        assert_eq!(self.cluster.stop(node), Some(0), "{}", self.cluster.output());
-        self.writers.wait_for_attempts(&self.cluster, ATTEMPTS_IN_ABSENCE);
+        assert_eq!(
+            self.cluster.stop(node),
+            Some(0),
+            "{}",
+            self.cluster.output()
+        );
+        self.writers
+            .wait_for_attempts(&self.cluster, ATTEMPTS_IN_ABSENCE);
         self.start(node, release);
     }
 
-    /// Waits until each slot has its owner and its replica, and reads the data through each gateway.
+    /// Waits until each slot has its owner and its replica, and reads the data through each
+    /// gateway.
     fn check_data(&self) {
         self.cluster.wait_ok();
         for node in self.cluster.running() {
@@ -96,10 +117,13 @@ fn an_upgrade_keeps_all_data_through_a_failover_and_a_step_back() {
     let old_levels = upgrade.levels();
     upgrade.restart(0, &new);
 
-    // An old and a new node remain. They take over, and copy the slots that lack a replica to each other.
+    // An old and a new node remain. They take over, and copy the slots that lack a replica to each
+    // other.
     let crashed = upgrade.cluster.id(1);
     upgrade.cluster.kill(1);
-    upgrade.cluster.wait("other nodes serve its slots", || upgrade.cluster.has_failed_over(0, &crashed));
+    upgrade.cluster.wait("other nodes serve its slots", || {
+        upgrade.cluster.has_failed_over(0, &crashed)
+    });
     upgrade.check_data();
     // The node has no keys, so slots of both releases migrate to it.
     upgrade.start(1, &new);
@@ -108,13 +132,17 @@ fn an_upgrade_keeps_all_data_through_a_failover_and_a_step_back() {
     // The old release reads the directory that the new one has written.
     upgrade.restart(0, &old);
     upgrade.restart(2, &new);
-    assert_eq!(upgrade.levels(), old_levels, "one node still runs the old release");
+    assert_eq!(
+        upgrade.levels(),
+        old_levels,
+        "one node still runs the old release"
+    );
 
     upgrade.restart(0, &new);
     let new_level = new.pretended_level.max(RELEASE_LEVEL).to_string();
-    upgrade
-        .cluster
-        .wait("the cluster has the new level", || upgrade.levels().iter().all(|level| *level == new_level));
+    upgrade.cluster.wait("the cluster has the new level", || {
+        upgrade.levels().iter().all(|level| *level == new_level)
+    });
     upgrade.check_data();
     upgrade.writers.check(&upgrade.cluster);
 }

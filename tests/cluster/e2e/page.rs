@@ -24,7 +24,9 @@ fn named_cluster(flags: &[&str]) -> Cluster {
         cluster.join_with(&["--node-name", name]);
     }
     cluster.wait_ok();
-    cluster.wait("three voters", || cluster.info(0, "cluster_voters").split(',').count() == 3);
+    cluster.wait("three voters", || {
+        cluster.info(0, "cluster_voters").split(',').count() == 3
+    });
     cluster
 }
 
@@ -43,7 +45,12 @@ fn open_server(host: &str, flags: &[&str]) -> (Server, Browser) {
 fn run_copied(commands: &str) -> Finished {
     let folder = tempfile::tempdir().expect("a folder");
     symlink(larder_path(), folder.path().join("larder")).expect("a link");
-    tool::run(Command::new("/bin/sh").args(["-ec", commands]).env("PATH", folder.path()), b"")
+    tool::run(
+        Command::new("/bin/sh")
+            .args(["-ec", commands])
+            .env("PATH", folder.path()),
+        b"",
+    )
 }
 
 /// The selector of a node's row.
@@ -55,11 +62,20 @@ fn row(name: &str) -> String {
 fn all_files_are_served_and_small() {
     let mut bytes = 0;
     for entry in fs::read_dir(in_repository("src/monitor/page")).expect("the page's folder") {
-        let name = entry.expect("a file").file_name().into_string().expect("a name");
+        let name = entry
+            .expect("a file")
+            .file_name()
+            .into_string()
+            .expect("a name");
         if name != "mod.rs" {
             let served = asset(&format!("/{}", name.replace("index.html", "")));
-            let body = served.unwrap_or_else(|| panic!("{name} is not served")).body;
-            assert!(!body.contains("innerHTML"), "{name} could turn a key into markup");
+            let body = served
+                .unwrap_or_else(|| panic!("{name} is not served"))
+                .body;
+            assert!(
+                !body.contains("innerHTML"),
+                "{name} could turn a key into markup"
+            );
             bytes += body.len();
         }
     }
@@ -77,7 +93,10 @@ fn the_page_says_that_a_node_was_killed() {
     browser.wait_for_text("#health.good", "3 nodes serve all slots");
     browser.wait_for_text("#health dl", "1 node failure");
     let tiles = browser.text("#health dl");
-    assert!(!tiles.contains("GUARD") && !tiles.contains("its memory"), "neither is at work: {tiles}");
+    assert!(
+        !tiles.contains("GUARD") && !tiles.contains("its memory"),
+        "neither is at work: {tiles}"
+    );
 
     cluster.kill(2);
     browser.wait_for_text("#health.warning", "2 of 3 nodes serve; cache-2");
@@ -91,11 +110,22 @@ fn the_page_says_that_a_node_was_killed() {
     });
     assert_eq!(browser.problems(), NO_PROBLEMS);
     let address = cluster.address(0);
-    assert_eq!(drain, format!("larder cluster drain cache-2 -h {} -p {}", address.ip(), address.port()));
+    assert_eq!(
+        drain,
+        format!(
+            "larder cluster drain cache-2 -h {} -p {}",
+            address.ip(),
+            address.port()
+        )
+    );
 
     cluster.kill(0);
     browser.wait_for_text("#health.bad", "cache-0 does not answer");
-    assert!(browser.text(".stale #health").contains("another node, such as cache-1"));
+    assert!(
+        browser
+            .text(".stale #health")
+            .contains("another node, such as cache-1")
+    );
     cluster.run(0, 3);
     browser.wait_for_text("body:not(.stale) #source", "live from cache-0");
 }
@@ -111,19 +141,28 @@ fn a_migration_moves() {
     let mut browser = open_node(&cluster, leader);
     browser.wait_for_text("#health.good", "3 nodes serve all slots");
 
-    // A paused node cannot hand over its slots, so their migration lasts until the page has shown it.
+    // A paused node cannot hand over its slots, so their migration lasts until the page has shown
+    // it.
     let paused = (leader + 1) % 3;
     cluster.signal(paused, "STOP");
     cluster.join_with(&["--node-name", "newcomer"]);
-    browser.wait_for_text(&format!(".flows li:has-text('cache-{paused}') .node"), "newcomer");
+    browser.wait_for_text(
+        &format!(".flows li:has-text('cache-{paused}') .node"),
+        "newcomer",
+    );
     let animations = "document.querySelector('.map').getAnimations({ subtree: true }).length";
-    assert_ne!(browser.evaluate("document.querySelector('.map .moving').getAnimations().length"), 0);
+    assert_ne!(
+        browser.evaluate("document.querySelector('.map .moving').getAnimations().length"),
+        0
+    );
     browser.act(&["reduceMotion"]);
     assert_eq!(browser.evaluate(animations), 0);
 
     cluster.signal(paused, "CONT");
     browser.wait_for_text(".legend", "newcomer 4,096");
-    browser.wait("end of the migration", |browser| browser.text("#slots h2").ends_with("by owner"));
+    browser.wait("end of the migration", |browser| {
+        browser.text("#slots h2").ends_with("by owner")
+    });
     let colours = "new Set([...document.querySelectorAll('.map i')].map((cell) => getComputedStyle(cell).background)).size";
     assert_eq!(browser.evaluate(colours), 4);
     assert_eq!(browser.problems(), NO_PROBLEMS);
@@ -156,9 +195,15 @@ fn names_stay_text_and_fit_a_phone() {
             browser.text(panel).contains(name)
         });
     }
-    assert_eq!(browser.evaluate("document.querySelectorAll('main script, main img').length"), 0);
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('main script, main img').length"),
+        0
+    );
     browser.act(&["resize", "360"]);
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
+    assert_eq!(
+        browser.evaluate("document.documentElement.scrollWidth"),
+        360
+    );
     assert_eq!(browser.problems(), NO_PROBLEMS);
 }
 
@@ -176,7 +221,9 @@ fn updates_keep_the_selection_and_the_focus() {
     let selected = browser.evaluate(selection);
     assert_ne!(selected, "");
 
-    server.connect().check_all("FLUSHALL => OK\nSET key value => OK");
+    server
+        .connect()
+        .check_all("FLUSHALL => OK\nSET key value => OK");
     browser.wait_for_text("#welcome", "its first keys");
     assert_eq!(browser.evaluate(selection), selected);
     assert_eq!(browser.evaluate("document.activeElement.className"), "copy");
@@ -201,7 +248,9 @@ fn the_commands_of_an_empty_server_work() {
         "{}",
         finished.all()
     );
-    browser.wait("end of the first steps", |browser| browser.text("#welcome").is_empty());
+    browser.wait("end of the first steps", |browser| {
+        browser.text("#welcome").is_empty()
+    });
     browser.wait_for_text("#prefixes", "(no prefix)");
     browser.act(&["click", "text=Last hour"]);
     browser.wait_for_text(".requests .axis", "10 min ago");
@@ -232,7 +281,9 @@ fn names_need_the_password() {
     sign_in(&mut browser, password);
     browser.wait_for_text("#largest-keys", "private:1");
     assert_eq!(
-        browser.evaluate("localStorage.length + sessionStorage.length + document.cookie + location.search"),
+        browser.evaluate(
+            "localStorage.length + sessionStorage.length + document.cookie + location.search"
+        ),
         "0"
     );
 
@@ -240,7 +291,10 @@ fn names_need_the_password() {
     browser.wait_for_text("#locked", "Sign in");
     assert_eq!(browser.evaluate(has_name), false);
     let problems = browser.problems();
-    assert!(matches!(&problems[..], [only] if only.contains("401")), "{problems:?}");
+    assert!(
+        matches!(&problems[..], [only] if only.contains("401")),
+        "{problems:?}"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Slots without replicas pause while their node is away, and start empty once its keys are known to be gone.
+//! Slots without replicas pause while their node is away, and start empty once its keys are known
+//! to be gone.
 
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 
@@ -7,12 +8,16 @@ const KEYS: usize = 900;
 
 /// Three nodes without replicas, and the numbers of the keys that node 2 has.
 fn start_without_replicas(flags: &[&str]) -> (Cluster, Vec<usize>) {
-    let cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-replicas", "0"], flags].concat());
+    let cluster = Cluster::start(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-replicas", "0"], flags].concat(),
+    );
     cluster.wait_ok();
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "old".to_owned())));
     let mut client = cluster.connect(2);
-    let own =
-        (0..KEYS).filter(|number| !client.cmd(&["EXISTS", &format!("key:{number}")]).is_error()).collect();
+    let own = (0..KEYS)
+        .filter(|number| !client.cmd(&["EXISTS", &format!("key:{number}")]).is_error())
+        .collect();
     (cluster, own)
 }
 

@@ -1,5 +1,5 @@
-//! Pub/sub in clusters. Every subscriber gets the messages of every publisher in order and at most once.
-//! Shard channels follow their slots. The gateway hides both.
+//! Pub/sub in clusters. Every subscriber gets the messages of every publisher in order and at most
+//! once. Shard channels follow their slots. The gateway hides both.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -47,7 +47,10 @@ fn subscriber(mut client: Client, resp3: bool, command: &str, name: &str) -> Cli
 #[track_caller]
 fn subscribe(client: &mut Client, command: &str, name: &str, count: usize) {
     client.send(&[command, name]);
-    assert_eq!(words(&client.receive()), [&command.to_lowercase(), name, &count.to_string()]);
+    assert_eq!(
+        words(&client.receive()),
+        [&command.to_lowercase(), name, &count.to_string()]
+    );
 }
 
 /// Publishes the numbers below `count`, in pipelines.
@@ -55,7 +58,11 @@ fn publish(client: &mut Client, channel: &str, publisher: usize, count: u64) {
     for first in (0..count).step_by(PIPELINE as usize) {
         let mut batch = Vec::new();
         for number in first..count.min(first + PIPELINE) {
-            batch.extend(encode(&["PUBLISH", channel, &format!("{publisher} {number}")]));
+            batch.extend(encode(&[
+                "PUBLISH",
+                channel,
+                &format!("{publisher} {number}"),
+            ]));
         }
         client.send_raw(&batch);
         for _ in first..count.min(first + PIPELINE) {
@@ -70,9 +77,24 @@ fn every_subscriber_gets_all_messages_in_order() {
     cluster.wait_ok();
     let mut listeners = Vec::new();
     for number in 0..3 {
-        listeners.push(subscriber(cluster.connect(number), false, "SUBSCRIBE", "news"));
-        listeners.push(subscriber(cluster.connect(number), true, "SUBSCRIBE", "news"));
-        listeners.push(subscriber(cluster.connect(number), number == 0, "PSUBSCRIBE", "n?ws"));
+        listeners.push(subscriber(
+            cluster.connect(number),
+            false,
+            "SUBSCRIBE",
+            "news",
+        ));
+        listeners.push(subscriber(
+            cluster.connect(number),
+            true,
+            "SUBSCRIBE",
+            "news",
+        ));
+        listeners.push(subscriber(
+            cluster.connect(number),
+            number == 0,
+            "PSUBSCRIBE",
+            "n?ws",
+        ));
     }
     let publishers: Vec<JoinHandle<()>> = (0..3)
         .map(|number| {
@@ -88,7 +110,10 @@ fn every_subscriber_gets_all_messages_in_order() {
             let text = heard.last().expect("a message");
             match kind {
                 "message" => assert_eq!(heard[1], "news"),
-                _ => assert_eq!((kind, heard[1].as_str(), heard[2].as_str()), ("pmessage", "n?ws", "news")),
+                _ => assert_eq!(
+                    (kind, heard[1].as_str(), heard[2].as_str()),
+                    ("pmessage", "n?ws", "news")
+                ),
             }
             let (publisher, number) = text.split_once(' ').expect("two numbers");
             let next: &mut u64 = &mut next[publisher.parse::<usize>().expect("a publisher")];
@@ -103,32 +128,46 @@ fn every_subscriber_gets_all_messages_in_order() {
     client.check("PUBLISH news x", "3");
     client.check("PUBLISH unused x", "0");
     client.check("PUBSUB NUMSUB news", "[\"news\", 2]");
-    let ids: Vec<String> = (0..3).map(|number| cluster.connect(number).line("CLUSTER MYID").text()).collect();
+    let ids: Vec<String> = (0..3)
+        .map(|number| cluster.connect(number).line("CLUSTER MYID").text())
+        .collect();
     for number in 0..3 {
         let mut client = cluster.connect(number);
-        cluster.wait("links to and from every other node are listed, and nothing waits", || {
-            let links = client.line("CLUSTER LINKS");
-            let of = |direction: &str, id: &String| {
-                let wanted = [("direction", direction), ("node", id.as_str()), ("send-buffer-used", "0")];
-                links.items().iter().map(Frame::pairs).any(|fields| {
-                    let has = |name: &str, value: &str| {
-                        fields.iter().any(|(field, known)| field.text() == name && text_of(known) == value)
-                    };
-                    wanted.iter().all(|(name, value)| has(name, value))
-                })
-            };
-            let others = ids.iter().filter(|id| **id != ids[number]);
-            others.into_iter().all(|id| of("to", id) && of("from", id)) && !of("to", &ids[number])
-        });
+        cluster.wait(
+            "links to and from every other node are listed, and nothing waits",
+            || {
+                let links = client.line("CLUSTER LINKS");
+                let of = |direction: &str, id: &String| {
+                    let wanted = [
+                        ("direction", direction),
+                        ("node", id.as_str()),
+                        ("send-buffer-used", "0"),
+                    ];
+                    links.items().iter().map(Frame::pairs).any(|fields| {
+                        let has = |name: &str, value: &str| {
+                            fields.iter().any(|(field, known)| {
+                                field.text() == name && text_of(known) == value
+                            })
+                        };
+                        wanted.iter().all(|(name, value)| has(name, value))
+                    })
+                };
+                let others = ids.iter().filter(|id| **id != ids[number]);
+                others.into_iter().all(|id| of("to", id) && of("from", id))
+                    && !of("to", &ids[number])
+            },
+        );
     }
 }
 
 /// The owner of a channel's slot, according to node `number`.
 fn owner(cluster: &Cluster, number: usize, channel: &str) -> SocketAddr {
     match cluster.connect(number).cmd(&["SPUBLISH", channel, ""]) {
-        Frame::Error(text) if text.starts_with("MOVED ") => {
-            text.rsplit(' ').next().and_then(|address| address.parse().ok()).expect("an address")
-        }
+        Frame::Error(text) if text.starts_with("MOVED ") => text
+            .rsplit(' ')
+            .next()
+            .and_then(|address| address.parse().ok())
+            .expect("an address"),
         Frame::Integer(_) => cluster.address(number),
         other => panic!("{other}"),
     }
@@ -139,13 +178,19 @@ fn shard_channels(count: usize) -> Vec<String> {
     let mut slots = HashSet::new();
     let mut names = (0..).map(|number| format!("shard:{number}"));
     (0..count)
-        .map(|_| names.find(|name| slots.insert(slot_of(name.as_bytes()))).expect("more names"))
+        .map(|_| {
+            names
+                .find(|name| slots.insert(slot_of(name.as_bytes())))
+                .expect("more names")
+        })
         .collect()
 }
 
 /// The shard channels with subscribers on a node.
 fn active(cluster: &Cluster, number: usize) -> HashSet<String> {
-    words(&cluster.connect(number).line("PUBSUB SHARDCHANNELS")).into_iter().collect()
+    words(&cluster.connect(number).line("PUBSUB SHARDCHANNELS"))
+        .into_iter()
+        .collect()
 }
 
 #[test]
@@ -155,11 +200,17 @@ fn shard_channels_belong_to_the_owner_of_their_slot() {
     cluster.wait_ok();
     let channels = shard_channels(64);
     let by_node = |number: usize| {
-        let mut own = channels.iter().filter(|name| owner(&cluster, 0, name) == cluster.address(number));
+        let mut own = channels
+            .iter()
+            .filter(|name| owner(&cluster, 0, name) == cluster.address(number));
         own.next().expect("every node has some").clone()
     };
     let [mine, other] = [by_node(0), by_node(1)];
-    let moved = format!("-MOVED {} {}", slot_of(other.as_bytes()).number(), cluster.address(1));
+    let moved = format!(
+        "-MOVED {} {}",
+        slot_of(other.as_bytes()).number(),
+        cluster.address(1)
+    );
     let mut client = cluster.connect(0);
     for command in ["SSUBSCRIBE", "SUNSUBSCRIBE"] {
         client.check(&format!("{command} {other}"), &moved);
@@ -171,14 +222,23 @@ fn shard_channels_belong_to_the_owner_of_their_slot() {
     client.check(&format!("SPUBLISH {other} x"), &moved);
     let hashed = format!("{{{mine}}}");
     client.send(&["SSUBSCRIBE", &format!("a{hashed}"), &format!("b{hashed}")]);
-    assert_eq!(words(&client.receive()), ["ssubscribe", &format!("a{hashed}"), "1"]);
-    assert_eq!(words(&client.receive()), ["ssubscribe", &format!("b{hashed}"), "2"]);
+    assert_eq!(
+        words(&client.receive()),
+        ["ssubscribe", &format!("a{hashed}"), "1"]
+    );
+    assert_eq!(
+        words(&client.receive()),
+        ["ssubscribe", &format!("b{hashed}"), "2"]
+    );
     let mut listener = subscriber(cluster.connect(0), true, "SSUBSCRIBE", &mine);
     let mut publisher = cluster.connect(0);
     publisher.check(&format!("SPUBLISH {mine} hello"), "1");
     publisher.check(&format!("PUBLISH {mine} other"), "0");
     assert_eq!(words(&listener.receive()), ["smessage", &mine, "hello"]);
-    publisher.check(&format!("PUBSUB SHARDNUMSUB {mine}"), &format!("[\"{mine}\", 1]"));
+    publisher.check(
+        &format!("PUBSUB SHARDNUMSUB {mine}"),
+        &format!("[\"{mine}\", 1]"),
+    );
     for line in ["MULTI", &format!("SPUBLISH {mine} in"), "EXEC"] {
         publisher.line(line);
     }
@@ -195,7 +255,10 @@ fn remaining_subscriptions(listener: &mut Client, names: &[String]) -> HashSet<S
     let mut left: HashSet<String> = names.iter().cloned().collect();
     for words in push_messages(listener) {
         assert!(left.remove(&words[1]), "{} twice", words[1]);
-        assert_eq!((words[0].as_str(), &words[2]), ("sunsubscribe", &left.len().to_string()));
+        assert_eq!(
+            (words[0].as_str(), &words[2]),
+            ("sunsubscribe", &left.len().to_string())
+        );
     }
     left
 }
@@ -207,7 +270,9 @@ fn push_messages(client: &mut Client) -> Vec<Vec<String>> {
     loop {
         match client.receive() {
             Frame::Bulk(text) if text == b"end" => return all,
-            Frame::Array(items) if items.first() == Some(&Frame::Bulk(b"pong".to_vec())) => return all,
+            Frame::Array(items) if items.first() == Some(&Frame::Bulk(b"pong".to_vec())) => {
+                return all;
+            }
             frame => all.push(words(&frame)),
         }
     }
@@ -217,8 +282,12 @@ fn push_messages(client: &mut Client) -> Vec<Vec<String>> {
 fn slots_of(cluster: &Cluster, number: usize) -> i64 {
     let address = cluster.address(number).ip().to_string();
     let ranges = cluster.connect(0).line("CLUSTER SLOTS");
-    let own = ranges.items().iter().filter(|range| range.items()[2].items()[0].text() == address);
-    own.map(|range| 1 + range.items()[1].integer() - range.items()[0].integer()).sum()
+    let own = ranges
+        .items()
+        .iter()
+        .filter(|range| range.items()[2].items()[0].text() == address);
+    own.map(|range| 1 + range.items()[1].integer() - range.items()[0].integer())
+        .sum()
 }
 
 #[test]
@@ -228,8 +297,11 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
     cluster.wait_ok();
     let channels = shard_channels(200);
     let first = cluster.address(0);
-    let mine: Vec<String> =
-        channels.iter().filter(|name| owner(&cluster, 1, name) == first).cloned().collect();
+    let mine: Vec<String> = channels
+        .iter()
+        .filter(|name| owner(&cluster, 1, name) == first)
+        .cloned()
+        .collect();
     let mut listeners = [cluster.connect(0), cluster.connect(0).hello3()];
     for listener in &mut listeners {
         for (name, count) in mine.iter().zip(1..) {
@@ -237,8 +309,8 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
         }
         subscribe(listener, "SUBSCRIBE", "stays", 1);
     }
-    // Other clients subscribe and unsubscribe throughout. In the end, all their subscriptions must be on this
-    // node.
+    // Other clients subscribe and unsubscribe throughout. In the end, all their subscriptions must
+    // be on this node.
     let stop = Arc::new(AtomicBool::new(false));
     let busy: Vec<JoinHandle<HashSet<String>>> = (0..2)
         .map(|number| {
@@ -249,31 +321,60 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
         })
         .collect();
     cluster.join();
-    cluster
-        .wait("the new node has its share", || slots_of(&cluster, 2) >= 16384 / 3 && cluster.nodes_agree());
-    let kept: HashSet<String> =
-        mine.iter().filter(|name| owner(&cluster, 1, name) == first).cloned().collect();
-    assert!(!kept.is_empty() && kept.len() < mine.len(), "some have moved: {}", kept.len());
-    cluster.wait("the subscribers of the lost slots are notified", || active(&cluster, 0).is_subset(&kept));
+    cluster.wait("the new node has its share", || {
+        slots_of(&cluster, 2) >= 16384 / 3 && cluster.nodes_agree()
+    });
+    let kept: HashSet<String> = mine
+        .iter()
+        .filter(|name| owner(&cluster, 1, name) == first)
+        .cloned()
+        .collect();
+    assert!(
+        !kept.is_empty() && kept.len() < mine.len(),
+        "some have moved: {}",
+        kept.len()
+    );
+    cluster.wait("the subscribers of the lost slots are notified", || {
+        active(&cluster, 0).is_subset(&kept)
+    });
     stop.store(true, Ordering::Relaxed);
-    let [held, same] = listeners.each_mut().map(|listener| remaining_subscriptions(listener, &mine));
+    let [held, same] = listeners
+        .each_mut()
+        .map(|listener| remaining_subscriptions(listener, &mine));
     assert_eq!(held, same);
     // On a busy machine a slot may have left and returned.
-    assert!(held.is_subset(&kept), "{held:?} are not all served here, but {kept:?}");
+    assert!(
+        held.is_subset(&kept),
+        "{held:?} are not all served here, but {kept:?}"
+    );
     for busy in busy {
-        let held = busy.join().expect("a reply is either a confirmation or MOVED");
+        let held = busy
+            .join()
+            .expect("a reply is either a confirmation or MOVED");
         assert!(held.is_subset(&kept), "{held:?} are not all served here");
     }
     assert_eq!(active(&cluster, 0), held);
-    let gone = mine.iter().find(|name| !kept.contains(*name)).expect("one has moved");
+    let gone = mine
+        .iter()
+        .find(|name| !kept.contains(*name))
+        .expect("one has moved");
     let stays = &held.iter().next().expect("one has stayed").clone();
     let mut publisher = cluster.connect(0);
-    assert!(publisher.line(&format!("SPUBLISH {gone} x")).to_string().starts_with("-MOVED "));
+    assert!(
+        publisher
+            .line(&format!("SPUBLISH {gone} x"))
+            .to_string()
+            .starts_with("-MOVED ")
+    );
     publisher.check(&format!("SPUBLISH {stays} x"), "2");
     cluster.connect(1).check("PUBLISH stays y", "0");
     for listener in &mut listeners {
         assert_eq!(words(&listener.receive()), ["smessage", stays, "x"]);
-        assert_eq!(words(&listener.receive()), ["message", "stays", "y"], "it is still subscribed");
+        assert_eq!(
+            words(&listener.receive()),
+            ["message", "stays", "y"],
+            "it is still subscribed"
+        );
         listener.send(&["SSUBSCRIBE", gone]);
         assert!(listener.receive().to_string().starts_with("-MOVED "));
     }
@@ -283,15 +384,16 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
     let mut left = held;
     while !left.is_empty() {
         let frame = listener.try_receive();
-        let words = words(&frame.unwrap_or_else(|error| panic!("{error}: {left:?}\n{}", cluster.output())));
+        let words =
+            words(&frame.unwrap_or_else(|error| panic!("{error}: {left:?}\n{}", cluster.output())));
         assert_eq!(words[0], "sunsubscribe");
         assert!(left.remove(&words[1]), "{} twice", words[1]);
     }
     assert_eq!(cluster.wait_exit(0), Some(0));
 }
 
-/// Subscribes to shard channels and unsubscribes, in turn, until `stop`. Returns the channels left at the
-/// end.
+/// Subscribes to shard channels and unsubscribes, in turn, until `stop`. Returns the channels left
+/// at the end.
 fn resubscribe_until(
     mut client: Client,
     names: &[String],
@@ -309,13 +411,20 @@ fn resubscribe_until(
         thread::sleep(BREATH / 10);
         turn += 1;
         let name = &names[turn * 7 % names.len()];
-        let command = if turn.is_multiple_of(3) { "SUNSUBSCRIBE" } else { "SSUBSCRIBE" };
+        let command = if turn.is_multiple_of(3) {
+            "SUNSUBSCRIBE"
+        } else {
+            "SSUBSCRIBE"
+        };
         client.send(&[command, name]);
         // Notices of ended subscriptions precede the confirmation.
         loop {
             match client.receive() {
                 Frame::Error(text) => {
-                    assert!(text.starts_with("MOVED ") || text.starts_with("CLUSTERDOWN "), "{text}");
+                    assert!(
+                        text.starts_with("MOVED ") || text.starts_with("CLUSTERDOWN "),
+                        "{text}"
+                    );
                     break;
                 }
                 frame => {
@@ -359,13 +468,22 @@ fn subscribers_at_the_gateway_see_one_server() {
     publisher.check("PUBLISH weather b", "1");
     for listener in &mut listeners {
         assert_eq!(words(&listener.receive()), ["message", "news", "a"]);
-        assert_eq!(words(&listener.receive()), ["pmessage", "w*", "weather", "b"]);
+        assert_eq!(
+            words(&listener.receive()),
+            ["pmessage", "w*", "weather", "b"]
+        );
     }
     publisher.check("PUBSUB CHANNELS", "[\"news\"]");
     publisher.check("PUBSUB NUMSUB news none", "[\"news\", 3, \"none\", 0]");
     publisher.check("PUBSUB NUMPAT", "3");
-    assert_eq!(publisher.line("PUBSUB SHARDCHANNELS").items().len(), channels.len());
-    publisher.check(&format!("PUBSUB SHARDNUMSUB {}", channels[0]), &format!("[\"{}\", 3]", channels[0]));
+    assert_eq!(
+        publisher.line("PUBSUB SHARDCHANNELS").items().len(),
+        channels.len()
+    );
+    publisher.check(
+        &format!("PUBSUB SHARDNUMSUB {}", channels[0]),
+        &format!("[\"{}\", 3]", channels[0]),
+    );
     shard_messages_reach(&cluster, &mut listeners, &channels, &mut publisher);
     listeners[0].check("GET a", "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context");
     publisher.check("MULTI", "OK");
@@ -377,8 +495,8 @@ fn subscribers_at_the_gateway_see_one_server() {
     shard_messages_reach(&cluster, &mut listeners, &channels, &mut publisher);
 }
 
-/// Publishes to every shard channel, through the gateway and at its owner. All subscribers must get the
-/// messages in order.
+/// Publishes to every shard channel, through the gateway and at its owner. All subscribers must get
+/// the messages in order.
 fn shard_messages_reach(
     cluster: &Cluster,
     listeners: &mut [Client],
@@ -387,11 +505,19 @@ fn shard_messages_reach(
 ) {
     let mut direct = cluster.client();
     for name in channels {
-        publisher.cmd(&["SPUBLISH", name, "by the gateway"]).integer();
+        publisher
+            .cmd(&["SPUBLISH", name, "by the gateway"])
+            .integer();
         direct.cmd(&["SPUBLISH", name, "at the owner"]).integer();
         for listener in listeners.iter_mut() {
-            assert_eq!(words(&listener.receive()), ["smessage", name, "by the gateway"]);
-            assert_eq!(words(&listener.receive()), ["smessage", name, "at the owner"]);
+            assert_eq!(
+                words(&listener.receive()),
+                ["smessage", name, "by the gateway"]
+            );
+            assert_eq!(
+                words(&listener.receive()),
+                ["smessage", name, "at the owner"]
+            );
         }
     }
 }

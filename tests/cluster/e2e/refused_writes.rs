@@ -1,4 +1,5 @@
-//! Writes that are refused before they run: the replica has no room, or `min-replicas-to-write` is not met.
+//! Writes that are refused before they run: the replica has no room, or `min-replicas-to-write` is
+//! not met.
 
 use crate::e2e::health::{PORTS, gateway};
 use support::client::Client;
@@ -18,7 +19,9 @@ fn connect(cluster: &Cluster, number: usize, db: usize) -> Client {
 fn start_pair(flags: &[&str]) -> Cluster {
     let cluster = Cluster::start(2, &[PORTS, &["--cluster-weight", "1"], flags].concat());
     cluster.wait_ok();
-    cluster.connect(0).check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(0)), "OK");
+    cluster
+        .connect(0)
+        .check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(0)), "OK");
     cluster.wait_ok();
     cluster
 }
@@ -27,13 +30,17 @@ fn start_pair(flags: &[&str]) -> Cluster {
 fn key_of(cluster: &Cluster, number: usize) -> String {
     let mut client = cluster.connect(number);
     let mut keys = (0..1000).map(|index| format!("key:{index}"));
-    keys.find(|key| !client.cmd(&["EXISTS", key]).is_error()).expect("the node has slots")
+    keys.find(|key| !client.cmd(&["EXISTS", key]).is_error())
+        .expect("the node has slots")
 }
 
 #[track_caller]
 fn assert_refused(client: &mut Client, line: &str, error: &str) {
     let reply = client.line(line);
-    assert!(reply.is_error() && reply.to_string().contains(error), "{line}: {reply}");
+    assert!(
+        reply.is_error() && reply.to_string().contains(error),
+        "{line}: {reply}"
+    );
 }
 
 /// Checks that RPUSH is refused alone, in a script and in a transaction.
@@ -41,13 +48,26 @@ fn assert_refused(client: &mut Client, line: &str, error: &str) {
 fn assert_push_is_refused(client: &mut Client, key: &str, error: &str) {
     let length = client.cmd(&["LLEN", key]).integer();
     assert_refused(client, &format!("RPUSH {key} job"), error);
-    assert_refused(client, &format!("EVAL \"return redis.call('RPUSH', KEYS[1], 'job')\" 1 {key}"), error);
+    assert_refused(
+        client,
+        &format!("EVAL \"return redis.call('RPUSH', KEYS[1], 'job')\" 1 {key}"),
+        error,
+    );
     client.check("MULTI", "OK");
     // A gateway queues the commands for another node, which refuses them at EXEC.
-    let replies =
-        [client.line(&format!("RPUSH {key} job")), client.line("EXEC")].map(|reply| reply.to_string());
-    assert!(replies[1].starts_with("-EXECABORT") && replies.concat().contains(error), "{replies:?}");
-    client.check(&format!("EVAL \"return redis.call('LLEN', KEYS[1])\" 1 {key}"), &length.to_string());
+    let replies = [
+        client.line(&format!("RPUSH {key} job")),
+        client.line("EXEC"),
+    ]
+    .map(|reply| reply.to_string());
+    assert!(
+        replies[1].starts_with("-EXECABORT") && replies.concat().contains(error),
+        "{replies:?}"
+    );
+    client.check(
+        &format!("EVAL \"return redis.call('LLEN', KEYS[1])\" 1 {key}"),
+        &length.to_string(),
+    );
 }
 
 #[test]
@@ -59,15 +79,27 @@ fn a_queue_stops_growing_before_its_replica_drops_the_copy() {
         cluster.connect(1).check("CONFIG SET maxmemory 8mb", "OK");
         let mut client = connect(&cluster, 0, 1);
         let job = "x".repeat(50_000);
-        let mut replies = (0..400).map(|_| client.cmd(&["RPUSH", "queue", &job])).enumerate();
-        let (acknowledged, refusal) = replies.find(|(_, reply)| reply.is_error()).expect("a refused push");
-        assert!(refusal.to_string().contains(NO_ROOM) && acknowledged > 20, "{acknowledged}: {refusal}");
+        let mut replies = (0..400)
+            .map(|_| client.cmd(&["RPUSH", "queue", &job]))
+            .enumerate();
+        let (acknowledged, refusal) = replies
+            .find(|(_, reply)| reply.is_error())
+            .expect("a refused push");
+        assert!(
+            refusal.to_string().contains(NO_ROOM) && acknowledged > 20,
+            "{acknowledged}: {refusal}"
+        );
         client.check("LLEN queue", &acknowledged.to_string());
         let databases = cluster.connect(0).line("CLUSTER DATABASES").to_string();
-        assert!(databases.contains(&cluster.id(1)), "{flags:?}: the replica has left: {databases}");
+        assert!(
+            databases.contains(&cluster.id(1)),
+            "{flags:?}: the replica has left: {databases}"
+        );
 
         client.check("DEL queue", "1");
-        cluster.wait("the replica has room again", || !client.line("RPUSH queue job").is_error());
+        cluster.wait("the replica has room again", || {
+            !client.line("RPUSH queue job").is_error()
+        });
     }
 }
 
@@ -80,7 +112,9 @@ fn only_protected_writes_that_add_data_need_room_at_a_replica() {
     client.check("RPUSH queue a b c", "3");
     cluster.connect(1).check("CONFIG SET maxmemory 1", "OK");
     // The first write that reaches the replica costs it its copy, and it has no room for a new one.
-    cluster.wait("writes are refused", || client.line("RPUSH queue job").is_error());
+    cluster.wait("writes are refused", || {
+        client.line("RPUSH queue job").is_error()
+    });
     assert_push_is_refused(&mut client, "queue", NO_ROOM);
     assert_refused(&mut client, "SET plain v", NO_ROOM);
     assert_refused(&mut connect(&cluster, 1, 1), "RPUSH queue job", NO_ROOM);
@@ -89,22 +123,35 @@ fn only_protected_writes_that_add_data_need_room_at_a_replica() {
     let mut direct = cluster.connect(0);
     assert_push_is_refused(&mut direct, &key, NO_ROOM);
     assert_refused(&mut direct, &format!("SET {key} v NX"), NO_ROOM);
-    direct.check_all(&format!("SET {key} v => OK\nDEL {key} => 1\nCONFIG SET cluster-write-acks none => OK"));
+    direct.check_all(&format!(
+        "SET {key} v => OK\nDEL {key} => 1\nCONFIG SET cluster-write-acks none => OK"
+    ));
     assert!(!client.line("RPUSH queue job").is_error());
     direct.check("CONFIG SET cluster-write-acks auto", "OK");
     assert_refused(&mut client, "RPUSH queue job", NO_ROOM);
 
     direct.check("CLUSTER SET-REPLICAS 0", "OK");
-    cluster.wait("writes need no replica", || !client.line("RPUSH queue job").is_error());
+    cluster.wait("writes need no replica", || {
+        !client.line("RPUSH queue job").is_error()
+    });
     cluster.connect(1).check("CONFIG SET maxmemory 256mb", "OK");
     direct.check("CLUSTER SET-REPLICAS 1", "OK");
     cluster.wait_ok();
-    cluster.wait("writes go on", || !client.line("RPUSH queue job").is_error());
+    cluster.wait("writes go on", || {
+        !client.line("RPUSH queue job").is_error()
+    });
 }
 
 #[test]
 fn min_replicas_to_write_counts_the_running_replicas() {
-    let flags = ["--dir", "{dir}", "--cluster-replicas", "2", "--min-replicas-to-write", "2"];
+    let flags = [
+        "--dir",
+        "{dir}",
+        "--cluster-replicas",
+        "2",
+        "--min-replicas-to-write",
+        "2",
+    ];
     let mut cluster = Cluster::start(3, &[PORTS, NO_EVICTION, &flags].concat());
     cluster.wait_ok();
     let [near, far] = [0, 1].map(|number| key_of(&cluster, number));
@@ -116,23 +163,39 @@ fn min_replicas_to_write_counts_the_running_replicas() {
 
     let stopped = cluster.id(2);
     assert_eq!(cluster.stop(2), Some(0));
-    cluster.wait("the node is absent", || (0..2).all(|number| cluster.has_failed_over(number, &stopped)));
-    queued.check("EXEC", &format!("-EXECABORT Transaction discarded because of: {NO_REPLICAS}"));
+    cluster.wait("the node is absent", || {
+        (0..2).all(|number| cluster.has_failed_over(number, &stopped))
+    });
+    queued.check(
+        "EXEC",
+        &format!("-EXECABORT Transaction discarded because of: {NO_REPLICAS}"),
+    );
     for key in [&near, &far] {
         assert_push_is_refused(&mut client, key, NO_REPLICAS);
         client.check(&format!("DEL {key}"), &format!("-{NO_REPLICAS}"));
     }
     assert_push_is_refused(&mut in_database, "queue", NO_REPLICAS);
-    for line in ["FLUSHALL", "FLUSHDB", "PURGE PREFIX key:", &format!("MSET {near} 1 {far} 2")] {
+    for line in [
+        "FLUSHALL",
+        "FLUSHDB",
+        "PURGE PREFIX key:",
+        &format!("MSET {near} 1 {far} 2"),
+    ] {
         assert_refused(&mut client, line, NO_REPLICAS);
     }
     client.check_all("DBSIZE => 2\nPUBLISH news text => 0");
 
     // A change at one node holds at all of them.
-    for (change, is_refused) in
-        [("min-replicas-max-lag 0", false), ("min-slaves-max-lag 5", true), ("min-slaves-to-write 1", false)]
-    {
-        cluster.connect(0).check(&format!("CONFIG SET {change}"), "OK");
-        cluster.wait(change, || client.line(&format!("RPUSH {far} b")).is_error() == is_refused);
+    for (change, is_refused) in [
+        ("min-replicas-max-lag 0", false),
+        ("min-slaves-max-lag 5", true),
+        ("min-slaves-to-write 1", false),
+    ] {
+        cluster
+            .connect(0)
+            .check(&format!("CONFIG SET {change}"), "OK");
+        cluster.wait(change, || {
+            client.line(&format!("RPUSH {far} b")).is_error() == is_refused
+        });
     }
 }

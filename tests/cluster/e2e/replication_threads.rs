@@ -1,5 +1,6 @@
-//! Nodes with eight workers and with one replicate each other. They differ in their numbers of shards and of replication
-//! threads, so a changeset of one node spans several shards of the other, and is applied beside other changesets.
+//! Nodes with eight workers and with one replicate each other. They differ in their numbers of
+//! shards and of replication threads, so a changeset of one node spans several shards of the other,
+//! and is applied beside other changesets.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -19,7 +20,14 @@ const ROUNDS_MIN: usize = 20;
 /// Three nodes with eight workers, and one with a single worker, which is the last.
 fn start() -> Cluster {
     // The load must not cost a node its lease on a busy machine.
-    let flags = ["--threads", "8", "--cluster-write-acks", "all", "--cluster-node-timeout", "6000"];
+    let flags = [
+        "--threads",
+        "8",
+        "--cluster-write-acks",
+        "all",
+        "--cluster-node-timeout",
+        "6000",
+    ];
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
     cluster.join_with(&["--threads", "1"]);
@@ -30,14 +38,17 @@ fn start() -> Cluster {
 /// Hash tags in the slots of a node.
 fn own_tags(client: &mut Client) -> Vec<String> {
     let tags = (0..).map(|number| format!("{{{number}}}"));
-    tags.filter(|tag| !client.cmd(&["EXISTS", tag]).is_error()).take(TAGS).collect()
+    tags.filter(|tag| !client.cmd(&["EXISTS", tag]).is_error())
+        .take(TAGS)
+        .collect()
 }
 
 fn counters(tag: &str) -> impl Iterator<Item = String> {
     (0..COUNTERS).map(move |number| format!("{tag}:{number}"))
 }
 
-/// Sends rounds until the connection ends or `is_over` is set, and counts those that are acknowledged.
+/// Sends rounds until the connection ends or `is_over` is set, and counts those that are
+/// acknowledged.
 fn write_rounds(mut client: Client, tags: &[String], rounds: &AtomicUsize, is_over: &AtomicBool) {
     let mut requests = Vec::new();
     for tag in tags {
@@ -49,7 +60,9 @@ fn write_rounds(mut client: Client, tags: &[String], rounds: &AtomicUsize, is_ov
     let pipeline = requests.concat();
     while !is_over.load(Ordering::Relaxed) && client.try_send_raw(&pipeline).is_ok() {
         for _ in &requests {
-            let Ok(reply) = client.try_receive() else { return };
+            let Ok(reply) = client.try_receive() else {
+                return;
+            };
             assert!(!reply.is_error(), "{reply}");
         }
         rounds.fetch_add(1, Ordering::Relaxed);
@@ -83,9 +96,16 @@ fn transactions_survive_the_death_of(victim: usize) {
             cluster.output()
         );
         let keys: Vec<String> = counters(tag).collect();
-        let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+        let words: Vec<&str> = ["MGET"]
+            .into_iter()
+            .chain(keys.iter().map(String::as_str))
+            .collect();
         let values: Vec<String> = client.cmd(&words).items().iter().map(Frame::text).collect();
-        assert_eq!(values, vec![applied.to_string(); COUNTERS], "a transaction in {tag} was kept in part");
+        assert_eq!(
+            values,
+            vec![applied.to_string(); COUNTERS],
+            "a transaction in {tag} was kept in part"
+        );
     }
 }
 

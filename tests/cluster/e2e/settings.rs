@@ -1,4 +1,5 @@
-//! Function libraries, prefix rules and the parameters that decide guarantees are changed at one node, and hold at all.
+//! Function libraries, prefix rules and the parameters that decide guarantees are changed at one
+//! node, and hold at all.
 
 use std::fs;
 
@@ -14,11 +15,19 @@ fn library(name: &str, result: usize) -> String {
 
 #[track_caller]
 fn load(client: &mut Client, name: &str) {
-    assert_eq!(client.cmd(&["FUNCTION", "LOAD", &library(name, 1)]).to_string(), format!("\"{name}\""));
+    assert_eq!(
+        client
+            .cmd(&["FUNCTION", "LOAD", &library(name, 1)])
+            .to_string(),
+        format!("\"{name}\"")
+    );
 }
 
 fn parameter(cluster: &Cluster, number: usize, name: &str) -> String {
-    cluster.connect(number).cmd(&["CONFIG", "GET", name]).to_string()
+    cluster
+        .connect(number)
+        .cmd(&["CONFIG", "GET", name])
+        .to_string()
 }
 
 #[test]
@@ -41,7 +50,9 @@ fn libraries_and_keys_survive_a_restart_of_all_nodes() {
     cluster.wait_ok();
     assert_eq!(cluster.key_count(), 9_000, "{}", cluster.output());
     for number in 0..3 {
-        cluster.connect(number).check_all("FCALL kept 0 => 1\nFCALL deleted 0 => -ERR Function not found");
+        cluster
+            .connect(number)
+            .check_all("FCALL kept 0 => 1\nFCALL deleted 0 => -ERR Function not found");
     }
 }
 
@@ -50,16 +61,30 @@ fn new_and_crashed_nodes_have_the_settings() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
     load(&mut cluster.connect(0), "lib");
-    cluster.connect(1).check("CONFIG SET cluster-write-acks ALL", "OK");
+    cluster
+        .connect(1)
+        .check("CONFIG SET cluster-write-acks ALL", "OK");
     cluster.kill(2);
     cluster.run(2, 3);
-    let new = cluster.join_with(&["--cluster-write-acks", "none", "--maxmemory-policy", "allkeys-lfu"]);
+    let new = cluster.join_with(&[
+        "--cluster-write-acks",
+        "none",
+        "--maxmemory-policy",
+        "allkeys-lfu",
+    ]);
     cluster.wait_ok();
     for number in 0..4 {
         cluster.connect(number).check("FCALL lib 0", "1");
-        assert_eq!(parameter(&cluster, number, "cluster-write-acks"), r#"["cluster-write-acks", "all"]"#);
+        assert_eq!(
+            parameter(&cluster, number, "cluster-write-acks"),
+            r#"["cluster-write-acks", "all"]"#
+        );
     }
-    assert!(cluster.output().contains("overrides cluster-write-acks of this node: all instead of none"));
+    assert!(
+        cluster
+            .output()
+            .contains("overrides cluster-write-acks of this node: all instead of none")
+    );
     assert!(
         parameter(&cluster, new, "maxmemory-policy").contains("allkeys-lfu"),
         "no CONFIG SET has named it"
@@ -76,9 +101,15 @@ fn a_client_may_send_each_change_to_every_primary() {
     load(&mut clients[0], "lib");
     clients[0].line("FUNCTION DUMP");
     let raw = clients[0].last_raw();
-    let payload =
-        raw[raw.iter().position(|byte| *byte == b'\n').expect("a header") + 1..raw.len() - 2].to_vec();
-    let other = clients[1].cmd(&["FUNCTION", "LOAD", &library("lib", 2)]).to_string();
+    let payload = raw[raw
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .expect("a header")
+        + 1..raw.len() - 2]
+        .to_vec();
+    let other = clients[1]
+        .cmd(&["FUNCTION", "LOAD", &library("lib", 2)])
+        .to_string();
     assert_eq!(other, "-ERR Library 'lib' already exists");
     for is_parallel in [false, true, true, true] {
         let mut at_all = |words: &[&[u8]], reply: &str| {
@@ -95,11 +126,17 @@ fn a_client_may_send_each_change_to_every_primary() {
         at_all(&[b"FUNCTION", b"FLUSH"], "OK");
         at_all(&[b"FUNCTION", b"DELETE", b"lib"], "-ERR Library not found");
         at_all(&[b"FUNCTION", b"LOAD", source.as_bytes()], r#""lib""#);
-        at_all(&[b"FUNCTION", b"LOAD", source.as_bytes()], "-ERR Library 'lib' already exists");
+        at_all(
+            &[b"FUNCTION", b"LOAD", source.as_bytes()],
+            "-ERR Library 'lib' already exists",
+        );
         at_all(&[b"FUNCTION", b"DELETE", b"lib"], "OK");
         at_all(&[b"FUNCTION", b"DELETE", b"lib"], "-ERR Library not found");
         at_all(&[b"FUNCTION", b"RESTORE", &payload], "OK");
-        at_all(&[b"FUNCTION", b"RESTORE", &payload], "-ERR Library lib already exists");
+        at_all(
+            &[b"FUNCTION", b"RESTORE", &payload],
+            "-ERR Library lib already exists",
+        );
         at_all(&[b"FCALL", b"lib", b"0"], "1");
     }
 }
@@ -127,7 +164,9 @@ fn a_change_at_a_gateway_holds_at_once_for_all_keys() {
         }
     }
     let [first, second, _] = &mut clients;
-    let again = first.cmd(&["FUNCTION", "LOAD", &library("lib", 111)]).to_string();
+    let again = first
+        .cmd(&["FUNCTION", "LOAD", &library("lib", 111)])
+        .to_string();
     assert_eq!(again, "-ERR Library 'lib' already exists");
     first.check("FUNCTION DELETE lib", "OK");
     second.check("FUNCTION DELETE lib", "-ERR Library not found");
@@ -157,11 +196,26 @@ fn permissions_can_be_revoked_when_all_settings_are_full() {
         }
     };
     fill(&|number, text| {
-        vec!["FUNCTION".into(), "LOAD".into(), format!("{} --{text}", library(&format!("l{number}"), 1))]
+        vec![
+            "FUNCTION".into(),
+            "LOAD".into(),
+            format!("{} --{text}", library(&format!("l{number}"), 1)),
+        ]
     });
-    fill(&|number, text| vec!["ACL".into(), "SETUSER".into(), format!("u{number}"), format!("~{text}")]);
+    fill(&|number, text| {
+        vec![
+            "ACL".into(),
+            "SETUSER".into(),
+            format!("u{number}"),
+            format!("~{text}"),
+        ]
+    });
     // Neither new permissions nor ever more passwords use up the room for revocations.
-    assert!(client.cmd(&["ACL", "SETUSER", "shop", &format!("&{}", "x".repeat(200))]).is_error());
+    assert!(
+        client
+            .cmd(&["ACL", "SETUSER", "shop", &format!("&{}", "x".repeat(200))])
+            .is_error()
+    );
     client.check("ACL SETUSER shop >second", "OK");
     assert!(client.line("ACL SETUSER shop >third").is_error());
     client.check_all(
@@ -177,7 +231,10 @@ fn permissions_can_be_revoked_when_all_settings_are_full() {
     // Patterns that another one contains allow nothing new, so they fill the room for revocations.
     for bytes in (0..16).rev().map(|power| 1 << power) {
         while !client
-            .line(&format!("ACL SETUSER shop %R~cart:guest:{number}{}", "x".repeat(bytes)))
+            .line(&format!(
+                "ACL SETUSER shop %R~cart:guest:{number}{}",
+                "x".repeat(bytes)
+            ))
             .is_error()
         {
             number += 1;
@@ -193,7 +250,11 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
     cluster.wait_ok();
     let mut client = Client::connect(gateway(&cluster, 0)).expect("a connection");
     for wrong in ["timeout never", "maxclients 100"] {
-        assert!(client.line(&format!("CONFIG SET maxmemory-policy volatile-ttl {wrong}")).is_error());
+        assert!(
+            client
+                .line(&format!("CONFIG SET maxmemory-policy volatile-ttl {wrong}"))
+                .is_error()
+        );
         assert!(parameter(&cluster, 0, "maxmemory-policy").contains("allkeys-lru"));
     }
     client.check("CONFIG SET maxmemory-policy noeviction timeout 777", "OK");
@@ -211,15 +272,34 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
     let json = larder(own, &["cluster", "status", "--json"]).stdout;
     assert!(json.contains(r#""finding":"timeout is 777 on "#), "{json}");
 
-    let words = ["cluster", "config", "set", "timeout", "888", "slowlog-log-slower-than", "-1"];
-    assert_eq!(larder(gateway(&cluster, 0), &words).stdout, "changed at 3 nodes\n");
+    let words = [
+        "cluster",
+        "config",
+        "set",
+        "timeout",
+        "888",
+        "slowlog-log-slower-than",
+        "-1",
+    ];
+    assert_eq!(
+        larder(gateway(&cluster, 0), &words).stdout,
+        "changed at 3 nodes\n"
+    );
     assert!(parameter(&cluster, 2, "timeout").contains("888"));
-    cluster.wait("the status shows no difference", || !status().contains("Settings: "));
+    cluster.wait("the status shows no difference", || {
+        !status().contains("Settings: ")
+    });
     let lost = cluster.address(2);
     cluster.kill(2);
     let failed = larder(own, &words);
-    let names_it = failed.stderr.contains(&format!("changed at 2 of 3 nodes, but not at {lost}"));
-    assert!(failed.status.code() == Some(1) && names_it, "{}", failed.all());
+    let names_it = failed
+        .stderr
+        .contains(&format!("changed at 2 of 3 nodes, but not at {lost}"));
+    assert!(
+        failed.status.code() == Some(1) && names_it,
+        "{}",
+        failed.all()
+    );
 }
 
 #[test]
@@ -244,16 +324,30 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
     for number in 0..JOBS {
         let value = noise(number, VALUE_BYTES);
         // The reply to a write with a condition waits for the replica.
-        assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value, "NX"]).to_string(), "OK");
+        assert_eq!(
+            client
+                .cmd(&["SET", &format!("job:{number}"), &value, "NX"])
+                .to_string(),
+            "OK"
+        );
     }
     for number in 0..400 {
         let value = noise(JOBS + number, VALUE_BYTES);
-        assert_eq!(client.cmd(&["SET", &format!("page:{number}"), &value]).to_string(), "OK");
+        assert_eq!(
+            client
+                .cmd(&["SET", &format!("page:{number}"), &value])
+                .to_string(),
+            "OK"
+        );
     }
     let pinned_bytes = |number| {
         let info = cluster.connect(number).line("INFO memory").text();
-        let field = info.lines().find_map(|line| line.strip_prefix("mem_pinned_bytes:"));
-        field.and_then(|bytes| bytes.parse::<usize>().ok()).expect("a number")
+        let field = info
+            .lines()
+            .find_map(|line| line.strip_prefix("mem_pinned_bytes:"));
+        field
+            .and_then(|bytes| bytes.parse::<usize>().ok())
+            .expect("a number")
     };
     cluster.wait("primaries and replicas count the jobs", || {
         (0..3).map(pinned_bytes).sum::<usize>() >= 2 * JOBS * VALUE_BYTES
@@ -263,7 +357,10 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
             .is_ok_and(|text| text == "job: TTL 9000 EVICT no\n")
     });
     for number in 0..JOBS {
-        assert!((1..=9000).contains(&client.line(&format!("TTL job:{number}")).integer()), "job {number}");
+        assert!(
+            (1..=9000).contains(&client.line(&format!("TTL job:{number}")).integer()),
+            "job {number}"
+        );
     }
     cluster.stop_together(&[0, 1, 2]);
     for number in 0..3 {

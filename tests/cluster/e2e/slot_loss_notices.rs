@@ -1,8 +1,8 @@
 //! Clients learn when a slot leaves their node: blocked clients by MOVED, shard subscribers by
 //! `sunsubscribe`, caching clients by an invalidation message.
 //!
-//! `cargo bench --bench cluster -- large` does the same with a slot of half a gigabyte and thousands of
-//! clients.
+//! `cargo bench --bench cluster -- large` does the same with a slot of half a gigabyte and
+//! thousands of clients.
 
 use std::fs;
 
@@ -17,22 +17,36 @@ const LISTENING: usize = 40;
 const CACHING: usize = 40;
 
 /// Blocking commands with `@` for the key, used in turn.
-const WAITS: [&str; 4] =
-    ["BLPOP @ 0", "BZPOPMIN @ 0", "BLMOVE @ {@}:to LEFT RIGHT 600", "BLMPOP 0 1 @ LEFT COUNT 2"];
-const READS: [&str; 2] = ["XREAD BLOCK 0 STREAMS @ $", "XREADGROUP GROUP g c BLOCK 600000 STREAMS @ >"];
+const WAITS: [&str; 4] = [
+    "BLPOP @ 0",
+    "BZPOPMIN @ 0",
+    "BLMOVE @ {@}:to LEFT RIGHT 600",
+    "BLMPOP 0 1 @ LEFT COUNT 2",
+];
+const READS: [&str; 2] = [
+    "XREAD BLOCK 0 STREAMS @ $",
+    "XREADGROUP GROUP g c BLOCK 600000 STREAMS @ >",
+];
 
 /// Keys in slots of node 0.
 fn names(cluster: &Cluster, count: usize) -> Vec<String> {
     let mut control = cluster.connect(0);
     let names = (0..).map(|number| format!("name:{number}"));
-    names.filter(|name| !control.cmd(&["EXISTS", name]).is_error()).take(count).collect()
+    names
+        .filter(|name| !control.cmd(&["EXISTS", name]).is_error())
+        .take(count)
+        .collect()
 }
 
 /// A field of `/proc/PID/status` of a node, in kB.
 fn status_kb(cluster: &Cluster, number: usize, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(number))).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.and_then(|line| line.trim().strip_suffix(" kB")?.parse().ok()).unwrap_or(0)
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", cluster.pid(number))).unwrap_or_default();
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    line.and_then(|line| line.trim().strip_suffix(" kB")?.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Clients, each with its key or channel.
@@ -53,7 +67,11 @@ fn subscribe_clients(cluster: &Cluster, names: &[String]) -> NamedClients {
     let mut listening = Vec::new();
     for (number, name) in names.iter().enumerate() {
         let client = cluster.connect(0);
-        let mut client = if number % 2 == 0 { client } else { client.hello3() };
+        let mut client = if number % 2 == 0 {
+            client
+        } else {
+            client.hello3()
+        };
         client.send(&["SSUBSCRIBE", name]);
         assert_eq!(client.receive().items()[0].text(), "ssubscribe");
         listening.push((name.clone(), client));
@@ -67,7 +85,11 @@ fn track_keys(cluster: &Cluster, names: &[String]) -> NamedClients {
     for (number, name) in names.iter().enumerate() {
         let mut client = cluster.connect(0).hello3();
         client.check(&format!("SET {name} v"), "OK");
-        let how = if number % 2 == 0 { "" } else { " BCAST PREFIX name:" };
+        let how = if number % 2 == 0 {
+            ""
+        } else {
+            " BCAST PREFIX name:"
+        };
         client.check(&format!("CLIENT TRACKING ON{how}"), "OK");
         client.check(&format!("GET {name}"), r#""v""#);
         caching.push((name.clone(), client));
@@ -102,7 +124,9 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
     let mut waiting = block_clients(&cluster, popped, &WAITS);
     waiting.extend(block_clients(&cluster, read, &READS));
     let all_wait = format!("blocked_clients:{}\r\n", waiting.len());
-    cluster.wait("all clients are blocked", || control.line("INFO clients").text().contains(&all_wait));
+    cluster.wait("all clients are blocked", || {
+        control.line("INFO clients").text().contains(&all_wait)
+    });
     let mut listening = subscribe_clients(&cluster, heard);
     let mut caching = track_keys(&cluster, cached);
 
@@ -111,12 +135,22 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
     operator.send_line("CLUSTER DRAIN");
     let owner = cluster.address(1);
     for (name, client) in &mut waiting {
-        client.expect(&format!("-MOVED {} {owner}", slot_of(name.as_bytes()).number()));
+        client.expect(&format!(
+            "-MOVED {} {owner}",
+            slot_of(name.as_bytes()).number()
+        ));
     }
     for (name, client) in &mut listening {
         let frame = client.receive();
         let words: Vec<String> = frame.items().iter().map(Frame::to_string).collect();
-        assert_eq!(words, ["\"sunsubscribe\"".to_owned(), format!("\"{name}\""), "0".to_owned()]);
+        assert_eq!(
+            words,
+            [
+                "\"sunsubscribe\"".to_owned(),
+                format!("\"{name}\""),
+                "0".to_owned()
+            ]
+        );
     }
     for (name, client) in &mut caching {
         wait_for_invalidation(client, name);
@@ -141,13 +175,22 @@ fn follow_redirections(cluster: &Cluster, waiting: &NamedClients) {
         let mut client = cluster.connect(1);
         client.send_line(&line.replace('@', name));
         cluster.wait("the client is blocked", || {
-            other.line("INFO clients").text().contains("blocked_clients:1\r\n")
+            other
+                .line("INFO clients")
+                .text()
+                .contains("blocked_clients:1\r\n")
         });
-        let serve =
-            if line.starts_with("BZ") { format!("ZADD {name} 1 a") } else { format!("RPUSH {name} a") };
+        let serve = if line.starts_with("BZ") {
+            format!("ZADD {name} 1 a")
+        } else {
+            format!("RPUSH {name} a")
+        };
         assert_eq!(other.line(&serve).integer(), 1);
         let reply = client.reply().to_string();
-        assert!(reply.contains("\"a\"") && !reply.starts_with('-'), "{line}: {reply}");
+        assert!(
+            reply.contains("\"a\"") && !reply.starts_with('-'),
+            "{line}: {reply}"
+        );
         other.check(&format!("EXISTS {name}"), "0");
     }
 }

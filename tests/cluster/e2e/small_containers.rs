@@ -1,5 +1,6 @@
-//! A container with a memory limit and no CPU limit sees all cores of its host. With the default settings, a server and a
-//! gateway stay within small memory cgroups on a host that pretends to have 64 cores. The tests need root.
+//! A container with a memory limit and no CPU limit sees all cores of its host. With the default
+//! settings, a server and a gateway stay within small memory cgroups on a host that pretends to
+//! have 64 cores. The tests need root.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -37,21 +38,29 @@ impl Container {
         let dir = TempDir::with_prefix("larder-").expect("a directory");
         let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         // In version 2, a cgroup that has processes cannot have limited children.
-        let (parent, limit_file, swap_file) =
-            match membership.lines().find_map(|line| line.split_once(":memory:")) {
-                Some((_, own)) => {
-                    (format!("/sys/fs/cgroup/memory{own}"), "memory.limit_in_bytes", "memory.swappiness")
-                }
-                None => ("/sys/fs/cgroup".to_owned(), "memory.max", "memory.swap.max"),
-            };
+        let (parent, limit_file, swap_file) = match membership
+            .lines()
+            .find_map(|line| line.split_once(":memory:"))
+        {
+            Some((_, own)) => (
+                format!("/sys/fs/cgroup/memory{own}"),
+                "memory.limit_in_bytes",
+                "memory.swappiness",
+            ),
+            None => ("/sys/fs/cgroup".to_owned(), "memory.max", "memory.swap.max"),
+        };
         let cgroup = PathBuf::from(parent).join(dir.path().file_name().expect("a name"));
         if let Err(error) = fs::create_dir(&cgroup) {
-            tool::skip(&format!("no memory cgroup can be created: {error}"), "run the test as root");
+            tool::skip(
+                &format!("no memory cgroup can be created: {error}"),
+                "run the test as root",
+            );
             return None;
         }
 
         let container = Self { cgroup, dir };
-        fs::write(container.cgroup.join(limit_file), limit_bytes.to_string()).expect("the limit is set");
+        fs::write(container.cgroup.join(limit_file), limit_bytes.to_string())
+            .expect("the limit is set");
         fs::write(container.cgroup.join(swap_file), "0").expect("swap is turned off");
         Some(container)
     }
@@ -60,7 +69,10 @@ impl Container {
     fn program(&self) -> String {
         let library = self.dir.path().join("cores.so");
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(in_repository("tests/support/cores.c"));
+        compiler
+            .args(["-shared", "-fPIC", "-o"])
+            .arg(&library)
+            .arg(in_repository("tests/support/cores.c"));
         let built = tool::run(&mut compiler, b"");
         assert!(built.status.success(), "{}", built.all());
 
@@ -69,7 +81,9 @@ impl Container {
         let script = self.dir.path().join("start");
         tool::write_script(
             &script,
-            &format!("#!/bin/sh\necho $$ >{processes:?} && LD_PRELOAD={library:?} exec {server:?} \"$@\"\n"),
+            &format!(
+                "#!/bin/sh\necho $$ >{processes:?} && LD_PRELOAD={library:?} exec {server:?} \"$@\"\n"
+            ),
         );
         script.display().to_string()
     }
@@ -82,10 +96,12 @@ impl Drop for Container {
     }
 }
 
-/// Writes and reads JSON, with a few scripts, until the node of `observer` has evicted a quarter of its keys.
+/// Writes and reads JSON, with a few scripts, until the node of `observer` has evicted a quarter of
+/// its keys.
 fn overfill(address: SocketAddr, observer: &mut Client) {
-    let mut clients: Vec<Client> =
-        (0..CONNECTIONS).map(|_| Client::connect(address).expect("a connection")).collect();
+    let mut clients: Vec<Client> = (0..CONNECTIONS)
+        .map(|_| Client::connect(address).expect("a connection"))
+        .collect();
     let text: String = (0..10_000).map(token).collect();
     let mut rng = Rng::seeded(1);
     let mut written = 0;
@@ -93,8 +109,12 @@ fn overfill(address: SocketAddr, observer: &mut Client) {
     while count(observer, "evicted_keys") <= observer.line("DBSIZE").integer() as usize / 4 {
         for client in &mut clients {
             let start = rng.below((text.len() - VALUE_BYTES_MAX) as u64) as usize;
-            let length = VALUE_BYTES_MIN + rng.below((VALUE_BYTES_MAX - VALUE_BYTES_MIN) as u64) as usize;
-            let value = format!("{{\"id\":{written},\"body\":\"{}\"}}", &text[start..start + length]);
+            let length =
+                VALUE_BYTES_MIN + rng.below((VALUE_BYTES_MAX - VALUE_BYTES_MIN) as u64) as usize;
+            let value = format!(
+                "{{\"id\":{written},\"body\":\"{}\"}}",
+                &text[start..start + length]
+            );
             client.send(&["SET", &format!("key:{written}"), &value]);
             written += 1;
 
@@ -115,16 +135,24 @@ fn overfill(address: SocketAddr, observer: &mut Client) {
 
 /// Asserts that a process has really met its container and the 64 cores.
 fn assert_is_contained(observer: &mut Client, limit_bytes: usize) {
-    assert!(count(observer, "maxmemory") < limit_bytes, "the server does not see its cgroup");
+    assert!(
+        count(observer, "maxmemory") < limit_bytes,
+        "the server does not see its cgroup"
+    );
     let maps = fs::read_to_string(format!("/proc/{}/maps", count(observer, "process_id")))
         .expect("the process runs");
-    assert!(maps.contains("cores.so"), "a static program preloads no library");
+    assert!(
+        maps.contains("cores.so"),
+        "a static program preloads no library"
+    );
 }
 
 #[test]
 fn a_server_stays_within_a_small_container_on_a_large_host() {
     for limit_bytes in SIZES {
-        let Some(container) = Container::create(limit_bytes) else { return };
+        let Some(container) = Container::create(limit_bytes) else {
+            return;
+        };
         let server = Server::start_program(&container.program(), &[]);
         let mut observer = server.connect();
         assert_is_contained(&mut observer, limit_bytes);
@@ -138,7 +166,8 @@ fn a_server_stays_within_a_small_container_on_a_large_host() {
 #[ignore = "nightly"]
 fn a_gateway_stays_within_a_small_container_on_a_large_host() {
     for limit_bytes in SIZES {
-        let containers: Option<Vec<Container>> = (0..3).map(|_| Container::create(limit_bytes)).collect();
+        let containers: Option<Vec<Container>> =
+            (0..3).map(|_| Container::create(limit_bytes)).collect();
         let Some(containers) = containers else { return };
         let mut cluster = Cluster::prepare(&["--gateway-port", "6380"]);
         let nodes = [(); 3].map(|()| cluster.add_address());
@@ -149,7 +178,10 @@ fn a_gateway_stays_within_a_small_container_on_a_large_host() {
         cluster.wait_ok();
         assert_is_contained(&mut cluster.connect(0), limit_bytes);
 
-        overfill(SocketAddr::new(cluster.address(0).ip(), 6380), &mut cluster.connect(0));
+        overfill(
+            SocketAddr::new(cluster.address(0).ip(), 6380),
+            &mut cluster.connect(0),
+        );
         for node in nodes {
             assert_promised_peak(&mut cluster.connect(node));
         }

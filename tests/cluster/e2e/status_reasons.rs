@@ -30,7 +30,11 @@ fn a_node_without_a_lease_names_the_missing_voters() {
         why == "1 of 3 voters are reachable, too few for a leader"
     });
     assert_eq!(cluster.info(0, "cluster_node_state"), "lease_expired");
-    assert!(!cluster.output().contains("has expired: 3 of 3"), "{}", cluster.output());
+    assert!(
+        !cluster.output().contains("has expired: 3 of 3"),
+        "{}",
+        cluster.output()
+    );
     for other in &[1, 2] {
         cluster.signal(*other, "CONT");
     }
@@ -48,11 +52,21 @@ fn a_node_with_another_secret_reports_it() {
     let mut status = String::new();
     cluster.wait("the reason names the different secret", || {
         let address = cluster.address(other);
-        let words =
-            ["cluster", "status", "--host", &address.ip().to_string(), "--port", &address.port().to_string()];
-        let output = Command::new(larder_path()).args(words).output().expect("the program runs");
+        let words = [
+            "cluster",
+            "status",
+            "--host",
+            &address.ip().to_string(),
+            "--port",
+            &address.port().to_string(),
+        ];
+        let output = Command::new(larder_path())
+            .args(words)
+            .output()
+            .expect("the program runs");
         status = String::from_utf8_lossy(&output.stdout).into_owned();
-        status.contains("other nodes are rejected: different cluster-secret") && status.contains(&seed)
+        status.contains("other nodes are rejected: different cluster-secret")
+            && status.contains(&seed)
     });
 }
 
@@ -64,7 +78,12 @@ fn the_last_node_stops_without_a_warning() {
     serves(&cluster);
     assert_eq!(cluster.stop(0), Some(0));
     let output = cluster.output();
-    assert!(output.contains("no slots are handed over: no other node can take the slots"), "{output}");
-    let warned = output.lines().find(|line| line.contains("WARN") && line.contains("no other node"));
+    assert!(
+        output.contains("no slots are handed over: no other node can take the slots"),
+        "{output}"
+    );
+    let warned = output
+        .lines()
+        .find(|line| line.contains("WARN") && line.contains("no other node"));
     assert_eq!(warned, None, "{output}");
 }

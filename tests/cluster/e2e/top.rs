@@ -34,18 +34,29 @@ struct Terminal {
 impl Terminal {
     /// Starts the program with one variable, such as `NO_COLOR=1`.
     fn start(address: SocketAddr, variable: &str) -> Self {
-        let terminal = Self { dir: TempDir::new().expect("a directory") };
+        let terminal = Self {
+            dir: TempDir::new().expect("a directory"),
+        };
         tool::write_script(&terminal.dir.path().join("script"), SCRIPT);
         let program = larder_path();
-        let line = format!("{variable} ./script '{program}' top -h {} -p {}", address.ip(), address.port());
+        let line = format!(
+            "{variable} ./script '{program}' top -h {} -p {}",
+            address.ip(),
+            address.port()
+        );
         terminal.tmux(&["new-session", "-d", "-x", "80", "-y", "24", &line]);
         terminal
     }
 
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new("tmux");
-        command.args(["-u", "-f", "/dev/null", "-S"]).arg(self.dir.path().join("socket"));
-        command.args(words).current_dir(&self.dir).env("SHELL", "/bin/sh");
+        command
+            .args(["-u", "-f", "/dev/null", "-S"])
+            .arg(self.dir.path().join("socket"));
+        command
+            .args(words)
+            .current_dir(&self.dir)
+            .env("SHELL", "/bin/sh");
         command
     }
 
@@ -60,7 +71,8 @@ impl Terminal {
         self.tmux(&["send-keys", key]);
     }
 
-    /// Waits until one screen has all these texts, and returns it. A failed test prints the screens that it saw.
+    /// Waits until one screen has all these texts, and returns it. A failed test prints the screens
+    /// that it saw.
     #[track_caller]
     fn wait_for(&self, parts: &[&str]) -> String {
         let mut last = String::new();
@@ -84,7 +96,10 @@ impl Terminal {
     #[track_caller]
     fn check_restored(&self) {
         self.wait_for(&["restored, exit code 0"]);
-        assert_eq!(self.tmux(&["display-message", "-p", "#{alternate_on} #{cursor_flag}"]), "0 1\n");
+        assert_eq!(
+            self.tmux(&["display-message", "-p", "#{alternate_on} #{cursor_flag}"]),
+            "0 1\n"
+        );
     }
 }
 
@@ -118,7 +133,11 @@ fn a_cluster_is_watched_through_its_gateway() {
     cluster.kill(third);
     terminal.wait_for(&["DEGRADED", "third is down since", "stop no node now"]);
     let once = larder(gateway(&cluster, 1), &["top", "--once"]);
-    assert!(once.status.code() == Some(2) && once.stdout.starts_with("health   degraded"), "{}", once.all());
+    assert!(
+        once.status.code() == Some(2) && once.stdout.starts_with("health   degraded"),
+        "{}",
+        once.all()
+    );
 
     cluster.kill(0);
     terminal.wait_for(&["OFFLINE", "cannot connect"]);
@@ -167,8 +186,12 @@ fn sigterm_restores_the_terminal() {
     let server = Server::start(&[]);
     let terminal = Terminal::start(server.address(), "NO_COLOR=");
     terminal.wait_for(&["q quit"]);
-    let pid = fs::read_to_string(terminal.dir.path().join("pid")).expect("the script has written it");
-    tool::run(Command::new("sh").args(["-c", &format!("kill -TERM {pid}")]), b"");
+    let pid =
+        fs::read_to_string(terminal.dir.path().join("pid")).expect("the script has written it");
+    tool::run(
+        Command::new("sh").args(["-c", &format!("kill -TERM {pid}")]),
+        b"",
+    );
     terminal.check_restored();
 }
 
@@ -177,9 +200,12 @@ fn scripts_get_one_report() {
     let server = Server::start(&[]);
     server.connect().cmd(&["SET", HOSTILE_KEY, "value"]);
     let top = |flags: &[&str]| larder(server.address(), &[&["top"], flags].concat());
-    wait_until("the key is reported", || top(&["--once"]).stdout.contains(HOSTILE_KEY_SHOWN));
+    wait_until("the key is reported", || {
+        top(&["--once"]).stdout.contains(HOSTILE_KEY_SHOWN)
+    });
     for report in [top(&["--once"]), top(&[])] {
-        let is_unstyled = report.stdout.starts_with("health   ok: ") && !report.stdout.contains('\x1b');
+        let is_unstyled =
+            report.stdout.starts_with("health   ok: ") && !report.stdout.contains('\x1b');
         assert!(
             report.status.success() && is_unstyled && report.stdout.contains("\nEvents (UTC)\n"),
             "{}",
@@ -188,7 +214,11 @@ fn scripts_get_one_report() {
     }
     let json = top(&["--json"]);
     let overview: Overview = serde_json::from_str(&json.stdout).expect("an overview");
-    assert!(json.status.success() && overview.total.keys == 1, "{}", json.all());
+    assert!(
+        json.status.success() && overview.total.keys == 1,
+        "{}",
+        json.all()
+    );
 }
 
 #[test]
@@ -197,12 +227,25 @@ fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
     let server = Server::start(&["--requirepass", "secret"]);
     let run = |words: &[&str], variable: &str| {
         let mut command = Command::new(larder_path());
-        tool::run(command.args(words).args(["-p", &server.port()]).env("REDISCLI_AUTH", variable), b"")
+        tool::run(
+            command
+                .args(words)
+                .args(["-p", &server.port()])
+                .env("REDISCLI_AUTH", variable),
+            b"",
+        )
     };
     for subcommand in ["top", "status", "events"] {
         let refused = run(&[subcommand], "");
-        assert!(refused.status.code() == Some(1) && refused.stderr.contains("with -a"), "{}", refused.all());
-        for accepted in [run(&[subcommand], "secret"), run(&[subcommand, "-a", "secret"], "wrong")] {
+        assert!(
+            refused.status.code() == Some(1) && refused.stderr.contains("with -a"),
+            "{}",
+            refused.all()
+        );
+        for accepted in [
+            run(&[subcommand], "secret"),
+            run(&[subcommand, "-a", "secret"], "wrong"),
+        ] {
             assert!(accepted.status.success(), "{}", accepted.all());
         }
     }
@@ -221,5 +264,7 @@ fn it_ends_with_its_terminal() {
     drop(terminal);
     // A process that has ended has no command line, even before its parent has waited for it.
     let path = format!("/proc/{}/cmdline", pid.trim());
-    wait_until("the program ends", || fs::read(&path).unwrap_or_default().is_empty());
+    wait_until("the program ends", || {
+        fs::read(&path).unwrap_or_default().is_empty()
+    });
 }

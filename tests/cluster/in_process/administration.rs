@@ -26,7 +26,10 @@ fn larder(node: &Node, words: &[&str]) -> Output {
 
 fn larder_at(port: &str, words: &[&str]) -> Output {
     let mut command = Command::new(larder_path());
-    command.arg("cluster").args(words).args(["--host", "127.0.0.1", "--port", port]);
+    command
+        .arg("cluster")
+        .args(words)
+        .args(["--host", "127.0.0.1", "--port", port]);
     command.output().expect("the program runs")
 }
 
@@ -38,7 +41,11 @@ fn printed(output: &Output) -> String {
 
 #[track_caller]
 fn refused(output: &Output) -> String {
-    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
+    assert_eq!(
+        (output.status.code(), output.stdout.len()),
+        (Some(1), 0),
+        "{output:?}"
+    );
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(said.lines().count(), 1, "{said}");
     said
@@ -55,10 +62,14 @@ fn with_a_migration(table: &SlotTable) -> Arc<SlotTable> {
 /// Takes OVERVIEW from the default user. No thread of these nodes would make an overview.
 fn forbid_overview(node: &Node) {
     let rules = "on nopass ~* &* +@all -overview";
-    let user = rules::parse("default", rules, Config::default().acl_pubsub_default).expect("valid rules");
-    node.hub.security.users.change(&node.hub.clients, NO_CALLER, |sources| {
-        sources.local.insert("default".to_owned(), Arc::new(user));
-    });
+    let user =
+        rules::parse("default", rules, Config::default().acl_pubsub_default).expect("valid rules");
+    node.hub
+        .security
+        .users
+        .change(&node.hub.clients, NO_CALLER, |sources| {
+            sources.local.insert("default".to_owned(), Arc::new(user));
+        });
 }
 
 #[test]
@@ -71,8 +82,16 @@ fn status_shows_the_nodes_and_the_slot_table_to_a_restricted_user() {
     forbid_overview(&nodes[1]);
     let shown = printed(&larder(&nodes[1], &["status"]));
     for node in &nodes {
-        let cells = [node.address.to_string(), node.id.to_string()[..8].to_owned()];
-        assert!(shown.lines().any(|line| cells.iter().all(|cell| line.contains(cell))), "{shown}");
+        let cells = [
+            node.address.to_string(),
+            node.id.to_string()[..8].to_owned(),
+        ];
+        assert!(
+            shown
+                .lines()
+                .any(|line| cells.iter().all(|cell| line.contains(cell))),
+            "{shown}"
+        );
     }
     for part in [
         "health   ok: 3 nodes serve all slots",
@@ -112,7 +131,11 @@ fn status_estimates_the_end_of_rebalancing() {
     let first = Arc::new(RoutingView::new(Arc::new(table.clone()), id(0)));
     for migration in table.migrations() {
         let kept = (migration.end - migration.start) / 4;
-        migrate(&mut table, &[(migration.start + kept, migration.end)], migration.target);
+        migrate(
+            &mut table,
+            &[(migration.start + kept, migration.end)],
+            migration.target,
+        );
     }
     let left = table.misplaced_slots().len();
     let table = Arc::new(table);
@@ -120,18 +143,34 @@ fn status_estimates_the_end_of_rebalancing() {
     forbid_overview(&nodes[0]);
     let hub = &nodes[0].hub;
     let to_go = |shown: &str| shown.contains(", about ");
-    assert!(!to_go(&printed(&larder(&nodes[0], &["status"]))), "no estimate without a past migration");
-    // Three quarters took an hour, so that the rest should take at most half an hour, and at least some minutes.
-    hub.cluster.record_table(&first, hub.clock.wall_ms() - 3_600_000);
-    hub.cluster.record_table(&Arc::new(RoutingView::new(table, id(0))), hub.clock.wall_ms());
+    assert!(
+        !to_go(&printed(&larder(&nodes[0], &["status"]))),
+        "no estimate without a past migration"
+    );
+    // Three quarters took an hour, so that the rest should take at most half an hour, and at least
+    // some minutes.
+    hub.cluster
+        .record_table(&first, hub.clock.wall_ms() - 3_600_000);
+    hub.cluster.record_table(
+        &Arc::new(RoutingView::new(table, id(0))),
+        hub.clock.wall_ms(),
+    );
     let shown = printed(&larder(&nodes[0], &["status"]));
-    assert!(shown.contains(&format!("{left} misplaced")) && to_go(&shown), "{shown}");
+    assert!(
+        shown.contains(&format!("{left} misplaced")) && to_go(&shown),
+        "{shown}"
+    );
     let info = nodes[0].connect(false).line("CLUSTER INFO").text();
-    let left_ms = info.lines().find_map(|line| line.strip_prefix("cluster_rebalance_eta_ms:"));
+    let left_ms = info
+        .lines()
+        .find_map(|line| line.strip_prefix("cluster_rebalance_eta_ms:"));
     let left_ms: u64 = left_ms.and_then(|ms| ms.parse().ok()).expect("a number");
     assert!((300_000..=1_900_000).contains(&left_ms), "{left_ms}");
     let page = Exporter::new(hub).render();
-    assert!(page.contains(&format!("\nlarder_cluster_slots_misplaced {left}\n")), "{page}");
+    assert!(
+        page.contains(&format!("\nlarder_cluster_slots_misplaced {left}\n")),
+        "{page}"
+    );
 }
 
 /// The status must not come from a snapshot that is older than the lease.
@@ -144,11 +183,23 @@ fn the_state_of_a_node_follows_its_lease_at_once() {
     });
     let state = || {
         let info = nodes[0].connect(false).line("CLUSTER INFO").text();
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
-        (field("cluster_state:"), field("cluster_node_state:"), field("cluster_node_state_reason:"))
+        let field = |name: &str| {
+            info.lines()
+                .find_map(|line| line.strip_prefix(name))
+                .map(str::to_owned)
+        };
+        (
+            field("cluster_state:"),
+            field("cluster_node_state:"),
+            field("cluster_node_state_reason:"),
+        )
     };
     let shown = |state: &str, node_state: &str| {
-        (Some(state.to_owned()), Some(node_state.to_owned()), Some(String::new()))
+        (
+            Some(state.to_owned()),
+            Some(node_state.to_owned()),
+            Some(String::new()),
+        )
     };
     assert_eq!(state(), shown("ok", "serving"));
     assert_eq!(readiness(&nodes[0].hub), Ok(()));
@@ -161,7 +212,10 @@ fn the_state_of_a_node_follows_its_lease_at_once() {
 fn commands_on_a_standalone_server_name_the_next_step() {
     let server = Server::start(&[]);
     let said = refused(&larder_at(&server.port(), &["status"]));
-    assert!(said.contains("cluster support disabled; `larder status` shows a single server"), "{said}");
+    assert!(
+        said.contains("cluster support disabled; `larder status` shows a single server"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -169,13 +223,19 @@ fn status_works_while_a_node_does_not_answer() {
     let node = start_node(0);
     // No process listens there: the port belongs to a stopped node.
     let gone = start_node(1).address.port();
-    let table = Arc::new(bootstrapped_table(vec![member(0, node.address.port()), member(1, gone)]));
+    let table = Arc::new(bootstrapped_table(vec![
+        member(0, node.address.port()),
+        member(1, gone),
+    ]));
     node.follow(&table);
     forbid_overview(&node);
     let shown = printed(&larder(&node, &["status"]));
     assert!(shown.contains(&format!("127.0.0.1:{gone}")), "{shown}");
     let said = refused(&larder(&node, &["wait", "--size", "2", "--timeout", "1"]));
-    assert!(said.contains("timeout after 1 s") && said.contains("cannot connect"), "{said}");
+    assert!(
+        said.contains("timeout after 1 s") && said.contains("cannot connect"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -183,19 +243,35 @@ fn drain_and_undrain_send_the_id_of_the_node() {
     let (nodes, _) = cluster(2);
     let wishes = nodes[0].answer_requests(Ok(()));
     let other = nodes[1].id.to_string();
-    for name in [other.clone(), other[..6].to_owned(), nodes[1].address.to_string()] {
+    for name in [
+        other.clone(),
+        other[..6].to_owned(),
+        nodes[1].address.to_string(),
+    ] {
         let said = printed(&larder(&nodes[0], &["drain", &name]));
         assert!(said.starts_with(&other), "{said}");
-        assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Drain(Some(nodes[1].id)));
+        assert_eq!(
+            wishes.try_recv().expect("a request"),
+            AdminRequest::Drain(Some(nodes[1].id))
+        );
         let said = printed(&larder(&nodes[0], &["undrain", &name]));
         assert!(said.starts_with(&other), "{said}");
-        assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Undrain(Some(nodes[1].id)));
+        assert_eq!(
+            wishes.try_recv().expect("a request"),
+            AdminRequest::Undrain(Some(nodes[1].id))
+        );
     }
     printed(&larder(&nodes[0], &["undrain"]));
-    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Undrain(None));
+    assert_eq!(
+        wishes.try_recv().expect("a request"),
+        AdminRequest::Undrain(None)
+    );
     assert!(refused(&larder(&nodes[0], &["drain", "nosuch"])).contains("unknown node 'nosuch'"));
     printed(&larder(&nodes[0], &["replicas", "1"]));
-    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::SetReplicas(1));
+    assert_eq!(
+        wishes.try_recv().expect("a request"),
+        AdminRequest::SetReplicas(1)
+    );
 }
 
 #[test]
@@ -204,9 +280,17 @@ fn a_change_that_fails_is_no_success() {
     let _requests = nodes[0].answer_requests(Err(AdminError::NoLeader));
     let other = nodes[1].id.to_string();
     let fails = |words: &[&str]| {
-        assert!(refused(&larder(&nodes[0], words)).contains("no leader responded"), "{words:?}");
+        assert!(
+            refused(&larder(&nodes[0], words)).contains("no leader responded"),
+            "{words:?}"
+        );
     };
-    for words in [&["drain", &other][..], &["undrain"], &["replicas", "1"], &["move-database", "1", &other]] {
+    for words in [
+        &["drain", &other][..],
+        &["undrain"],
+        &["replicas", "1"],
+        &["move-database", "1", &other],
+    ] {
         fails(words);
     }
     nodes[0].hub.cluster.router.end_lease();
@@ -219,7 +303,10 @@ fn recover_asks_for_confirmation() {
     let wishes = nodes[0].answer_requests(Ok(()));
     nodes[0].hub.cluster.router.end_lease();
     let output = larder(&nodes[0], &["recover"]);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("--force"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("--force"),
+        "{output:?}"
+    );
     assert!(!output.status.success() && wishes.try_recv().is_err());
     printed(&larder(&nodes[0], &["recover", "--force"]));
     assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Recover);
@@ -228,11 +315,20 @@ fn recover_asks_for_confirmation() {
 #[test]
 fn wait_ends_when_all_nodes_serve_their_share() {
     let (nodes, table) = cluster(2);
-    assert_eq!(printed(&larder(&nodes[0], &["wait", "--size", "2"])), "2 nodes serve all slots\n");
-    let said = refused(&larder(&nodes[0], &["wait", "--size", "3", "--timeout", "1"]));
+    assert_eq!(
+        printed(&larder(&nodes[0], &["wait", "--size", "2"])),
+        "2 nodes serve all slots\n"
+    );
+    let said = refused(&larder(
+        &nodes[0],
+        &["wait", "--size", "3", "--timeout", "1"],
+    ));
     assert!(said.contains("2 of 3 nodes have joined"), "{said}");
     nodes[1].hub.cluster.router.end_lease();
-    let said = refused(&larder(&nodes[0], &["wait", "--size", "2", "--timeout", "1"]));
+    let said = refused(&larder(
+        &nodes[0],
+        &["wait", "--size", "2", "--timeout", "1"],
+    ));
     assert!(said.contains("is not serving"), "{said}");
     nodes[1].follow(&table);
     let moving = with_a_migration(&table);
@@ -248,15 +344,22 @@ fn only_members_that_serve_slots_are_ready() {
     let (nodes, table) = cluster(1);
     let hub = &nodes[0].hub;
     let exporter = Exporter::new(hub);
-    let metric =
-        || exporter.render().lines().find_map(|line| line.strip_prefix("larder_ready ").map(str::to_owned));
+    let metric = || {
+        exporter
+            .render()
+            .lines()
+            .find_map(|line| line.strip_prefix("larder_ready ").map(str::to_owned))
+    };
     assert_eq!(readiness(hub), Ok(()));
     assert_eq!(metric().as_deref(), Some("1"));
     nodes[0].set_node_status(&table, |node_status| {
         node_status.state = NodeState::Draining;
         node_status.reason = "12 slots left".to_owned();
     });
-    assert_eq!(readiness(hub), Err(NotReady("draining: 12 slots left".to_owned())));
+    assert_eq!(
+        readiness(hub),
+        Err(NotReady("draining: 12 slots left".to_owned()))
+    );
     assert_eq!(metric().as_deref(), Some("0"));
     nodes[0].set_node_status(&table, |_| {});
     hub.cluster.router.end_lease();
@@ -270,7 +373,10 @@ fn info_and_metrics_agree_on_rejected_connections() {
     let node = start_node(0);
     node.hub.stats.workers[0].connections_rejected.add(3);
     let page = Exporter::new(&node.hub).render();
-    assert!(page.contains("\nlarder_connections_rejected_total 3\n"), "{page}");
+    assert!(
+        page.contains("\nlarder_connections_rejected_total 3\n"),
+        "{page}"
+    );
     let mut client = node.connect(false);
     let info = client.line("INFO stats").text();
     assert!(info.contains("\r\nrejected_connections:3\r\n"), "{info}");
@@ -283,11 +389,22 @@ fn info_and_metrics_agree_on_rejected_connections() {
 fn metrics_include_the_view_of_other_members() {
     let (nodes, table) = cluster(2);
     // A node that has left, or has yet to join, does not count as a member.
-    let stranger = PeerStatus { id: id(7), alive: true, last_heard_ms: 0, table_version: 0 };
+    let stranger = PeerStatus {
+        id: id(7),
+        alive: true,
+        last_heard_ms: 0,
+        table_version: 0,
+    };
     nodes[1].set_node_status(&table, |node_status| node_status.peers.push(stranger));
     let mut client: Client = nodes[1].connect(false);
     for section in ["CLUSTER INFO", "INFO cluster"] {
-        assert!(client.line(section).text().contains("cluster_members_alive:2\r\n"), "{section}");
+        assert!(
+            client
+                .line(section)
+                .text()
+                .contains("cluster_members_alive:2\r\n"),
+            "{section}"
+        );
     }
     assert!(client.line("MGET {a}1 {b}1").is_error());
     let page = Exporter::new(&nodes[1].hub).render();
@@ -303,6 +420,9 @@ fn metrics_include_the_view_of_other_members() {
         "larder_cluster_migrations_active 0",
         "larder_cluster_slots_misplaced 0",
     ] {
-        assert!(page.lines().any(|known| known == line), "{line} not in\n{page}");
+        assert!(
+            page.lines().any(|known| known == line),
+            "{line} not in\n{page}"
+        );
     }
 }

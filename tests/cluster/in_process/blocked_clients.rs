@@ -1,5 +1,6 @@
-//! A slot with 100,000 blocked clients migrates. The clients are sessions without sockets, because few systems give a
-//! process that many file descriptors. `e2e/slot_loss_notices.rs` tests the notices on real connections.
+//! A slot with 100,000 blocked clients migrates. The clients are sessions without sockets, because
+//! few systems give a process that many file descriptors. `e2e/slot_loss_notices.rs` tests the
+//! notices on real connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,11 +41,30 @@ fn blpop(worker: &mut WorkerLocal, session: &mut Session) -> (CommandOutcome, St
 fn block_client(worker: &mut WorkerLocal) -> Arc<Waiter> {
     let peer = String::new();
     let local = String::new();
-    let new = NewClient { peer, local, unix: false, worker: 0, descriptor: -1, now_ms: 0 };
-    let client = worker.hub.clients.register(new, CLIENTS).expect("the limit allows the client");
+    let new = NewClient {
+        peer,
+        local,
+        unix: false,
+        worker: 0,
+        descriptor: -1,
+        now_ms: 0,
+    };
+    let client = worker
+        .hub
+        .clients
+        .register(new, CLIENTS)
+        .expect("the limit allows the client");
     let mut session = Session::new(client, true);
-    assert_eq!(blpop(worker, &mut session), (CommandOutcome::Blocked, String::new()));
-    let waiter = worker.state.pending_wait.take().and_then(|wait| wait.waiter).expect("the client waits");
+    assert_eq!(
+        blpop(worker, &mut session),
+        (CommandOutcome::Blocked, String::new())
+    );
+    let waiter = worker
+        .state
+        .pending_wait
+        .take()
+        .and_then(|wait| wait.waiter)
+        .expect("the client waits");
     assert!(waiter.park(Box::new(session)).is_ok());
     waiter
 }
@@ -56,7 +76,10 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     let target = member(1, 7001);
     let ownership = SlotOwnership::new(
         Arc::clone(&hub),
-        NodeProcess { id: source.id, incarnation: 1 },
+        NodeProcess {
+            id: source.id,
+            incarnation: 1,
+        },
         ClusterId::default(),
     );
     let mut table = bootstrapped_table(vec![source.clone()]);
@@ -73,18 +96,29 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     let pause = Pause::begin(&ownership, &slots).expect("the node serves the slot");
     ownership.install(Arc::new(table));
     drop(pause);
-    println!("measured: the source's work in the pause took {:.1?}", began.elapsed());
+    println!(
+        "measured: the source's work in the pause took {:.1?}",
+        began.elapsed()
+    );
     let is_waiting = |waiter: &Arc<Waiter>| matches!(*waiter.lock_state(), WaitState::Waiting(_));
-    assert!(waiters.iter().all(is_waiting), "the pause must not include work for each blocked client");
+    assert!(
+        waiters.iter().all(is_waiting),
+        "the pause must not include work for each blocked client"
+    );
 
     let notices = client_notices::run(Arc::clone(&hub), Arc::clone(ownership.loss_notifier()));
-    tokio::time::timeout(NOTICES_MAX, notices).await.expect_err("the task never ends");
+    tokio::time::timeout(NOTICES_MAX, notices)
+        .await
+        .expect_err("the task never ends");
     for waiter in &waiters {
         let Some(WaitState::Unblocked(session, UnblockReason::Retry)) = waiter.take_result() else {
             panic!("client {} was not asked to retry", waiter.ticket)
         };
         leave_queues(&hub, waiter);
-        let (_, reply) = blpop(&mut worker, &mut session.downcast().expect("the parked session"));
+        let (_, reply) = blpop(
+            &mut worker,
+            &mut session.downcast().expect("the parked session"),
+        );
         assert_eq!(reply, format!("-MOVED {slot} 127.0.0.1:7001\r\n"));
     }
     assert!(!hub.clients.blocked.any());

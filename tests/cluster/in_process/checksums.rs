@@ -1,4 +1,5 @@
-//! The checksum of a slot covers every element of a large value, whatever the order in which it was written.
+//! The checksum of a slot covers every element of a large value, whatever the order in which it was
+//! written.
 
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
@@ -9,7 +10,10 @@ use support::embedded::EmbeddedServer;
 const ELEMENTS: usize = 10_000;
 
 fn run(server: &mut EmbeddedServer, line: &str) {
-    assert!(!server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' ')))), "{line}");
+    assert!(
+        !server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' ')))),
+        "{line}"
+    );
 }
 
 /// The checksum of the slot of `key` after a command for each number, and the number of steps.
@@ -35,14 +39,27 @@ fn checksum(add: &str, numbers: impl Iterator<Item = usize>, edit: &[&str]) -> (
 
 #[test]
 fn one_different_element_changes_the_checksum() {
-    // The command for each element, the same in descending order, and an edit that keeps the length.
+    // The command for each element, the same in descending order, and an edit that keeps the
+    // length.
     let cases: [(&str, &str, &[&str]); 6] = [
-        ("SETRANGE key #00 x", "SETRANGE key #00 x", &["SETRANGE key 900001 y"]),
+        (
+            "SETRANGE key #00 x",
+            "SETRANGE key #00 x",
+            &["SETRANGE key 900001 y"],
+        ),
         ("RPUSH key #", "LPUSH key #", &["LSET key 9000 other"]),
-        ("SADD key #", "SADD key #", &["SREM key 9000", "SADD key other"]),
+        (
+            "SADD key #",
+            "SADD key #",
+            &["SREM key 9000", "SADD key other"],
+        ),
         ("HSET key # 1", "HSET key # 1", &["HSET key 9000 2"]),
         ("ZADD key # #", "ZADD key # #", &["ZADD key 9000.5 9000"]),
-        ("XADD key #-1 a b", "", &["XDEL key 9000-1", "XADD key 10001-1 a b"]),
+        (
+            "XADD key #-1 a b",
+            "",
+            &["XDEL key 9000-1", "XADD key 10001-1 a b"],
+        ),
     ];
     for (add, add_descending, edit) in cases {
         let (sum, steps) = checksum(add, 1..=ELEMENTS, &[]);

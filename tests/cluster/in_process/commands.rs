@@ -7,16 +7,23 @@ use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerSt
 use std::sync::Arc;
 
 use crate::in_process::nodes::{
-    Node, add_replica, bootstrapped_table, cluster, declare_dead, id, member, migrate, set_target, start_node,
+    Node, add_replica, bootstrapped_table, cluster, declare_dead, id, member, migrate, set_target,
+    start_node,
 };
 use support::client::Client;
 use support::frame::Frame;
 use support::server::Server;
 
 fn key_of(node: &Node, table: &SlotTable) -> String {
-    let mine =
-        |key: &String| table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == node.id);
-    (0..).map(|number| format!("key{number}")).find(mine).expect("the node owns slots")
+    let mine = |key: &String| {
+        table
+            .owner(slot_of(key.as_bytes()).number())
+            .is_some_and(|owner| owner.id == node.id)
+    };
+    (0..)
+        .map(|number| format!("key{number}"))
+        .find(mine)
+        .expect("the node owns slots")
 }
 
 fn text(client: &mut Client, line: &str) -> String {
@@ -26,14 +33,21 @@ fn text(client: &mut Client, line: &str) -> String {
 /// The value of a field in `name:value` lines.
 fn field(text: &str, name: &str) -> String {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines.find(|(found, _)| *found == name).unwrap_or_else(|| panic!("no {name} in\n{text}")).1.to_owned()
+    lines
+        .find(|(found, _)| *found == name)
+        .unwrap_or_else(|| panic!("no {name} in\n{text}"))
+        .1
+        .to_owned()
 }
 
 #[test]
 fn every_node_returns_the_same_complete_slots() {
     let (nodes, table) = cluster(3);
     for resp3 in [false, true] {
-        let maps: Vec<Frame> = nodes.iter().map(|node| node.connect(resp3).line("CLUSTER SLOTS")).collect();
+        let maps: Vec<Frame> = nodes
+            .iter()
+            .map(|node| node.connect(resp3).line("CLUSTER SLOTS"))
+            .collect();
         assert!(maps.iter().all(|map| *map == maps[0]), "{maps:?}");
         let mut next = 0;
         for range in maps[0].items() {
@@ -41,7 +55,11 @@ fn every_node_returns_the_same_complete_slots() {
             assert_eq!((range.len(), range[0].integer()), (3, next));
             next = range[1].integer() + 1;
             let owner = table.owner(range[0].integer() as u16).expect("an owner");
-            let metadata = if resp3 { Frame::Map(vec![]) } else { Frame::Array(vec![]) };
+            let metadata = if resp3 {
+                Frame::Map(vec![])
+            } else {
+                Frame::Array(vec![])
+            };
             let expected = [
                 Frame::Bulk(b"127.0.0.1".to_vec()),
                 Frame::Integer(owner.client_address.port.into()),
@@ -50,7 +68,11 @@ fn every_node_returns_the_same_complete_slots() {
             ];
             assert_eq!(range[2].items(), expected);
         }
-        assert_eq!((next, maps[0].items().len()), (16384, 3), "each node's slots lie together");
+        assert_eq!(
+            (next, maps[0].items().len()),
+            (16384, 3),
+            "each node's slots lie together"
+        );
     }
 }
 
@@ -73,9 +95,15 @@ fn adjacent_ranges_of_one_owner_are_merged() {
         .collect();
     let start = i64::from(start);
     let end = i64::from(end);
-    assert!(ranges.contains(&(start + 10, start + 11)) && ranges.contains(&(start + 12, end)), "{ranges:?}");
+    assert!(
+        ranges.contains(&(start + 10, start + 11)) && ranges.contains(&(start + 12, end)),
+        "{ranges:?}"
+    );
     let nodes = text(&mut client, "CLUSTER NODES");
-    assert!(nodes.contains(&format!(" {start}-{} {}-{end}\n", start + 9, start + 12)), "{nodes}");
+    assert!(
+        nodes.contains(&format!(" {start}-{} {}-{end}\n", start + 9, start + 12)),
+        "{nodes}"
+    );
 }
 
 #[test]
@@ -90,9 +118,16 @@ fn nodes_has_a_line_for_each_member() {
             .map(|member| {
                 let (start, end) = table.merged_ranges(member.id)[0];
                 let port = member.client_address.port;
-                let flags = if member.id == node.id { "myself,master" } else { "master" };
+                let flags = if member.id == node.id {
+                    "myself,master"
+                } else {
+                    "master"
+                };
                 let bus = member.peer_address.port();
-                format!("{} 127.0.0.1:{port}@{bus} {flags} - 0 0 2 connected {start}-{end}\n", member.id)
+                format!(
+                    "{} 127.0.0.1:{port}@{bus} {flags} - 0 0 2 connected {start}-{end}\n",
+                    member.id
+                )
             })
             .collect();
         assert_eq!(reply.text(), expected);
@@ -105,20 +140,34 @@ fn announced_host_names_are_returned() {
     let mut named = member(0, node.address.port());
     named.client_address.hostname = "larder.example".to_owned();
     // A member without weight owns no slots.
-    let voter = larder::cluster::slot_table::Member { weight: 0, ..member(1, 1) };
+    let voter = larder::cluster::slot_table::Member {
+        weight: 0,
+        ..member(1, 1)
+    };
     let table = Arc::new(bootstrapped_table(vec![named, voter]));
     node.follow(&table);
     let mut client = node.connect(true);
     let slots = client.line("CLUSTER SLOTS").to_string();
-    assert!(slots.contains("{\"hostname\": \"larder.example\"}"), "{slots}");
+    assert!(
+        slots.contains("{\"hostname\": \"larder.example\"}"),
+        "{slots}"
+    );
     let shards = client.line("CLUSTER SHARDS").to_string();
-    assert!(shards.contains("\"hostname\": \"larder.example\", \"role\": \"master\""), "{shards}");
+    assert!(
+        shards.contains("\"hostname\": \"larder.example\", \"role\": \"master\""),
+        "{shards}"
+    );
     let lines = text(&mut client, "CLUSTER NODES");
     let mut lines = lines.lines();
     let line = lines.next().unwrap_or_default();
-    assert!(line.contains(",larder.example myself,master - 0 0 2 connected 0-16383"), "{line}");
     assert!(
-        lines.next().is_some_and(|line| line.ends_with(" master - 0 0 0 connected")),
+        line.contains(",larder.example myself,master - 0 0 2 connected 0-16383"),
+        "{line}"
+    );
+    assert!(
+        lines
+            .next()
+            .is_some_and(|line| line.ends_with(" master - 0 0 0 connected")),
         "no slots, no tokens"
     );
 }
@@ -135,10 +184,15 @@ fn each_node_is_a_shard() {
             let names: Vec<String> = pairs.iter().map(|(name, _)| name.text()).collect();
             assert_eq!(names, ["slots", "nodes"]);
             let (start, end) = table.merged_ranges(member.id)[0];
-            assert_eq!(pairs[0].1.items(), [Frame::Integer(start.into()), Frame::Integer(end.into())]);
+            assert_eq!(
+                pairs[0].1.items(),
+                [Frame::Integer(start.into()), Frame::Integer(end.into())]
+            );
             let fields = pairs[1].1.items()[0].pairs();
-            let fields: Vec<String> =
-                fields.iter().map(|(name, value)| format!("{}={value}", name.text())).collect();
+            let fields: Vec<String> = fields
+                .iter()
+                .map(|(name, value)| format!("{}={value}", name.text()))
+                .collect();
             let expected = format!(
                 "id=\"{}\" port={} ip=\"127.0.0.1\" endpoint=\"127.0.0.1\" role=\"master\" replication-offset=0 \
                  health=\"online\"",
@@ -155,14 +209,30 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
     let mut client = nodes[0].connect(true);
     let before = text(&mut client, "CLUSTER NODES");
     nodes[0].set_node_status(&table, |node_status| {
-        node_status.peers = vec![PeerStatus { id: id(1), alive: false, last_heard_ms: 0, table_version: 0 }];
+        node_status.peers = vec![PeerStatus {
+            id: id(1),
+            alive: false,
+            last_heard_ms: 0,
+            table_version: 0,
+        }];
     });
     let lines = text(&mut client, "CLUSTER NODES");
-    assert!(lines.contains(" master,fail? - 0 0 2 disconnected "), "{lines}");
-    assert!(client.line("CLUSTER SHARDS").to_string().contains("\"health\": \"fail\""));
+    assert!(
+        lines.contains(" master,fail? - 0 0 2 disconnected "),
+        "{lines}"
+    );
+    assert!(
+        client
+            .line("CLUSTER SHARDS")
+            .to_string()
+            .contains("\"health\": \"fail\"")
+    );
     let info = text(&mut client, "CLUSTER INFO");
     assert_eq!(
-        (field(&info, "cluster_slots_pfail"), field(&info, "cluster_members_alive")),
+        (
+            field(&info, "cluster_slots_pfail"),
+            field(&info, "cluster_members_alive")
+        ),
         ("8192".into(), "1".into())
     );
     nodes[0].set_node_status(&table, |_| {});
@@ -173,13 +243,23 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
 fn the_health_status_follows_the_slot_table_without_a_new_status() {
     let (nodes, table) = cluster(3);
     let mut client = nodes[0].connect(true);
-    assert_eq!(field(&text(&mut client, "INFO health"), "health_status"), "ok");
+    assert_eq!(
+        field(&text(&mut client, "INFO health"), "health_status"),
+        "ok"
+    );
     let mut later = SlotTable::clone(&table);
     declare_dead(&mut later, id(2), 10);
-    nodes[0].hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(later), id(0))));
+    nodes[0]
+        .hub
+        .cluster
+        .router
+        .install_view(Arc::new(RoutingView::new(Arc::new(later), id(0))));
     let info = text(&mut client, "INFO health");
     assert_eq!(field(&info, "health_status"), "down", "{info}");
-    assert!(field(&info, "health_reason").contains("slots are not served"), "{info}");
+    assert!(
+        field(&info, "health_reason").contains("slots are not served"),
+        "{info}"
+    );
 }
 
 #[test]
@@ -194,12 +274,16 @@ fn cluster_links_lists_connections_with_their_queued_bytes() {
         queued_bytes: used_bytes,
         allocated_bytes: used_bytes + 64,
     };
-    nodes[0]
-        .set_node_status(&table, |node_status| node_status.connections = vec![link(true, 0), link(false, 5)]);
+    nodes[0].set_node_status(&table, |node_status| {
+        node_status.connections = vec![link(true, 0), link(false, 5)]
+    });
     let links = client.line("CLUSTER LINKS");
     let told = links.items().iter().map(|link| {
-        let fields: Vec<String> =
-            link.pairs().iter().map(|(name, value)| format!("{}={value}", name.text())).collect();
+        let fields: Vec<String> = link
+            .pairs()
+            .iter()
+            .map(|(name, value)| format!("{}={value}", name.text()))
+            .collect();
         fields.join(" ")
     });
     let expected = [("to", "r", 64, 0), ("from", "rw", 69, 5)].map(|(direction, events, allocated, used)| {
@@ -217,7 +301,10 @@ fn nodes_without_a_lease_return_neither_slots_nor_keys() {
     let (nodes, _) = cluster(2);
     let node = &nodes[0];
     let mut client = node.connect(false);
-    assert_eq!(field(&text(&mut client, "CLUSTER INFO"), "cluster_state"), "ok");
+    assert_eq!(
+        field(&text(&mut client, "CLUSTER INFO"), "cluster_state"),
+        "ok"
+    );
     node.hub.cluster.router.end_lease();
     for line in [
         "CLUSTER SLOTS",
@@ -230,7 +317,10 @@ fn nodes_without_a_lease_return_neither_slots_nor_keys() {
     }
     let info = text(&mut client, "CLUSTER INFO");
     assert_eq!(
-        (field(&info, "cluster_state"), field(&info, "cluster_lease_ms")),
+        (
+            field(&info, "cluster_state"),
+            field(&info, "cluster_lease_ms")
+        ),
         ("fail".into(), "0".into())
     );
     client.check("CLUSTER MYID", &format!("\"{}\"", node.id));
@@ -240,12 +330,14 @@ fn nodes_without_a_lease_return_neither_slots_nor_keys() {
 #[test]
 fn nodes_that_have_not_joined_return_their_own_id() {
     let node = start_node(4);
-    node.hub.cluster.set_status(larder::hub::cluster::NodeStatus {
-        node_id: node.id,
-        state: NodeState::Discovering,
-        reason: "10.0.0.1:7000: no answer".to_owned(),
-        ..Default::default()
-    });
+    node.hub
+        .cluster
+        .set_status(larder::hub::cluster::NodeStatus {
+            node_id: node.id,
+            state: NodeState::Discovering,
+            reason: "10.0.0.1:7000: no answer".to_owned(),
+            ..Default::default()
+        });
     let mut client = node.connect(true);
     client.check("CLUSTER SLOTS", "-CLUSTERDOWN The cluster is down");
     client.check("CLUSTER MYID", &format!("\"{}\"", node.id));
@@ -253,7 +345,11 @@ fn nodes_that_have_not_joined_return_their_own_id() {
     let port = node.address.port();
     assert_eq!(
         lines,
-        format!("{} :{port}@{} myself,master - 0 0 0 connected\n", node.id, port.saturating_add(10_000))
+        format!(
+            "{} :{port}@{} myself,master - 0 0 0 connected\n",
+            node.id,
+            port.saturating_add(10_000)
+        )
     );
     let info = text(&mut client, "CLUSTER INFO");
     for (name, value) in [
@@ -267,7 +363,10 @@ fn nodes_that_have_not_joined_return_their_own_id() {
         assert_eq!(field(&info, name), value, "{name}");
     }
     let info = text(&mut client, "INFO cluster");
-    assert!(info.contains("\r\ncluster_node_state_reason:10.0.0.1:7000: no answer\r\n"), "{info}");
+    assert!(
+        info.contains("\r\ncluster_node_state_reason:10.0.0.1:7000: no answer\r\n"),
+        "{info}"
+    );
 }
 
 #[test]
@@ -276,7 +375,10 @@ fn cluster_info_has_parsable_fields_for_table_lease_and_counts() {
     for resp3 in [false, true] {
         let mut client = nodes[2].connect(resp3);
         let info = text(&mut client, "CLUSTER INFO");
-        assert!(info.lines().all(|line| line.split(':').count() == 2), "{info}");
+        assert!(
+            info.lines().all(|line| line.split(':').count() == 2),
+            "{info}"
+        );
         let owned = table.slot_counts()[2].to_string();
         let leader = id(0).to_string();
         for (name, value) in [
@@ -297,7 +399,10 @@ fn cluster_info_has_parsable_fields_for_table_lease_and_counts() {
         ] {
             assert_eq!(field(&info, name), value, "{name}");
         }
-        assert_eq!(field(&info, "cluster_table_digest"), format!("{:016x}", table.digest()));
+        assert_eq!(
+            field(&info, "cluster_table_digest"),
+            format!("{:016x}", table.digest())
+        );
         let info = text(&mut client, "INFO");
         for (name, value) in [
             ("cluster_enabled", "1"),
@@ -332,15 +437,27 @@ fn keys_are_counted_and_listed_by_slot() {
         client.check(&format!("CLUSTER GETKEYSINSLOT {slot} 0"), "[]");
         let stats = client.line("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 2");
         let fullest = stats.items()[0].items();
-        assert_eq!((stats.items().len(), fullest[0].integer()), (2, slot.into()));
-        assert_eq!(fullest[1].pairs(), [(Frame::Bulk(b"key-count".to_vec()), Frame::Integer(3))]);
+        assert_eq!(
+            (stats.items().len(), fullest[0].integer()),
+            (2, slot.into())
+        );
+        assert_eq!(
+            fullest[1].pairs(),
+            [(Frame::Bulk(b"key-count".to_vec()), Frame::Integer(3))]
+        );
         let emptiest = client.line("CLUSTER SLOT-STATS ORDERBY key-count ASC LIMIT 1");
-        assert_eq!(emptiest.items()[0].items()[1].pairs()[0].1, Frame::Integer(0));
+        assert_eq!(
+            emptiest.items()[0].items()[1].pairs()[0].1,
+            Frame::Integer(0)
+        );
         let (start, end) = table.merged_ranges(node.id)[0];
         let all = client.line(&format!("CLUSTER SLOT-STATS SLOTSRANGE {start} {end}"));
         assert_eq!(all.items().len(), usize::from(end - start) + 1);
         let foreign = table.merged_ranges(nodes[0].id)[0].0;
-        client.check(&format!("CLUSTER SLOT-STATS SLOTSRANGE {foreign} {foreign}"), "[]");
+        client.check(
+            &format!("CLUSTER SLOT-STATS SLOTSRANGE {foreign} {foreign}"),
+            "[]",
+        );
         client.check(&format!("CLUSTER GETKEYSINSLOT {foreign} 10"), "[]");
         client.check(&format!("CLUSTER COUNTKEYSINSLOT {foreign}"), "0");
         // EXEC already holds the locks of all shards.
@@ -380,8 +497,11 @@ fn active_migrations_are_listed_with_their_progress() {
         let table = Arc::new(table.clone());
         nodes[0].follow(&table);
         let moves = client.line("CLUSTER GETSLOTMIGRATIONS");
-        let fields: Vec<String> =
-            moves.items()[0].pairs().iter().map(|(name, value)| format!("{}={value}", name.text())).collect();
+        let fields: Vec<String> = moves.items()[0]
+            .pairs()
+            .iter()
+            .map(|(name, value)| format!("{}={value}", name.text()))
+            .collect();
         let fields = fields.join(" ");
         for expected in [
             format!("name=\"{}:{slot}-{slot}\"", id(1).short()),
@@ -393,10 +513,22 @@ fn active_migrations_are_listed_with_their_progress() {
             assert!(fields.contains(&expected), "{expected} not in {fields}");
         }
         nodes[1].follow(&table);
-        let moves = nodes[1].connect(false).line("CLUSTER GETSLOTMIGRATIONS").to_string();
-        assert!(moves.contains("\"operation\", \"IMPORT\"") && moves.contains(state), "{moves}");
+        let moves = nodes[1]
+            .connect(false)
+            .line("CLUSTER GETSLOTMIGRATIONS")
+            .to_string();
+        assert!(
+            moves.contains("\"operation\", \"IMPORT\"") && moves.contains(state),
+            "{moves}"
+        );
     }
-    assert_eq!(field(&text(&mut client, "CLUSTER INFO"), "cluster_migrations_active"), "1");
+    assert_eq!(
+        field(
+            &text(&mut client, "CLUSTER INFO"),
+            "cluster_migrations_active"
+        ),
+        "1"
+    );
 }
 
 #[test]
@@ -404,16 +536,34 @@ fn drain_and_undrain_reach_the_cluster_task() {
     let (nodes, _) = cluster(2);
     let wishes = nodes[0].answer_requests(Ok(()));
     let mut client = nodes[0].connect(false);
-    client.check(&format!("CLUSTER DRAIN {}", id(9)), &format!("-ERR Unknown node {}", id(9)));
+    client.check(
+        &format!("CLUSTER DRAIN {}", id(9)),
+        &format!("-ERR Unknown node {}", id(9)),
+    );
     for (line, expected) in [
         ("CLUSTER DRAIN".to_owned(), AdminRequest::Drain(None)),
-        (format!("CLUSTER DRAIN {}", id(0)), AdminRequest::Drain(None)),
-        (format!("CLUSTER DRAIN {}", id(1)), AdminRequest::Drain(Some(id(1)))),
+        (
+            format!("CLUSTER DRAIN {}", id(0)),
+            AdminRequest::Drain(None),
+        ),
+        (
+            format!("CLUSTER DRAIN {}", id(1)),
+            AdminRequest::Drain(Some(id(1))),
+        ),
         ("CLUSTER DRAIN FORCE".to_owned(), AdminRequest::Drain(None)),
-        (format!("CLUSTER DRAIN {} force", id(1)), AdminRequest::Drain(Some(id(1)))),
+        (
+            format!("CLUSTER DRAIN {} force", id(1)),
+            AdminRequest::Drain(Some(id(1))),
+        ),
         ("CLUSTER UNDRAIN".to_owned(), AdminRequest::Undrain(None)),
-        (format!("CLUSTER UNDRAIN {}", id(1)), AdminRequest::Undrain(Some(id(1)))),
-        ("CLUSTER SET-REPLICAS 2".to_owned(), AdminRequest::SetReplicas(2)),
+        (
+            format!("CLUSTER UNDRAIN {}", id(1)),
+            AdminRequest::Undrain(Some(id(1))),
+        ),
+        (
+            "CLUSTER SET-REPLICAS 2".to_owned(),
+            AdminRequest::SetReplicas(2),
+        ),
     ] {
         client.check(&line, "OK");
         let wish = wishes.try_recv().expect("a request");
@@ -423,11 +573,22 @@ fn drain_and_undrain_reach_the_cluster_task() {
         let error = "-ERR the number of replicas must be an integer from 0 to 3";
         client.check(&format!("CLUSTER SET-REPLICAS {count}"), error);
     }
-    client.check("CLUSTER DRAIN a b", "-ERR wrong number of arguments for 'cluster|drain' command");
+    client.check(
+        "CLUSTER DRAIN a b",
+        "-ERR wrong number of arguments for 'cluster|drain' command",
+    );
     client.check_all("MULTI => OK\nCLUSTER DRAIN => QUEUED");
-    assert!(client.line("EXEC").to_string().contains("cannot change inside a transaction"));
+    assert!(
+        client
+            .line("EXEC")
+            .to_string()
+            .contains("cannot change inside a transaction")
+    );
     drop(nodes[1].hub.cluster.take_requests());
-    assert!(nodes[1].connect(false).line("CLUSTER DRAIN").is_error(), "no task receives the request");
+    assert!(
+        nodes[1].connect(false).line("CLUSTER DRAIN").is_error(),
+        "no task receives the request"
+    );
 }
 
 /// A refusal must be immediate: an operator does not see a failure that happens seconds later.
@@ -439,9 +600,17 @@ fn recover_is_refused_while_a_leader_exists() {
     let refused = "-ERR the cluster has a leader, so there is nothing to recover from";
     client.check("CLUSTER RECOVER FORCE", refused);
     nodes[0].hub.cluster.router.end_lease();
-    assert!(client.line("CLUSTER RECOVER").to_string().contains("use CLUSTER RECOVER FORCE"));
+    assert!(
+        client
+            .line("CLUSTER RECOVER")
+            .to_string()
+            .contains("use CLUSTER RECOVER FORCE")
+    );
     client.check("CLUSTER RECOVER NOW", "-ERR syntax error");
-    assert!(wishes.try_recv().is_err(), "a refused command sends no request to the node");
+    assert!(
+        wishes.try_recv().is_err(),
+        "a refused command sends no request to the node"
+    );
     client.check("CLUSTER RECOVER FORCE", "OK");
     assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Recover);
 }
@@ -494,12 +663,25 @@ const BY_HAND: &[&str] = &[
 fn cluster_commands_fail_on_a_standalone_server() {
     let server = Server::start(&[]);
     for mut client in [server.connect(), server.connect().hello3()] {
-        for line in ALL.iter().chain(BY_HAND).chain(&["READONLY", "READWRITE", "ASKING"]) {
+        for line in ALL
+            .iter()
+            .chain(BY_HAND)
+            .chain(&["READONLY", "READWRITE", "ASKING"])
+        {
             client.check(line, "-ERR This instance has cluster support disabled");
         }
-        client.check("CLUSTER NOSUCH", "-ERR unknown subcommand 'NOSUCH'. Try CLUSTER HELP.");
-        client.check("CLUSTER SLOTS x", "-ERR wrong number of arguments for 'cluster|slots' command");
-        client.check("CLUSTER", "-ERR wrong number of arguments for 'cluster' command");
+        client.check(
+            "CLUSTER NOSUCH",
+            "-ERR unknown subcommand 'NOSUCH'. Try CLUSTER HELP.",
+        );
+        client.check(
+            "CLUSTER SLOTS x",
+            "-ERR wrong number of arguments for 'cluster|slots' command",
+        );
+        client.check(
+            "CLUSTER",
+            "-ERR wrong number of arguments for 'cluster' command",
+        );
         let info = text(&mut client, "INFO cluster");
         assert!(info.trim_end().ends_with("cluster_enabled:0"), "{info}");
     }
@@ -514,9 +696,15 @@ fn commands_for_manual_clusters_fail_with_an_explanation() {
             let name = line.split(' ').nth(1).unwrap_or_default();
             let expected = format!("-ERR CLUSTER {name} is not supported: the cluster ");
             let reply = client.line(line).to_string();
-            assert!(reply.starts_with(&expected) && reply.len() > expected.len(), "{line}: {reply}");
+            assert!(
+                reply.starts_with(&expected) && reply.len() > expected.len(),
+                "{line}: {reply}"
+            );
         }
-        client.check("CLUSTER MEET x", "-ERR wrong number of arguments for 'cluster|meet' command");
+        client.check(
+            "CLUSTER MEET x",
+            "-ERR wrong number of arguments for 'cluster|meet' command",
+        );
         let id = nodes[0].id;
         client.check(&format!("CLUSTER REPLICAS {id}"), "[]");
         client.check(&format!("CLUSTER SLAVES {id}"), "[]");
@@ -525,7 +713,10 @@ fn commands_for_manual_clusters_fail_with_an_explanation() {
         client.check("CLUSTER BUMPEPOCH", "STILL 2");
         client.check("CLUSTER MYSHARDID", &format!("\"{id}\""));
         let help = client.line("CLUSTER HELP");
-        assert!(help.items().iter().any(|line| line.text() == "SLOTS"), "{help}");
+        assert!(
+            help.items().iter().any(|line| line.text() == "SLOTS"),
+            "{help}"
+        );
     }
 }
 
@@ -552,9 +743,17 @@ fn cluster_nodes_have_a_single_database() {
         client.check(&format!("COPY {key} {{{key}}}b DB 0 REPLACE"), "1");
         let databases = client.line("CONFIG GET databases").pairs();
         assert_eq!(databases[0].1.text(), "1");
-        assert_eq!(client.line("CONFIG GET cluster-enabled").pairs()[0].1.text(), "yes");
+        assert_eq!(
+            client.line("CONFIG GET cluster-enabled").pairs()[0]
+                .1
+                .text(),
+            "yes"
+        );
         let hello = client.line("HELLO").pairs();
-        let mode = hello.iter().find(|(name, _)| name.text() == "mode").expect("a mode");
+        let mode = hello
+            .iter()
+            .find(|(name, _)| name.text() == "mode")
+            .expect("a mode");
         assert_eq!(mode.1.text(), "cluster");
         let role = client.line("ROLE");
         assert_eq!(role.items()[0].text(), "master");

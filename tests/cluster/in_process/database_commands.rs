@@ -1,4 +1,5 @@
-//! Commands in the databases 1 to 15, on the node that serves them. All that works on a single server works there.
+//! Commands in the databases 1 to 15, on the node that serves them. All that works on a single
+//! server works there.
 
 use std::collections::BTreeSet;
 use std::iter::repeat_with;
@@ -24,7 +25,10 @@ struct Owner {
 impl Owner {
     fn start() -> Self {
         let (node, gateway) = start_node_with_gateway(0);
-        node.follow(&Arc::new(bootstrapped_table(vec![member(0, node.address.port())])));
+        node.follow(&Arc::new(bootstrapped_table(vec![member(
+            0,
+            node.address.port(),
+        )])));
         node.hub.cluster.router.serve(&SlotSet::all());
         Self { node, gateway }
     }
@@ -92,13 +96,24 @@ fn databases_do_not_see_each_others_keys() {
     for db in [0, 1, 15] {
         assert!(info.contains(&format!("db{db}:keys=2,")), "{info}");
     }
-    assert!(cluster_client.line("CLIENT LIST").text().contains(" db=15 "));
-    cluster_client
-        .check_all("DBSIZE => 2\nKEYS one => []\nCLUSTER COUNTKEYSINSLOT 16384 => -ERR Invalid slot");
+    assert!(
+        cluster_client
+            .line("CLIENT LIST")
+            .text()
+            .contains(" db=15 ")
+    );
+    cluster_client.check_all(
+        "DBSIZE => 2\nKEYS one => []\nCLUSTER COUNTKEYSINSLOT 16384 => -ERR Invalid slot",
+    );
     // The gateway would send PURGE over a link, which this node cannot open.
     let mut purger = EmbeddedServer::on(Arc::clone(&owner.node.hub));
     purger.session.db = 1;
-    assert_eq!(repeat_with(|| purger.try_line("PURGE TAG t")).flatten().next(), Some(Frame::Integer(1)));
+    assert_eq!(
+        repeat_with(|| purger.try_line("PURGE TAG t"))
+            .flatten()
+            .next(),
+        Some(Frame::Integer(1))
+    );
     clients[1].check_all("KEYS * => [\"one\"]\nFLUSHDB => OK");
     cluster_client.check_all("DBSIZE => 2\nFLUSHDB => OK");
     clients[2].check_all("GET k => \"last\"\nDBSIZE => 2");
@@ -114,7 +129,10 @@ fn a_scan_returns_each_key_of_its_database() {
     owner.select(0).check("SET other v", "OK");
     owner.select(3).check("SET other v", "OK");
     let mut client = owner.select(2);
-    client.check("EVAL \"for i = 1, 500 do redis.call('SET', i, i) end\" 0", "nil");
+    client.check(
+        "EVAL \"for i = 1, 500 do redis.call('SET', i, i) end\" 0",
+        "nil",
+    );
     let mut keys = BTreeSet::new();
     let mut cursor = "0".to_owned();
     loop {
@@ -126,7 +144,10 @@ fn a_scan_returns_each_key_of_its_database() {
             break;
         }
     }
-    assert_eq!(keys, (1..=500).map(|number: u32| number.to_string()).collect());
+    assert_eq!(
+        keys,
+        (1..=500).map(|number: u32| number.to_string()).collect()
+    );
     client.check(&format!("SCAN {}", u64::MAX), "[\"0\", []]");
 }
 
@@ -137,13 +158,25 @@ fn commands_on_two_databases_are_refused_with_the_reason() {
     client.check_all("SET k v => OK\nEVAL \"return redis.call('SELECT', 1)\" 0 => OK");
     for (line, reason) in [
         ("SWAPDB 1 2", "are on different nodes"),
-        ("EVAL \"return redis.call('SELECT', 2)\" 0", "may be on another node"),
-        ("EVAL \"return redis.call('COPY', 'k', 'c', 'DB', 0)\" 0", "may be on another node"),
-        ("EVAL \"return redis.call('MOVE', 'k', 2)\" 0", "may be on another node"),
+        (
+            "EVAL \"return redis.call('SELECT', 2)\" 0",
+            "may be on another node",
+        ),
+        (
+            "EVAL \"return redis.call('COPY', 'k', 'c', 'DB', 0)\" 0",
+            "may be on another node",
+        ),
+        (
+            "EVAL \"return redis.call('MOVE', 'k', 2)\" 0",
+            "may be on another node",
+        ),
         ("EVAL \"return redis.call('FLUSHALL')\" 0", "FLUSHALL"),
     ] {
         let reply = client.line(line);
-        assert!(reply.is_error() && reply.to_string().contains(reason), "{line}: {reply}");
+        assert!(
+            reply.is_error() && reply.to_string().contains(reason),
+            "{line}: {reply}"
+        );
     }
     client.check("KEYS *", "[\"k\"]");
 }
@@ -167,7 +200,9 @@ fn a_long_script_blocks_only_its_database() {
     cluster_client.check("CONFIG SET busy-reply-threshold 20", "OK");
     let [mut runner, mut same, mut other] = [1, 1, 2].map(|db| owner.select(db));
     runner.send(&["EVAL", "while true do end", "0"]);
-    wait_until("the script exceeds the threshold", || owner.node.hub.scripting.running.any_over_threshold());
+    wait_until("the script exceeds the threshold", || {
+        owner.node.hub.scripting.running.any_over_threshold()
+    });
     for line in ["GET k", "DBSIZE", "PING"] {
         assert!(same.line(line).to_string().starts_with("-BUSY "), "{line}");
     }
@@ -186,8 +221,16 @@ fn events_monitors_and_invalidations_know_the_database() {
     let owner = Owner::start();
     let mut subscriber = owner.node.connect(false);
     // CONFIG SET would need a leader.
-    owner.node.hub.config.set(&[(b"notify-keyspace-events", b"K$x")]).expect("a valid value");
-    subscriber.check("SUBSCRIBE __keyspace@7__:k", "[\"subscribe\", \"__keyspace@7__:k\", 1]");
+    owner
+        .node
+        .hub
+        .config
+        .set(&[(b"notify-keyspace-events", b"K$x")])
+        .expect("a valid value");
+    subscriber.check(
+        "SUBSCRIBE __keyspace@7__:k",
+        "[\"subscribe\", \"__keyspace@7__:k\", 1]",
+    );
     let mut writer = owner.select(7);
     let mut reader = owner.select(7).hello3();
     reader.check("CLIENT TRACKING ON", "OK");
@@ -225,7 +268,10 @@ fn watches_fill_leases_and_cached_keys_end_with_the_slot_of_their_database() {
     hub.keyspace.forget_fill_leases(is_lost);
     let mut progress = SlotLoss::default();
     while hub.invalidate_lost_slots(is_lost, &mut progress) {}
-    assert_eq!(reader.receive().to_string(), ">[\"invalidate\", [\"cached\"]]");
+    assert_eq!(
+        reader.receive().to_string(),
+        ">[\"invalidate\", [\"cached\"]]"
+    );
     lost.check_all("MULTI => OK\nEXISTS w => QUEUED\nEXEC => nil");
     kept.check_all("MULTI => OK\nEXISTS w => QUEUED\nEXEC => [0]");
     lost.check(&format!("SET k v LEASE {}", tokens[0]), "nil");

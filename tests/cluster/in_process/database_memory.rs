@@ -27,12 +27,21 @@ fn node(policy: &str) -> EmbeddedServer {
 
 fn node_with_rules(policy: &str, rules: &str) -> EmbeddedServer {
     let prefix_rule = parse_lines(rules).expect("valid rules");
-    let config = Config { cluster_enabled: true, threads: 1, prefix_rule, ..Config::default() };
-    // The tests check exact shares, and an embedded server does not repeat a write that has to wait for a dictionary.
+    let config = Config {
+        cluster_enabled: true,
+        threads: 1,
+        prefix_rule,
+        ..Config::default()
+    };
+    // The tests check exact shares, and an embedded server does not repeat a write that has to wait
+    // for a dictionary.
     let node = EmbeddedServer::with_manual_clock(compression::with(config, compression::NEVER));
     node.hub.cluster.router.serve(&SlotSet::all());
     node.hub.cluster.router.extend_lease(u64::MAX - 1);
-    node.hub.config.set(&[(b"maxmemory-policy", policy.as_bytes())]).expect("a valid policy");
+    node.hub
+        .config
+        .set(&[(b"maxmemory-policy", policy.as_bytes())])
+        .expect("a valid policy");
     node.hub.keyspace.set_limit_bytes(LIMIT_BYTES);
     node
 }
@@ -44,7 +53,9 @@ fn write(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> us
     for number in 0..count {
         let key = format!("{prefix}{number}");
         let words = [b"SET", key.as_bytes(), &VALUE, b"EX", b"1000"];
-        refused += usize::from(node.run(&OwnedArgs::from_slices(&words[..if db == 0 { 5 } else { 3 }])));
+        refused += usize::from(node.run(&OwnedArgs::from_slices(
+            &words[..if db == 0 { 5 } else { 3 }],
+        )));
     }
     refused
 }
@@ -52,11 +63,17 @@ fn write(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> us
 /// Reads keys, and returns how many exist.
 fn read(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> usize {
     node.session.db = db;
-    (0..count).map(|number| node.line(&format!("TOUCH {prefix}{number}")).integer() as usize).sum()
+    (0..count)
+        .map(|number| node.line(&format!("TOUCH {prefix}{number}")).integer() as usize)
+        .sum()
 }
 
 fn percent_of_limit(node: &EmbeddedServer, db: usize) -> u64 {
-    node.hub.keyspace.database_bytes(Slot::of_database(db).expect("a database")) * 100 / LIMIT_BYTES
+    node.hub
+        .keyspace
+        .database_bytes(Slot::of_database(db).expect("a database"))
+        * 100
+        / LIMIT_BYTES
 }
 
 #[test]
@@ -82,11 +99,17 @@ fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
         let mut node = node(policy);
         assert!(write(&mut node, 1, "job", KEYS) > 0, "{policy}");
         for line in ["RPUSH queue x", SCRIPT] {
-            assert!(node.line(line).to_string().starts_with("-OOM "), "{policy}: {line}");
+            assert!(
+                node.line(line).to_string().starts_with("-OOM "),
+                "{policy}: {line}"
+            );
         }
         node.line("MULTI");
         node.line(SCRIPT);
-        assert!(node.line("EXEC").to_string().starts_with("[-OOM "), "{policy}");
+        assert!(
+            node.line("EXEC").to_string().starts_with("[-OOM "),
+            "{policy}"
+        );
         assert_eq!(node.line("DEL job0").integer(), 1);
         assert_eq!(
             write(&mut node, 0, "page", KEYS / 40) + write(&mut node, 2, "job", KEYS / 40),
@@ -99,13 +122,26 @@ fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
 
 #[test]
 fn a_growing_database_takes_only_its_share_from_a_full_cache() {
-    for policy in ["allkeys-lru", "allkeys-random", "volatile-lru", "volatile-ttl"] {
+    for policy in [
+        "allkeys-lru",
+        "allkeys-random",
+        "volatile-lru",
+        "volatile-ttl",
+    ] {
         let mut node = node(policy);
         write(&mut node, 0, "page", KEYS);
         let refused = write(&mut node, 1, "job", 2 * KEYS);
         assert_eq!(refused > 0, policy.starts_with("volatile"), "{policy}");
-        assert!((49..=50).contains(&percent_of_limit(&node, 1)), "{policy}: {}", percent_of_limit(&node, 1));
-        assert!(node.hub.keyspace.entries(0) > KEYS / 3, "{policy}: {}", node.hub.keyspace.entries(0));
+        assert!(
+            (49..=50).contains(&percent_of_limit(&node, 1)),
+            "{policy}: {}",
+            percent_of_limit(&node, 1)
+        );
+        assert!(
+            node.hub.keyspace.entries(0) > KEYS / 3,
+            "{policy}: {}",
+            node.hub.keyspace.entries(0)
+        );
         assert_eq!(write(&mut node, 0, "more", KEYS / 10), 0, "{policy}");
     }
 }
@@ -135,7 +171,10 @@ fn the_reports_of_keys_name_their_database() {
     let hot = node.line("HOTKEYS GET").to_string();
     assert!(hot.starts_with(r#"[["key", "job1", "db", 3,"#), "{hot}");
     let rule = node.line("PREFIX STATS").items()[0].to_string();
-    assert!(rule.contains(r#""db", 3,"#) && rule.contains(r#""keys", 7,"#), "{rule}");
+    assert!(
+        rule.contains(r#""db", 3,"#) && rule.contains(r#""keys", 7,"#),
+        "{rule}"
+    );
 }
 
 #[test]
@@ -155,7 +194,11 @@ fn keys_in_use_outlast_cold_keys_of_another_database() {
         let mut node = node("allkeys-lru");
         write(&mut node, hot, "hot", KEYS / 4);
         for round in 0..8 {
-            assert_eq!(read(&mut node, hot, "hot", KEYS / 4), KEYS / 4, "database {hot}, round {round}");
+            assert_eq!(
+                read(&mut node, hot, "hot", KEYS / 4),
+                KEYS / 4,
+                "database {hot}, round {round}"
+            );
             write(&mut node, cold, &format!("cold{round}:"), KEYS / 4);
         }
         assert!(node.hub.keyspace.removals().evicted > KEYS as u64);
@@ -173,20 +216,31 @@ fn a_script_in_a_transaction_runs_in_a_full_cache() {
     assert_eq!(node.line("EXEC").to_string(), "[OK]");
 }
 
-/// Installs a table in which this node is the first of two, and makes it a replica of the other one's hash slots.
+/// Installs a table in which this node is the first of two, and makes it a replica of the other
+/// one's hash slots.
 fn replicate_second_node(node: &EmbeddedServer) -> SlotTable {
-    let table = bootstrapped_table((0..2).map(|number| member(number, 7000 + u16::from(number))).collect());
+    let table = bootstrapped_table(
+        (0..2)
+            .map(|number| member(number, 7000 + u16::from(number)))
+            .collect(),
+    );
     for slot in table.owned_slots(id(1)).iter() {
         node.hub.keyspace.set_replica_slot(slot, true);
     }
-    node.hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table.clone()), id(0))));
+    node.hub
+        .cluster
+        .router
+        .install_view(Arc::new(RoutingView::new(Arc::new(table.clone()), id(0))));
     table
 }
 
 /// A prefix of keys in a slot of one member.
 fn tag_of(table: &SlotTable, number: u8) -> String {
     let slots = table.owned_slots(id(number));
-    (0..).map(|tag| format!("{{{tag}}}")).find(|tag| slots.contains(slot_of(tag.as_bytes()))).expect("a slot")
+    (0..)
+        .map(|tag| format!("{{{tag}}}"))
+        .find(|tag| slots.contains(slot_of(tag.as_bytes())))
+        .expect("a slot")
 }
 
 #[test]
@@ -195,11 +249,15 @@ fn a_full_replica_stops_the_growth_of_a_database() {
     write(&mut primary, 1, "job", KEYS * 5 / 8);
     primary.hub.keyspace.ledger.add_pressure(1);
     primary.hub.check_memory();
-    // A write may end a resize of the table, and so make room for others. So the number of refusals varies.
+    // A write may end a resize of the table, and so make room for others. So the number of refusals
+    // varies.
     let before_bytes = primary.hub.keyspace.counted_bytes();
     for number in 0..10 {
         let has_grown = primary.hub.keyspace.counted_bytes() > before_bytes;
-        assert_eq!(write(&mut primary, 1, &format!("more{number}:"), 1), usize::from(has_grown));
+        assert_eq!(
+            write(&mut primary, 1, &format!("more{number}:"), 1),
+            usize::from(has_grown)
+        );
     }
     assert_eq!(write(&mut primary, 0, "page", 10), 0);
     // The replica no longer reports.
@@ -236,7 +294,10 @@ fn copies_never_take_the_last_room_from_clients() {
         assert_eq!(keyspace.reclaimer(0).before_change(0).is_ok(), takes_copies);
         assert!(node.hub.is_full_as_replica() && node.hub.pressure_bytes(id(1)) > 1);
         assert_eq!(write(&mut node, 0, &tag_of(&table, 0), KEYS), 0);
-        assert!(keyspace.counted_bytes() < copy_bytes * 105 / 100, "the writes replace each other");
+        assert!(
+            keyspace.counted_bytes() < copy_bytes * 105 / 100,
+            "the writes replace each other"
+        );
     }
 }
 

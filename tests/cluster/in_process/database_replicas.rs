@@ -44,16 +44,29 @@ impl Database {
         primary.hub().cluster.router.extend_lease(u64::MAX - 1);
         let mut client = EmbeddedServer::on(Arc::clone(primary.hub()));
         client.session.db = number;
-        let database = Self { slot, primary, replica, client };
+        let database = Self {
+            slot,
+            primary,
+            replica,
+            client,
+        };
         eventually("the replica is in sync", || database.is_in_sync()).await;
         database
     }
 
     fn is_in_sync(&self) -> bool {
-        let is_listed =
-            |node: &Arc<Node>| node.ownership().table().in_sync_slots(self.replica.id()).contains(self.slot);
+        let is_listed = |node: &Arc<Node>| {
+            node.ownership()
+                .table()
+                .in_sync_slots(self.replica.id())
+                .contains(self.slot)
+        };
         [&self.primary, &self.replica].into_iter().all(is_listed)
-            && self.primary.streams().slots(self.replica.process()).contains(self.slot)
+            && self
+                .primary
+                .streams()
+                .slots(self.replica.process())
+                .contains(self.slot)
     }
 
     #[track_caller]
@@ -65,14 +78,20 @@ impl Database {
     /// Sends a command with these arguments for each of some numbers, which replace `#`.
     #[track_caller]
     fn send_batch(&mut self, command: &str, args: &str, first: usize) {
-        let args: Vec<String> =
-            (first..first + BATCH).map(|number| args.replace('#', &number.to_string())).collect();
+        let args: Vec<String> = (first..first + BATCH)
+            .map(|number| args.replace('#', &number.to_string()))
+            .collect();
         self.send(&format!("{command} {}", args.join(" ")));
     }
 
     /// Waits as the connection does before it sends the replies until now.
     async fn acknowledged(&mut self) {
-        let awaited = self.client.session.replicated_writes.as_mut().and_then(|writes| writes.take_awaited());
+        let awaited = self
+            .client
+            .session
+            .replicated_writes
+            .as_mut()
+            .and_then(|writes| writes.take_awaited());
         let mut writes = awaited.expect("the replies wait for the replica").writes;
         eventually("the replica acknowledges the writes", || {
             self.primary.hub().replication.drop_applied(&mut writes);
@@ -95,15 +114,23 @@ impl Database {
         self.checksum(&self.primary) == self.checksum(&self.replica)
     }
 
-    /// Waits for the acknowledgement of the writes, and for an equal copy. A stall of the machine may have cost the
-    /// replica its place in the in-sync set, and then the acknowledgement comes first.
+    /// Waits for the acknowledgement of the writes, and for an equal copy. A stall of the machine
+    /// may have cost the replica its place in the in-sync set, and then the acknowledgement comes
+    /// first.
     async fn replicated(&mut self) {
         self.acknowledged().await;
-        eventually("the replica has the same keys", || self.is_in_sync() && self.is_equal()).await;
+        eventually("the replica has the same keys", || {
+            self.is_in_sync() && self.is_equal()
+        })
+        .await;
     }
 
     fn at_replica<R>(&self, name: &str, with: impl FnOnce(&mut Db, &Key<'_>) -> R) -> R {
-        self.replica.hub().keyspace.with_key(self.slot.database(), name.as_bytes(), with).expect("a copy")
+        self.replica
+            .hub()
+            .keyspace
+            .with_key(self.slot.database(), name.as_bytes(), with)
+            .expect("a copy")
     }
 
     fn remove_at_replica(&self, name: &str) {
@@ -135,7 +162,9 @@ async fn step_until(what: &str, mut holds: impl FnMut() -> bool) {
             yield_now().await;
         }
     };
-    timeout(LIMIT, stepping).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
+    timeout(LIMIT, stepping)
+        .await
+        .unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
 }
 
 #[test]
@@ -148,7 +177,13 @@ fn each_write_waits_for_the_replica_and_reaches_its_database() {
             databases.push(Database::new(&pair, number).await);
         }
         let script = "EVAL \"for i = 1, 50 do redis.call('SET', 'key' .. i, '@') end\" 0";
-        for write in ["SET key0 @", "MSET key1 @ key2 @", "RPUSH list @", "XADD stream * a @", script] {
+        for write in [
+            "SET key0 @",
+            "MSET key1 @ key2 @",
+            "RPUSH list @",
+            "XADD stream * a @",
+            script,
+        ] {
             for database in &mut databases {
                 database.send(&write.replace('@', &database.slot.database().to_string()));
                 database.replicated().await;
@@ -159,7 +194,14 @@ fn each_write_waits_for_the_replica_and_reaches_its_database() {
         databases[0].send("FLUSHDB");
         databases[0].send("SET key0 later");
         databases[0].replicated().await;
-        assert_eq!(databases[0].replica.hub().keyspace.slot_len(databases[0].slot), 1);
+        assert_eq!(
+            databases[0]
+                .replica
+                .hub()
+                .keyspace
+                .slot_len(databases[0].slot),
+            1
+        );
         assert!(databases.iter().all(Database::is_equal));
         pair.wait_until_equal().await;
     });
@@ -175,7 +217,11 @@ fn a_long_queue_is_replicated_by_its_changes_and_repaired_if_it_is_lost() {
             yield_now().await;
         }
         database.replicated().await;
-        for write in ["RPUSH jobs next", "LMOVE jobs active LEFT RIGHT", "BLPOP jobs 0"] {
+        for write in [
+            "RPUSH jobs next",
+            "LMOVE jobs active LEFT RIGHT",
+            "BLPOP jobs 0",
+        ] {
             database.send(write);
             let bytes = database.seal();
             assert!((1..20_000).contains(&bytes), "{write}: {bytes} bytes");
@@ -198,7 +244,10 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
             database.send("MULTI");
             for number in 0..KEYS {
                 // Short values are encoded at once, and long ones in later changesets.
-                database.send(&format!("SET key{number} {}", letter.repeat(1 + number % 2 * 30_000)));
+                database.send(&format!(
+                    "SET key{number} {}",
+                    letter.repeat(1 + number % 2 * 30_000)
+                ));
             }
             database.send("EXEC");
             let is_written = |number: &usize| {
@@ -209,8 +258,16 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
             };
             step_until("the replica has the transaction", || {
                 let written = (0..KEYS).filter(is_written).count();
-                let is_offered = database.replica.hub().cluster.router.has_copy(database.slot);
-                assert!(written % KEYS == 0 || !is_offered, "{written} of {KEYS} keys");
+                let is_offered = database
+                    .replica
+                    .hub()
+                    .cluster
+                    .router
+                    .has_copy(database.slot);
+                assert!(
+                    written % KEYS == 0 || !is_offered,
+                    "{written} of {KEYS} keys"
+                );
                 written == KEYS
             })
             .await;
@@ -222,12 +279,25 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
 fn a_flush_of_database_0_keeps_the_copies_of_other_databases() {
     run(async {
         let pair = Pair::new().await;
-        let Database { slot, primary, replica, .. } = Database::new(&pair, 1).await;
+        let Database {
+            slot,
+            primary,
+            replica,
+            ..
+        } = Database::new(&pair, 1).await;
         let keyspace = &replica.hub().keyspace;
         for shard in keyspace.shard_map().database_shards() {
             keyspace.lock(shard).take_db(0);
         }
-        assert_eq!(replica.ownership().copies_of(primary.id()).complete.iter().collect::<Vec<_>>(), [slot]);
+        assert_eq!(
+            replica
+                .ownership()
+                .copies_of(primary.id())
+                .complete
+                .iter()
+                .collect::<Vec<_>>(),
+            [slot]
+        );
     });
 }
 
@@ -242,13 +312,19 @@ fn a_burst_of_writes_during_a_copy_pauses_no_client() {
         }
         database.replicated().await;
         let pauses = database.primary.hub().cluster.pause_times().count();
-        database
-            .primary
-            .streams()
-            .remove_slots(database.replica.process(), &SlotSet::from_iter([database.slot]));
+        database.primary.streams().remove_slots(
+            database.replica.process(),
+            &SlotSet::from_iter([database.slot]),
+        );
         step_until("the next copy begins", || {
-            let copies = database.replica.ownership().copies_of(database.primary.id());
-            copies.replica_slots.without(&copies.complete).contains(database.slot)
+            let copies = database
+                .replica
+                .ownership()
+                .copies_of(database.primary.id());
+            copies
+                .replica_slots
+                .without(&copies.complete)
+                .contains(database.slot)
         })
         .await;
         for first in (3_000..15_000).step_by(BATCH) {
@@ -274,16 +350,22 @@ fn a_diverged_copy_is_found_while_clients_write() {
             database.replicated().await;
         }
         databases[0].remove_at_replica("first");
-        let surplus = NewString { bytes: b"v", raw: false };
+        let surplus = NewString {
+            bytes: b"v",
+            raw: false,
+        };
         databases[1]
-            .at_replica("surplus", |db, key| db.set_string(key, None, surplus, ExpiryUpdate::Clear, 0))
+            .at_replica("surplus", |db, key| {
+                db.set_string(key, None, surplus, ExpiryUpdate::Clear, 0)
+            })
             .expect("room");
         let [first, second] = &mut databases;
         tokio::join!(find_and_repair(first), find_and_repair(second));
     });
 }
 
-/// Compares a database in samples until its copy is equal, while a client takes and releases a lock.
+/// Compares a database in samples until its copy is equal, while a client takes and releases a
+/// lock.
 async fn find_and_repair(database: &mut Database) {
     let primary = Arc::clone(&database.primary);
     let replica = database.replica.process();
@@ -298,7 +380,11 @@ async fn find_and_repair(database: &mut Database) {
     let writing = eventually("the copy is repaired", || {
         let is_repaired = database.is_in_sync() && database.is_equal();
         // The write is skipped if the next copy has paused the slot.
-        database.client.try_line(if is_locked { "DEL lock" } else { "SET lock mine" });
+        database.client.try_line(if is_locked {
+            "DEL lock"
+        } else {
+            "SET lock mine"
+        });
         is_locked = !is_locked;
         is_repaired
     });

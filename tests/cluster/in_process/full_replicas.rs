@@ -29,10 +29,19 @@ impl Replica {
         let hub = hub();
         hub.keyspace.set_policy(Policy::AllkeysLru);
         hub.keyspace.set_limit_bytes(LIMIT_BYTES);
-        let process = NodeProcess { id: id(0), incarnation: 1 };
+        let process = NodeProcess {
+            id: id(0),
+            incarnation: 1,
+        };
         let ownership = SlotOwnership::new(Arc::clone(&hub), process, ClusterId::default());
-        let members = (0..3).map(|number| member(number, 7000 + u16::from(number))).collect();
-        let mut replica = Self { hub, ownership, table: bootstrapped_table(members) };
+        let members = (0..3)
+            .map(|number| member(number, 7000 + u16::from(number)))
+            .collect();
+        let mut replica = Self {
+            hub,
+            ownership,
+            table: bootstrapped_table(members),
+        };
         replica.change(|table| commit(table, &TableChange::SetReplicas(1)));
         replica
     }
@@ -50,14 +59,25 @@ impl Replica {
     }
 
     fn set_state_of_third_node(&mut self, state: MembershipState) {
-        self.change(|table| commit(table, &TableChange::SetMemberState { id: id(2), incarnation: 1, state }));
+        self.change(|table| {
+            commit(
+                table,
+                &TableChange::SetMemberState {
+                    id: id(2),
+                    incarnation: 1,
+                    state,
+                },
+            )
+        });
     }
 
     fn admits_copy(&self) -> bool {
-        self.ownership.admits_copies(&self.table.owned_slots(id(1)), 2 * LIMIT_BYTES)
+        self.ownership
+            .admits_copies(&self.table.owned_slots(id(1)), 2 * LIMIT_BYTES)
     }
 
-    /// Offers the copy once a second. Returns the seconds until it is admitted; `None` if that takes an hour.
+    /// Offers the copy once a second. Returns the seconds until it is admitted; `None` if that
+    /// takes an hour.
     fn wait_s(&self) -> Option<u64> {
         for second in 0..3_600 {
             if self.admits_copy() {
@@ -102,7 +122,11 @@ fn the_refusals_of_a_finished_rebalance_do_not_count_for_the_next() {
     assert!(!replica.admits_copy());
     replica.change(|table| {
         for (primary, replica) in [(0, 1), (1, 2), (2, 1)] {
-            add_replica(table, &table.owned_slots(id(primary)).to_ranges(), id(replica));
+            add_replica(
+                table,
+                &table.owned_slots(id(primary)).to_ranges(),
+                id(replica),
+            );
         }
     });
     replica.hub.clock.advance_ms(40_000);
@@ -133,7 +157,11 @@ fn a_step_of_the_wall_clock_does_not_change_the_wait() {
         let replica = Replica::new();
         assert!(!replica.admits_copy());
         replica.hub.clock.set_wall_offset_ms(step_ms);
-        assert_eq!(replica.wait_s(), Some(SHORT_WAIT_S), "a step of {step_ms} ms");
+        assert_eq!(
+            replica.wait_s(),
+            Some(SHORT_WAIT_S),
+            "a step of {step_ms} ms"
+        );
     }
 }
 
@@ -148,10 +176,31 @@ fn a_node_that_does_not_evict_refuses_for_good() {
 fn a_node_that_starts_later_knows_whether_another_is_missing_or_was_removed() {
     for (may_return, wait_s) in [(true, LONG_WAIT_S), (false, SHORT_WAIT_S)] {
         let mut replica = Replica::new();
-        replica.change(|table| commit(table, &TableChange::Join(Member { weight: 0, ..member(3, 7003) })));
-        replica.change(|table| commit(table, &TableChange::Leave { id: id(3), incarnation: 1, may_return }));
-        let process = NodeProcess { id: id(0), incarnation: 1 };
-        replica.ownership = SlotOwnership::new(Arc::clone(&replica.hub), process, ClusterId::default());
+        replica.change(|table| {
+            commit(
+                table,
+                &TableChange::Join(Member {
+                    weight: 0,
+                    ..member(3, 7003)
+                }),
+            )
+        });
+        replica.change(|table| {
+            commit(
+                table,
+                &TableChange::Leave {
+                    id: id(3),
+                    incarnation: 1,
+                    may_return,
+                },
+            )
+        });
+        let process = NodeProcess {
+            id: id(0),
+            incarnation: 1,
+        };
+        replica.ownership =
+            SlotOwnership::new(Arc::clone(&replica.hub), process, ClusterId::default());
         replica.change(|_| ());
         assert_eq!(replica.wait_s(), Some(wait_s));
     }

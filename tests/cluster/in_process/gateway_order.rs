@@ -1,5 +1,5 @@
-//! The gateway keeps the order of one connection's requests for a key while the key's slot changes owner. The
-//! other nodes are fakes that learn of the change at different times.
+//! The gateway keeps the order of one connection's requests for a key while the key's slot changes
+//! owner. The other nodes are fakes that learn of the change at different times.
 
 use larder::base::limits::GATEWAY_SILENCE_MS;
 use larder::base::slot::slot_of;
@@ -74,7 +74,10 @@ fn open_link(address: SocketAddr, node: NodeId) -> io::Result<Link> {
     Ok(Link {
         socket: Transport::Detached(socket),
         cipher: Box::new(NoCipher),
-        node: NodeProcess { id: node, incarnation: 1 },
+        node: NodeProcess {
+            id: node,
+            incarnation: 1,
+        },
     })
 }
 
@@ -106,14 +109,19 @@ impl Log {
     fn has(&self, line: &str, limit: Duration) -> bool {
         let lines = self.lines.lock().expect("no panic");
         let missing = |lines: &mut Vec<String>| !lines.iter().any(|found| found == line);
-        !self.grown.wait_timeout_while(lines, limit, missing).expect("no panic").1.timed_out()
+        !self
+            .grown
+            .wait_timeout_while(lines, limit, missing)
+            .expect("no panic")
+            .1
+            .timed_out()
     }
 }
 
 type Policy = dyn Fn(&Log, &str) -> Answer + Send + Sync;
 
-/// Starts a fake node. `policy` decides on every request except those that open a connection. Returns its
-/// port.
+/// Starts a fake node. `policy` decides on every request except those that open a connection.
+/// Returns its port.
 fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -130,7 +138,13 @@ fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync
 }
 
 fn args_of(request: &Frame) -> OwnedArgs {
-    let raw = request.items().iter().map(|word| if let Frame::Bulk(bytes) = word { &bytes[..] } else { &[] });
+    let raw = request.items().iter().map(|word| {
+        if let Frame::Bulk(bytes) = word {
+            &bytes[..]
+        } else {
+            &[]
+        }
+    });
     OwnedArgs::from_slices(&raw.collect::<Vec<&[u8]>>())
 }
 
@@ -184,23 +198,51 @@ impl TestGateway {
     /// The fake nodes present these ids, whatever the slot table says.
     fn with_ids(ports: [u16; 2], ids: [NodeId; 2]) -> TestGateway {
         let (node, gateway) = start_node_with_gateway(0);
-        let mut requests = node.hub.cluster.gateway_links.take_dial_requests().expect("no node's tasks run");
+        let mut requests = node
+            .hub
+            .cluster
+            .gateway_links
+            .take_dial_requests()
+            .expect("no node's tasks run");
         thread::spawn(move || {
             while let Some(request) = requests.blocking_recv() {
-                let node = if request.address.port() == ports[0] { ids[0] } else { ids[1] };
+                let node = if request.address.port() == ports[0] {
+                    ids[0]
+                } else {
+                    ids[1]
+                };
                 drop(request.result.send(open_link(request.address, node)));
             }
         });
-        let fake =
-            |number, port| Member { peer_address: (Ipv4Addr::LOCALHOST, port).into(), ..member(number, 1) };
-        let members = vec![member(0, node.address.port()), fake(1, ports[0]), fake(2, ports[1])];
+        let fake = |number, port| Member {
+            peer_address: (Ipv4Addr::LOCALHOST, port).into(),
+            ..member(number, 1)
+        };
+        let members = vec![
+            member(0, node.address.port()),
+            fake(1, ports[0]),
+            fake(2, ports[1]),
+        ];
         let table = Arc::new(bootstrapped_table(members));
         node.follow(&table);
-        let theirs =
-            |key: &String| table.owner(slot_of(key.as_bytes()).number()).map(|owner| owner.id) == Some(id(1));
-        let key = (0..).map(|number| format!("k{number}")).find(theirs).expect("every node owns slots");
+        let theirs = |key: &String| {
+            table
+                .owner(slot_of(key.as_bytes()).number())
+                .map(|owner| owner.id)
+                == Some(id(1))
+        };
+        let key = (0..)
+            .map(|number| format!("k{number}"))
+            .find(theirs)
+            .expect("every node owns slots");
         let slot = slot_of(key.as_bytes()).number();
-        TestGateway { node, gateway, table, key, slot }
+        TestGateway {
+            node,
+            gateway,
+            table,
+            key,
+            slot,
+        }
     }
 
     fn connect(&self) -> Client {
@@ -217,7 +259,11 @@ impl TestGateway {
 
 /// Sends requests in one write. `#` stands for the key.
 fn send(client: &mut Client, key: &str, lines: &[&str]) {
-    let words = |line: &str| line.split(' ').map(|word| word.replace('#', key)).collect::<Vec<_>>();
+    let words = |line: &str| {
+        line.split(' ')
+            .map(|word| word.replace('#', key))
+            .collect::<Vec<_>>()
+    };
     let wire: Vec<u8> = lines.iter().flat_map(|line| encode(&words(line))).collect();
     client.send_raw(&wire);
 }
@@ -238,24 +284,37 @@ fn requests_go_only_to_members() {
     let mut client = stage.connect();
     client.check(SHORT_HOLD, "OK");
     let reply = client.cmd(&["SET", &stage.key, "1"]).to_string();
-    assert!(reply.starts_with(&format!("-CLUSTERDOWN Slot {} waits for node ", stage.slot)), "{reply}");
+    assert!(
+        reply.starts_with(&format!("-CLUSTERDOWN Slot {} waits for node ", stage.slot)),
+        "{reply}"
+    );
     assert!(log.lines().is_empty(), "{:#?}", log.lines());
 }
 
 #[test]
 fn forwarded_requests_keep_their_order() {
-    // The first owner forwards both requests, as it has lost the slot. The next owner learns of its slot
-    // between them: it would return the first and execute the second.
+    // The first owner forwards both requests, as it has lost the slot. The next owner learns of its
+    // slot between them: it would return the first and execute the second.
     let log = Arc::new(Log::default());
     let first_port = fake_node(&log, move |log, request| {
         log.note(format!("first: {request}"));
         moved_to(2)
     });
-    let second_port = fake_node(&log, move |log, request| match log.note(format!("second: {request}")) {
-        _ if log.lines().iter().filter(|line| line.starts_with("second")).count() == 1 => moved_to(1),
-        place => {
-            log.note(format!("done: {request}"));
-            reply_text(&format!(":{place}"))
+    let second_port = fake_node(&log, move |log, request| {
+        match log.note(format!("second: {request}")) {
+            _ if log
+                .lines()
+                .iter()
+                .filter(|line| line.starts_with("second"))
+                .count()
+                == 1 =>
+            {
+                moved_to(1)
+            }
+            place => {
+                log.note(format!("done: {request}"));
+                reply_text(&format!(":{place}"))
+            }
         }
     });
     let stage = TestGateway::new([first_port, second_port]);
@@ -265,10 +324,20 @@ fn forwarded_requests_keep_their_order() {
     send(&mut client, &stage.key, &lines);
     for number in 0..5 {
         let reply = client.reply();
-        assert!(matches!(reply, Frame::Integer(_)), "request {number}: {reply}\n{:#?}", log.lines());
+        assert!(
+            matches!(reply, Frame::Integer(_)),
+            "request {number}: {reply}\n{:#?}",
+            log.lines()
+        );
     }
-    let done: Vec<String> = log.lines().into_iter().filter(|line| line.starts_with("done")).collect();
-    let expected: Vec<String> = (0..5).map(|number| format!("done: APPEND {} {number}", stage.key)).collect();
+    let done: Vec<String> = log
+        .lines()
+        .into_iter()
+        .filter(|line| line.starts_with("done"))
+        .collect();
+    let expected: Vec<String> = (0..5)
+        .map(|number| format!("done: APPEND {} {number}", stage.key))
+        .collect();
     assert_eq!(done, expected, "{:#?}", log.lines());
 }
 
@@ -291,7 +360,10 @@ fn local_requests_wait_for_forwarded_ones() {
     // Long enough for the next request to arrive, and to be executed if the order were broken.
     while Instant::now() < deadline {
         let exists = other.line(&format!("EXISTS {}", stage.key)).integer();
-        assert_eq!(exists, 0, "the second request was executed before the first was answered");
+        assert_eq!(
+            exists, 0,
+            "the second request was executed before the first was answered"
+        );
     }
     log.note("the owner may reply");
     assert_eq!((client.reply().integer(), client.reply().integer()), (1, 2));
@@ -304,13 +376,20 @@ fn a_protocol_switch_waits_for_forwarded_requests() {
         let place = log.note(request);
         if request.ends_with(" a") {
             let next = request.replace(" a", " b");
-            assert!(!log.has(&next, QUIET), "the second request came before the first was answered");
+            assert!(
+                !log.has(&next, QUIET),
+                "the second request came before the first was answered"
+            );
         }
         reply_text(&format!(":{place}"))
     });
     let stage = TestGateway::new([owner, owner]);
     let mut client = stage.connect();
-    send(&mut client, &stage.key, &["APPEND # a", "HELLO 3", "APPEND # b"]);
+    send(
+        &mut client,
+        &stage.key,
+        &["APPEND # a", "HELLO 3", "APPEND # b"],
+    );
     assert_eq!(client.reply().integer(), 1);
     assert!(matches!(client.reply(), Frame::Map(_)));
     assert_eq!(client.reply().integer(), 2);
@@ -338,7 +417,10 @@ fn commands_for_all_nodes_keep_their_order() {
         assert_eq!(client.reply().to_string(), "OK");
     }
     let set = |value: u8| format!("SET {} {value}", stage.key);
-    assert_eq!(log.lines(), [set(1), "FLUSHALL".to_owned(), "FLUSHALL".to_owned(), set(2)]);
+    assert_eq!(
+        log.lines(),
+        [set(1), "FLUSHALL".to_owned(), "FLUSHALL".to_owned(), set(2)]
+    );
 }
 
 #[test]
@@ -360,7 +442,12 @@ fn reads_are_not_retried_after_a_later_write() {
     let mut client = stage.connect();
     send(&mut client, &stage.key, &["GET #", "SET # 2"]);
     assert_eq!(client.reply_or_close(), None);
-    assert_eq!(log.times(&format!("GET {}", stage.key)), 1, "{:#?}", log.lines());
+    assert_eq!(
+        log.times(&format!("GET {}", stage.key)),
+        1,
+        "{:#?}",
+        log.lines()
+    );
 }
 
 #[test]
@@ -377,9 +464,11 @@ fn a_write_that_breaks_its_link_is_repeated_only_once() {
     assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
 }
 
-/// Starts a fake node that completes the handshake of one link, and then logs commands without a reply. Returns its port.
+/// Starts a fake node that completes the handshake of one link, and then logs commands without a
+/// reply. Returns its port.
 ///
-/// A [`fake_node`] answers the messages before a request, so its silence begins whenever the gateway has read those answers.
+/// A [`fake_node`] answers the messages before a request, so its silence begins whenever the
+/// gateway has read those answers.
 fn silent_node(log: &Arc<Log>) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -388,7 +477,9 @@ fn silent_node(log: &Arc<Log>) -> u16 {
         let mut link = BufReader::new(listener.accept().expect("a link").0);
         while let Ok(request) = Frame::read(&mut link, &mut Vec::new()) {
             match LinkMessage::decode(args_of(&request).as_args()) {
-                Some(LinkMessage::Open { .. }) => link.get_mut().write_all(b"+OK\r\n").expect("an open link"),
+                Some(LinkMessage::Open { .. }) => {
+                    link.get_mut().write_all(b"+OK\r\n").expect("an open link")
+                }
                 // A reply to any other message of the link would end the silence.
                 Some(_) => {}
                 None => {
@@ -412,7 +503,15 @@ fn a_write_is_not_sent_into_a_silent_link() {
     assert!(log.has(&format!("INCR {}", stage.key), LIMIT));
     thread::sleep(Duration::from_millis(GATEWAY_SILENCE_MS));
     send(&mut second, &stage.key, &["INCR #"]);
-    let forwarded = || stage.node.hub.stats.threads().map(|stats| stats.gateway_remote.get()).sum::<u64>();
+    let forwarded = || {
+        stage
+            .node
+            .hub
+            .stats
+            .threads()
+            .map(|stats| stats.gateway_remote.get())
+            .sum::<u64>()
+    };
     wait_until("the gateway has taken both requests", || forwarded() == 2);
     let mut table = SlotTable::clone(&stage.table);
     migrate(&mut table, &[(stage.slot, stage.slot)], id(2));
@@ -436,13 +535,22 @@ fn a_held_watch_protects_the_transaction_at_the_next_owner() {
     });
     let stage = TestGateway::new([failing, next]);
     let mut client = stage.connect();
-    send(&mut client, &stage.key, &["WATCH #", "MULTI", "INCR #", "EXEC"]);
+    send(
+        &mut client,
+        &stage.key,
+        &["WATCH #", "MULTI", "INCR #", "EXEC"],
+    );
     assert!(log.has("failed", LIMIT));
     stage.assign_slot_to(2);
     for reply in ["OK", "OK", "QUEUED", "[1]"] {
         client.expect(reply);
     }
-    assert_eq!(log.times(&format!("WATCH {}", stage.key)), 1, "{:#?}", log.lines());
+    assert_eq!(
+        log.times(&format!("WATCH {}", stage.key)),
+        1,
+        "{:#?}",
+        log.lines()
+    );
 }
 
 /// Opens a link to the node, as the gateway of another one does.
@@ -463,7 +571,8 @@ fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
     let (nodes, _) = crate::in_process::nodes::cluster(1);
     let hub = &nodes[0].hub;
     let mut link = link_to(&nodes[0]);
-    link.write_all(&encode(&["BLPOP", "jobs", "0"])).expect("a request");
+    link.write_all(&encode(&["BLPOP", "jobs", "0"]))
+        .expect("a request");
     let waiters = || hub.clients.blocked.waiters_on_keys(|_, _| true);
     wait_until("the command is blocked", || !waiters().is_empty());
     // The node has one worker, so this reply comes after the end of the link's batch.
@@ -480,8 +589,12 @@ fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
 #[test]
 fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let (nodes, table) = crate::in_process::nodes::cluster(2);
-    let of_first =
-        |key: &String| table.owner(slot_of(key.as_bytes()).number()).map(|owner| owner.id) == Some(id(0));
+    let of_first = |key: &String| {
+        table
+            .owner(slot_of(key.as_bytes()).number())
+            .map(|owner| owner.id)
+            == Some(id(0))
+    };
     let mut keys = (0..).map(|number| format!("k{number}")).filter(of_first);
     let key = keys.next().expect("every node owns slots");
     let other = keys.next().expect("and another");
@@ -491,7 +604,9 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let mut link = link_to(&nodes[0]);
     let mut check = |request: &[u8], expected: &[u8]| {
         let mut reply = vec![0; expected.len()];
-        link.write_all(request).and_then(|()| link.read_exact(&mut reply)).expect("a reply");
+        link.write_all(request)
+            .and_then(|()| link.read_exact(&mut reply))
+            .expect("a reply");
         assert_eq!(reply, expected, "{}", request.escape_ascii());
     };
     let append = |key: &str| encode(&["APPEND", key, "a"]);
@@ -500,7 +615,10 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     nodes[0].follow(&Arc::new(without));
     check(&append(&key), &encode_refusal(Refusal::Moved(id(1))));
     let reply = direct.line(&format!("APPEND {key} b"));
-    assert!(matches!(&reply, Frame::Error(text) if text.starts_with("MOVED ")), "{reply}");
+    assert!(
+        matches!(&reply, Frame::Error(text) if text.starts_with("MOVED ")),
+        "{reply}"
+    );
     nodes[0].follow(&table);
     // The slot is back, but requests behind the refused one must not run before it.
     for _ in 0..2 {
@@ -514,8 +632,8 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     check(&append(&key), b":3\r\n");
 }
 
-/// Runs a transaction that pushes to a queue of the second fake node, and writes a job at the first one, which answers
-/// EXEC with `answer`. Returns the reply, and the log of both nodes.
+/// Runs a transaction that pushes to a queue of the second fake node, and writes a job at the first
+/// one, which answers EXEC with `answer`. Returns the reply, and the log of both nodes.
 fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
     let log = Arc::new(Log::default());
     let job_port = fake_node(&log, move |log, request| {
@@ -537,14 +655,28 @@ fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
     });
     let stage = TestGateway::new([job_port, queue_port]);
     let is_of_second = |key: &String| {
-        stage.table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == id(2))
+        stage
+            .table
+            .owner(slot_of(key.as_bytes()).number())
+            .is_some_and(|owner| owner.id == id(2))
     };
-    let queue = (0..).map(|number| format!("q{number}")).find(is_of_second).expect("every node owns slots");
+    let queue = (0..)
+        .map(|number| format!("q{number}"))
+        .find(is_of_second)
+        .expect("every node owns slots");
     let mut client = stage.connect();
     client.check(SHORT_HOLD, "OK");
-    client.check_all(&format!("MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED", stage.key));
+    client.check_all(&format!(
+        "MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED",
+        stage.key
+    ));
     client.send_line("EXEC");
-    (client.reply_or_close().map_or("closed".to_owned(), |reply| reply.to_string()), log.lines())
+    (
+        client
+            .reply_or_close()
+            .map_or("closed".to_owned(), |reply| reply.to_string()),
+        log.lines(),
+    )
 }
 
 #[test]

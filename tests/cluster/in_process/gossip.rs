@@ -1,5 +1,5 @@
-//! Gossip membership over loopback: nodes that fail, restart at another address, or belong to another
-//! cluster.
+//! Gossip membership over loopback: nodes that fail, restart at another address, or belong to
+//! another cluster.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -26,7 +26,10 @@ use tokio::time::{sleep, timeout};
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(test);
 }
 
@@ -36,7 +39,9 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
+    timeout(LIMIT, waiting)
+        .await
+        .unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
 }
 
 struct Route {
@@ -49,7 +54,10 @@ impl RequestHandler for Route {
     }
 
     fn notify(&self, from: &PeerHello, body: Vec<u8>) {
-        assert!(self.gossip.receive(from, &body), "nothing but gossip is sent here");
+        assert!(
+            self.gossip.receive(from, &body),
+            "nothing but gossip is sent here"
+        );
     }
 }
 
@@ -62,7 +70,8 @@ struct Node {
 }
 
 impl Node {
-    /// Starts a node. `seed` determines its id, `incarnation` counts its starts, `seeds` are known addresses.
+    /// Starts a node. `seed` determines its id, `incarnation` counts its starts, `seeds` are known
+    /// addresses.
     async fn start(seed: u64, incarnation: u64, seeds: &[SocketAddr]) -> Self {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         Self::start_at(any_port, seed, incarnation, seeds, ClusterId(0)).await
@@ -89,7 +98,10 @@ impl Node {
         let links = ConnectionPool::new(
             Arc::new(TcpNet),
             identity.subscribe(),
-            Secrets { own: b"secret", accepted: None },
+            Secrets {
+                own: b"secret",
+                accepted: None,
+            },
             Clock::system(),
             NodeThreads::new(Vec::new()),
         );
@@ -100,13 +112,25 @@ impl Node {
             peer_addr: addr,
             rng_seed: seed,
         };
-        let member = NodeMetadata { client_port: 7000, weight: 1, cluster, ..NodeMetadata::default() };
+        let member = NodeMetadata {
+            client_port: 7000,
+            weight: 1,
+            cluster,
+            ..NodeMetadata::default()
+        };
         let seeds = watch::Sender::new(seeds.to_vec());
         let gossip = Gossip::start(config, links.clone(), member, seeds.subscribe());
         let serving = links.clone();
-        let route = Arc::new(Route { gossip: gossip.clone() });
+        let route = Arc::new(Route {
+            gossip: gossip.clone(),
+        });
         tokio::spawn(async move { serving.serve(listener, route).await });
-        Self { id, addr, links, gossip }
+        Self {
+            id,
+            addr,
+            links,
+            gossip,
+        }
     }
 
     fn view(&self) -> Arc<MembershipView> {
@@ -114,7 +138,10 @@ impl Node {
     }
 
     fn sees(&self, other: &Node) -> bool {
-        self.view().peers.get(&other.id).is_some_and(|peer| peer.alive && peer.peer_addr == other.addr)
+        self.view()
+            .peers
+            .get(&other.id)
+            .is_some_and(|peer| peer.alive && peer.peer_addr == other.addr)
     }
 
     /// Stops the node without a message to its peers, as a crash does.
@@ -131,7 +158,9 @@ async fn three() -> [Node; 3] {
     let c = Node::start(3, 10, &[a.addr]).await;
     eventually("all see all", || {
         let nodes = [&a, &b, &c];
-        nodes.iter().all(|node| nodes.iter().all(|other| node.sees(other)))
+        nodes
+            .iter()
+            .all(|node| nodes.iter().all(|other| node.sees(other)))
     })
     .await;
     [a, b, c]
@@ -151,21 +180,39 @@ fn nodes_discover_each_other_through_one_seed_and_detect_a_failure() {
             member.table_version == 9 && member.cannot_vote
         })
         .await;
-        b.gossip.update_metadata(|member| member.cannot_vote = false);
-        eventually("what b takes back is gone", || !c.view().peers[&b.id].metadata.cannot_vote).await;
-        assert_eq!(c.view().peers[&b.id].client_addr(), SocketAddr::new(b.addr.ip(), 7000));
+        b.gossip
+            .update_metadata(|member| member.cannot_vote = false);
+        eventually("what b takes back is gone", || {
+            !c.view().peers[&b.id].metadata.cannot_vote
+        })
+        .await;
+        assert_eq!(
+            c.view().peers[&b.id].client_addr(),
+            SocketAddr::new(b.addr.ip(), 7000)
+        );
         let (dead, _) = b.kill().await;
         eventually("the others notice that b is dead", || {
-            [&a, &c].iter().all(|node| node.view().peers.get(&dead).is_some_and(|peer| !peer.alive))
+            [&a, &c]
+                .iter()
+                .all(|node| node.view().peers.get(&dead).is_some_and(|peer| !peer.alive))
         })
         .await;
         assert!(a.sees(&c) && c.sees(&a));
         let cost = a.gossip.counters();
         assert!(
-            cost.sent_bytes.load(Ordering::Relaxed) > 0 && cost.received_bytes.load(Ordering::Relaxed) > 0
+            cost.sent_bytes.load(Ordering::Relaxed) > 0
+                && cost.received_bytes.load(Ordering::Relaxed) > 0
         );
-        let unread = [PeerError::UndecodableGossip, PeerError::InvalidMetadata, PeerError::GossipOverload];
-        assert!(unread.into_iter().all(|fault| a.links.peer_errors().get(fault) == 0));
+        let unread = [
+            PeerError::UndecodableGossip,
+            PeerError::InvalidMetadata,
+            PeerError::GossipOverload,
+        ];
+        assert!(
+            unread
+                .into_iter()
+                .all(|fault| a.links.peer_errors().get(fault) == 0)
+        );
     });
 }
 
@@ -179,7 +226,9 @@ fn a_node_keeps_its_identity_at_a_new_address() {
         let b = Node::start(2, 11, &[a.addr]).await;
         assert!(b.id == id && b.addr != old_addr);
         eventually("both are seen as who they are", || {
-            [&a, &c].iter().all(|node| node.sees(&b) && node.sees(&stranger))
+            [&a, &c]
+                .iter()
+                .all(|node| node.sees(&b) && node.sees(&stranger))
         })
         .await;
         let view = a.view();
@@ -192,7 +241,10 @@ fn the_latest_live_process_stands_for_its_node() {
     run(async {
         let [a, b, c] = three().await;
         let twin = Node::start(2, 11, &[a.addr]).await;
-        eventually("the others see the newer one", || a.sees(&twin) && c.sees(&twin)).await;
+        eventually("the others see the newer one", || {
+            a.sees(&twin) && c.sees(&twin)
+        })
+        .await;
         assert!(b.sees(&b), "a process stands for itself");
     });
 }
@@ -230,8 +282,10 @@ fn invalid_gossip_messages_are_counted_and_ignored() {
             body.extend((1..length).map(|_| rng.below(256) as u8));
             a.links.notify(b.addr, body);
         }
-        eventually("they are counted", || b.links.peer_errors().get(PeerError::UndecodableGossip) > 190)
-            .await;
+        eventually("they are counted", || {
+            b.links.peer_errors().get(PeerError::UndecodableGossip) > 190
+        })
+        .await;
         let c = Node::start(4, 1, &[b.addr]).await;
         eventually("and b goes on", || a.sees(&c) && b.sees(&c)).await;
         assert_eq!(b.gossip.counters().restarts.load(Ordering::Relaxed), 0);

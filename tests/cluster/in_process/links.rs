@@ -1,5 +1,5 @@
-//! The gateway's links between two connection pools: who gets one, and how it follows the cluster's secret. The tests
-//! pass the output of one cipher to the other themselves.
+//! The gateway's links between two connection pools: who gets one, and how it follows the cluster's
+//! secret. The tests pass the output of one cipher to the other themselves.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -44,7 +44,10 @@ struct Node {
 
 impl Node {
     async fn start(number: u8, secret: &str) -> Self {
-        let listener = TcpNet.listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a port");
+        let listener = TcpNet
+            .listen((Ipv4Addr::LOCALHOST, 0).into())
+            .await
+            .expect("a port");
         let address = listener.local_addr().expect("an address");
         let identity = watch::Sender::new(Identity {
             levels: FormatLevels::default(),
@@ -54,7 +57,10 @@ impl Node {
             cluster: ClusterId(1),
             peer_addr: address,
         });
-        let secrets = Secrets { own: secret.as_bytes(), accepted: None };
+        let secrets = Secrets {
+            own: secret.as_bytes(),
+            accepted: None,
+        };
         let pool = ConnectionPool::new(
             Arc::new(TcpNet),
             identity.subscribe(),
@@ -64,11 +70,19 @@ impl Node {
         );
         let handler = Arc::new(Handler::default());
         let accepted = handler.0.listen();
-        tokio::spawn(pool.clone().dial_links(handler.0.take_dial_requests().expect("the first call")));
+        tokio::spawn(
+            pool.clone()
+                .dial_links(handler.0.take_dial_requests().expect("the first call")),
+        );
         let serving = pool.clone();
         let served = Arc::clone(&handler);
         tokio::spawn(async move { serving.serve(listener, served).await });
-        Self { pool, handler, accepted, address }
+        Self {
+            pool,
+            handler,
+            accepted,
+            address,
+        }
     }
 
     async fn dial(&self, other: &Node) -> io::Result<Link> {
@@ -76,14 +90,18 @@ impl Node {
     }
 
     fn set_secrets(&self, own: &str, accepted: &str) {
-        self.pool.set_secrets(Secrets { own: own.as_bytes(), accepted: Some(accepted.as_bytes()) });
+        self.pool.set_secrets(Secrets {
+            own: own.as_bytes(),
+            accepted: Some(accepted.as_bytes()),
+        });
     }
 }
 
 /// Sends a text, behind all that the sender's secrets call for.
 fn send(from: &mut Link, to: &mut Link) -> io::Result<()> {
     let mut wire = Vec::new();
-    from.cipher.follow_secrets(&mut Context::from_waker(Waker::noop()), &mut wire)?;
+    from.cipher
+        .follow_secrets(&mut Context::from_waker(Waker::noop()), &mut wire)?;
     from.cipher.encrypt(b"text", &mut wire)?;
     let mut plaintext = Vec::new();
     assert_eq!(to.cipher.decrypt(&wire, &mut plaintext)?, wire.len());
@@ -97,7 +115,14 @@ async fn only_a_node_with_the_secret_gets_a_link_to_a_node_that_serves() {
     let stranger = Node::start(1, "guess").await;
     assert!(stranger.dial(&node).await.is_err() && node.dial(&stranger).await.is_err());
     assert!(node.accepted.is_empty());
-    assert_eq!(node.dial(&node).await.expect("a link to the own node").node.id, id(0));
+    assert_eq!(
+        node.dial(&node)
+            .await
+            .expect("a link to the own node")
+            .node
+            .id,
+        id(0)
+    );
     node.accepted.close();
     assert!(node.dial(&node).await.is_err());
 }
@@ -112,9 +137,12 @@ async fn a_link_outlives_its_secret_only_if_both_nodes_have_the_next_one() {
             for (node, _) in nodes.iter().zip(follows).filter(|(_, follows)| *follows) {
                 node.set_secrets(own, other);
             }
-            let has_ended =
-                [send(&mut opened, &mut accepted).is_err(), send(&mut accepted, &mut opened).is_err()];
-            let revokes = follows.map(|follows_new| follows_new && own == other && follows != [true, true]);
+            let has_ended = [
+                send(&mut opened, &mut accepted).is_err(),
+                send(&mut accepted, &mut opened).is_err(),
+            ];
+            let revokes =
+                follows.map(|follows_new| follows_new && own == other && follows != [true, true]);
             assert_eq!(has_ended, revokes, "{follows:?} with {own} and {other}");
         }
     }

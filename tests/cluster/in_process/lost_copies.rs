@@ -1,4 +1,5 @@
-//! A node becomes the owner of slots although it has lost the copy for which the slot table lists it.
+//! A node becomes the owner of slots although it has lost the copy for which the slot table lists
+//! it.
 
 use std::sync::Arc;
 
@@ -30,7 +31,11 @@ fn an_owner_without_its_copy_gives_the_slots_back() {
             slots: slots.to_ranges(),
             known: u64::MAX,
         };
-        let version = primary.tables().submit(change).await.expect("the replica counts as in sync");
+        let version = primary
+            .tables()
+            .submit(change)
+            .await
+            .expect("the replica counts as in sync");
         eventually("the first owner serves the slots again", || {
             primary.ownership().table().version > version
                 && slots.is_subset(&primary.hub().cluster.router.served())
@@ -47,7 +52,10 @@ fn a_slot_starts_empty_after_each_in_sync_member_has_given_it_back() {
     let [other, own] = [0, 1].map(nodes::id);
     let ownership = SlotOwnership::new(
         Arc::clone(&node.hub),
-        NodeProcess { id: own, incarnation: 1 },
+        NodeProcess {
+            id: own,
+            incarnation: 1,
+        },
         ClusterId::default(),
     );
     let mut table = nodes::bootstrapped_table(vec![nodes::member(0, 1), nodes::member(1, 2)]);
@@ -57,10 +65,22 @@ fn a_slot_starts_empty_after_each_in_sync_member_has_given_it_back() {
     nodes::add_replica(&mut table, &[(number, number)], own);
     for (id, to, is_withheld) in [(other, own, true), (own, other, false), (other, own, false)] {
         let slots = vec![(number, number)];
-        nodes::commit(&mut table, &TableChange::HandOver { id, incarnation: 1, to, slots, known: u64::MAX });
+        nodes::commit(
+            &mut table,
+            &TableChange::HandOver {
+                id,
+                incarnation: 1,
+                to,
+                slots,
+                known: u64::MAX,
+            },
+        );
         ownership.install(Arc::new(table.clone()));
         ownership.serve_logged(&ownership.unlogged().all);
         assert_eq!(ownership.withheld().contains(slot), is_withheld);
-        assert_eq!(node.hub.cluster.router.served().contains(slot), to == own && !is_withheld);
+        assert_eq!(
+            node.hub.cluster.router.served().contains(slot),
+            to == own && !is_withheld
+        );
     }
 }

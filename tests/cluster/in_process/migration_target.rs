@@ -33,7 +33,11 @@ const KEYS: usize = 2_000;
 /// The state of a cluster node with a manual clock.
 pub fn hub() -> Arc<Hub> {
     // The thread of the test is the only worker.
-    let config = Config { cluster_enabled: true, threads: 1, ..Config::default() };
+    let config = Config {
+        cluster_enabled: true,
+        threads: 1,
+        ..Config::default()
+    };
     let store = ConfigStore::new(compression::configure(config), None);
     app::build_with(Arc::new(store), Clock::manual(NOW_MS), Rng::seeded(1))
 }
@@ -47,7 +51,10 @@ fn source_with_keys() -> Arc<Hub> {
     let source = hub();
     for name in (0..KEYS).map(key) {
         let key = source.keyspace.shard_map().key(name.as_bytes());
-        let value = NewString { bytes: b"value", raw: false };
+        let value = NewString {
+            bytes: b"value",
+            raw: false,
+        };
         source
             .keyspace
             .lock(key.shard)
@@ -58,8 +65,8 @@ fn source_with_keys() -> Arc<Hub> {
     source
 }
 
-/// Begins a first copy of a slot without a network. Returns the copy at the target, all its records, and the
-/// number of keys in them.
+/// Begins a first copy of a slot without a network. Returns the copy at the target, all its
+/// records, and the number of keys in them.
 pub fn begin_copy(
     id: NodeId,
     source: &Hub,
@@ -71,13 +78,18 @@ pub fn begin_copy(
     let now_ms = source.clock.wall_ms();
     let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
     let slots = vec![(slot.number(), slot.number())];
-    let request = CopyRequest { slots, ..CopyRequest::default() };
+    let request = CopyRequest {
+        slots,
+        ..CopyRequest::default()
+    };
     let mut copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
         .expect("the source owns the slot");
     let mut buffer = SendBuffer::default();
     let mut records = Vec::new();
     while copy.has_old_keys() {
-        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else { panic!("no list") };
+        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else {
+            panic!("no list")
+        };
         for (name, digest) in &keys {
             export.compare(keyspace, name, *digest, 1, now_ms, &mut buffer);
         }
@@ -103,9 +115,14 @@ pub fn copy_slot(
     keys
 }
 
-/// Runs a future to its end. It needs a timer, because it sleeps while another thread holds a shard's lock.
+/// Runs a future to its end. It needs a timer, because it sleeps while another thread holds a
+/// shard's lock.
 pub fn finish<T>(future: impl Future<Output = T>) -> T {
-    Builder::new_current_thread().enable_time().build().expect("a runtime").block_on(future)
+    Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .expect("a runtime")
+        .block_on(future)
 }
 
 /// The aborted migration must not write into slots of the next one: deleted keys would come back.
@@ -119,7 +136,10 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     hub.cluster.router.extend_lease(u64::MAX);
     let ownership = Arc::new(SlotOwnership::new(
         Arc::clone(&hub),
-        NodeProcess { id: me.id, incarnation: 1 },
+        NodeProcess {
+            id: me.id,
+            incarnation: 1,
+        },
         ClusterId::default(),
     ));
     let mut table = bootstrapped_table(vec![source.clone()]);
@@ -127,16 +147,28 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     ownership.install(Arc::new(table.clone()));
     let (mut copy, records, _) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
     let mut taking = pin!(copy.apply(0, NOW_MS, &records));
-    let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert!(begun.is_pending(), "the target yields before it has applied all records");
+    let begun = taking
+        .as_mut()
+        .poll(&mut Context::from_waker(Waker::noop()));
+    assert!(
+        begun.is_pending(),
+        "the target yields before it has applied all records"
+    );
     ownership.release_copies(source.id, &SlotSet::default());
     let next = ownership.begin_copies(source.id, &SlotSet::from_iter([slot]));
-    assert!(next.is_none(), "another thread may be amid a step of the first migration");
+    assert!(
+        next.is_none(),
+        "another thread may be amid a step of the first migration"
+    );
     assert!(finish(taking).is_err(), "its migration is over");
     // The source has no keys left.
     copy_slot(source.id, &empty, &hub, &ownership, slot);
     migrate(&mut table, &[(slot.number(), slot.number())], me.id);
     ownership.install(Arc::new(table));
     assert!(hub.cluster.router.serves(slot));
-    assert_eq!(hub.keyspace.entries(0), 0, "records of the first migration were applied");
+    assert_eq!(
+        hub.keyspace.entries(0),
+        0,
+        "records of the first migration were applied"
+    );
 }

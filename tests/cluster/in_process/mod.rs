@@ -1,5 +1,5 @@
-//! Cluster nodes within the test process. Most tests write the slot table themselves, without Raft and
-//! gossip, and check the replies for a given table, lease and state.
+//! Cluster nodes within the test process. Most tests write the slot table themselves, without Raft
+//! and gossip, and check the replies for a given table, lease and state.
 
 mod absences;
 mod administration;

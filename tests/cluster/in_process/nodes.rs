@@ -7,7 +7,8 @@ use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{
-    Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
+    Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable,
+    TableChange,
 };
 use larder::cluster::voters::voter_count;
 use larder::config::redis::Dialect;
@@ -70,9 +71,14 @@ impl Node {
         self.set_node_status(table, |_| {});
     }
 
-    /// Stands in for the node's tasks: each request of an operator has this outcome. Returns the requests.
+    /// Stands in for the node's tasks: each request of an operator has this outcome. Returns the
+    /// requests.
     pub fn answer_requests(&self, outcome: Result<(), AdminError>) -> mpsc::Receiver<AdminRequest> {
-        let mut pending = self.hub.cluster.take_requests().expect("the test is the only receiver");
+        let mut pending = self
+            .hub
+            .cluster
+            .take_requests()
+            .expect("the test is the only receiver");
         let (sender, requests) = mpsc::channel();
         thread::spawn(move || {
             while let Some((request, reply)) = pending.blocking_recv() {
@@ -84,8 +90,8 @@ impl Node {
         requests
     }
 
-    /// Sets the node's status: serving, led by the first member, in contact with all members, then adjusted
-    /// by `change`.
+    /// Sets the node's status: serving, led by the first member, in contact with all members, then
+    /// adjusted by `change`.
     pub fn set_node_status(&self, table: &SlotTable, change: impl FnOnce(&mut NodeStatus)) {
         let others = table.members.iter().filter(|member| member.id != self.id);
         let mut node_status = NodeStatus {
@@ -119,7 +125,9 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.hub.shutdown_signal.request(ShutdownMode::Immediate, "test");
+        self.hub
+            .shutdown_signal
+            .request(ShutdownMode::Immediate, "test");
         drop(self.server.take());
     }
 }
@@ -133,16 +141,33 @@ pub fn member(number: u8, port: u16) -> Member {
     let peer_address = (Ipv4Addr::LOCALHOST, port.wrapping_add(BUS_OFFSET)).into();
     Member {
         name: format!("node-{number}"),
-        client_address: ClientAddress { host: "127.0.0.1".to_owned(), port, ..ClientAddress::default() },
+        client_address: ClientAddress {
+            host: "127.0.0.1".to_owned(),
+            port,
+            ..ClientAddress::default()
+        },
         lease_ms: 2_000,
-        ..Member::new(NodeProcess { id: id(number), incarnation: 1 }, peer_address)
+        ..Member::new(
+            NodeProcess {
+                id: id(number),
+                incarnation: 1,
+            },
+            peer_address,
+        )
     }
 }
 
 /// The table of a new cluster with these members.
 pub fn bootstrapped_table(members: Vec<Member>) -> SlotTable {
     let mut table = SlotTable::default();
-    commit(&mut table, &TableChange::Bootstrap { cluster: ClusterId(0xC1), members, replicas: 0 });
+    commit(
+        &mut table,
+        &TableChange::Bootstrap {
+            cluster: ClusterId(0xC1),
+            members,
+            replicas: 0,
+        },
+    );
     table
 }
 
@@ -151,7 +176,9 @@ pub fn bootstrapped_table(members: Vec<Member>) -> SlotTable {
 pub fn commit(table: &mut SlotTable, change: &TableChange) {
     table.apply(change).expect("a change that fits");
     if !table.is_placed() {
-        table.apply(&TableChange::Place(rebalance::place(table))).expect("the leader's placement");
+        table
+            .apply(&TableChange::Place(rebalance::place(table)))
+            .expect("the leader's placement");
     }
 }
 
@@ -159,8 +186,14 @@ pub fn commit(table: &mut SlotTable, change: &TableChange) {
 #[track_caller]
 pub fn declare_dead(table: &mut SlotTable, id: NodeId, wait_s: u32) {
     let joined_at = table.member(id).expect("a member").joined_at;
-    let absence =
-        NewAbsence { id, joined_at, state: MembershipState::Active, since_ms: 0, wait_s, has_failed: true };
+    let absence = NewAbsence {
+        id,
+        joined_at,
+        state: MembershipState::Active,
+        since_ms: 0,
+        wait_s,
+        has_failed: true,
+    };
     commit(table, &TableChange::SetAbsent(vec![absence]));
 }
 
@@ -168,11 +201,20 @@ pub fn declare_dead(table: &mut SlotTable, id: NodeId, wait_s: u32) {
 #[track_caller]
 pub fn set_target(table: &mut SlotTable, slot: u16, target: NodeId) {
     let member = table.index_of(target).expect("a member") as u16;
-    let targets = vec![Assignment { start: slot, end: slot, member }];
+    let targets = vec![Assignment {
+        start: slot,
+        end: slot,
+        member,
+    }];
     table.unplaced_since = Some(table.version);
     commit(
         table,
-        &TableChange::Place(Placement { targets, owners: Vec::new(), known: table.version, now_ms: 0 }),
+        &TableChange::Place(Placement {
+            targets,
+            owners: Vec::new(),
+            known: table.version,
+            now_ms: 0,
+        }),
     );
 }
 
@@ -181,8 +223,21 @@ pub fn set_target(table: &mut SlotTable, slot: u16, target: NodeId) {
 pub fn add_replica(table: &mut SlotTable, slots: &[(u16, u16)], replica: NodeId) {
     let NodeProcess { id, incarnation } = table.owner(slots[0].0).expect("an owner").process();
     let replica_incarnation = table.member(replica).expect("a member").incarnation;
-    let changes = vec![ReplicaChange { replica, replica_incarnation, joins: true, slots: slots.to_vec() }];
-    commit(table, &TableChange::SetInSync { id, incarnation, changes, known: table.version });
+    let changes = vec![ReplicaChange {
+        replica,
+        replica_incarnation,
+        joins: true,
+        slots: slots.to_vec(),
+    }];
+    commit(
+        table,
+        &TableChange::SetInSync {
+            id,
+            incarnation,
+            changes,
+            known: table.version,
+        },
+    );
 }
 
 /// Makes the changes by which these slots, which have one owner, move to a member.
@@ -192,7 +247,13 @@ pub fn migrate(table: &mut SlotTable, slots: &[(u16, u16)], to: NodeId) {
     let NodeProcess { id, incarnation } = table.owner(slots[0].0).expect("an owner").process();
     commit(
         table,
-        &TableChange::HandOver { id, incarnation, to, slots: slots.to_vec(), known: table.version },
+        &TableChange::HandOver {
+            id,
+            incarnation,
+            to,
+            slots: slots.to_vec(),
+            known: table.version,
+        },
     );
 }
 
@@ -200,7 +261,11 @@ pub fn migrate(table: &mut SlotTable, slots: &[(u16, u16)], to: NodeId) {
 #[track_caller]
 pub fn cluster(count: u8) -> (Vec<Node>, Arc<SlotTable>) {
     let nodes: Vec<Node> = (0..count).map(start_node).collect();
-    let members = nodes.iter().zip(0..).map(|(node, number)| member(number, node.address.port())).collect();
+    let members = nodes
+        .iter()
+        .zip(0..)
+        .map(|(node, number)| member(number, node.address.port()))
+        .collect();
     let table = Arc::new(bootstrapped_table(members));
     for node in &nodes {
         node.follow(&table);
@@ -235,7 +300,8 @@ fn start(number: u8, with_gateway: bool) -> (Node, SocketAddr) {
 
 fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
     let port_text = port.to_string();
-    // Each worker of a gateway has its own links, and the fake nodes of its tests expect those of one. 0 is the default.
+    // Each worker of a gateway has its own links, and the fake nodes of its tests expect those of
+    // one. 0 is the default.
     let threads = if gateway == 0 { "0" } else { "1" };
     let gateway = gateway.to_string();
     let settings = [
@@ -248,7 +314,10 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
         Setting::flag("enable-debug-command", "yes"),
     ];
     let config = sources::configure(&settings, Dialect::Larder)?.config;
-    let hub = app::build(Arc::new(ConfigStore::new(compression::configure(config), None)));
+    let hub = app::build(Arc::new(ConfigStore::new(
+        compression::configure(config),
+        None,
+    )));
     hub.cluster.set_status(NodeStatus {
         node_id: id(number),
         state: NodeState::Discovering,
@@ -256,5 +325,10 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
     });
     let server = Server::start(Arc::clone(&hub), &hub.config.load())?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    Ok(Node { id: id(number), hub, address, server: Some(server) })
+    Ok(Node {
+        id: id(number),
+        hub,
+        address,
+        server: Some(server),
+    })
 }

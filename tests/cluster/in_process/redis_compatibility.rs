@@ -1,5 +1,5 @@
-//! Replies in cluster mode compared with redis-server, and checks by redis-cli. Skipped where those are
-//! not installed.
+//! Replies in cluster mode compared with redis-server, and checks by redis-cli. Skipped where those
+//! are not installed.
 
 use std::process::Command;
 
@@ -15,12 +15,17 @@ fn redis() -> Option<Server> {
     let server = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus])?;
     let mut client = server.connect();
     client.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");
-    wait_until("Redis serves its slots", || client.line("CLUSTER INFO").text().contains("cluster_state:ok"));
+    wait_until("Redis serves its slots", || {
+        client
+            .line("CLUSTER INFO")
+            .text()
+            .contains("cluster_state:ok")
+    });
     Some(server)
 }
 
-/// The types within a reply and the keys of its maps. Two servers must agree on these, although their ids and
-/// addresses differ.
+/// The types within a reply and the keys of its maps. Two servers must agree on these, although
+/// their ids and addresses differ.
 fn outline(frame: &Frame) -> String {
     let list = |items: &[Frame]| items.iter().map(outline).collect::<Vec<_>>().join(" ");
     match frame {
@@ -28,7 +33,10 @@ fn outline(frame: &Frame) -> String {
         Frame::Error(text) => format!("-{text}"),
         Frame::Integer(_) => "integer".to_owned(),
         Frame::Bulk(text)
-            if text.iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'-') && !text.is_empty() =>
+            if text
+                .iter()
+                .all(|byte| byte.is_ascii_lowercase() || *byte == b'-')
+                && !text.is_empty() =>
         {
             String::from_utf8_lossy(text).into_owned()
         }
@@ -36,7 +44,9 @@ fn outline(frame: &Frame) -> String {
         Frame::Verbatim(kind, _) => format!("verbatim {kind}"),
         Frame::Array(items) => format!("[{}]", list(items)),
         Frame::Map(pairs) => {
-            let pairs = pairs.iter().map(|(name, value)| format!("{}: {}", outline(name), outline(value)));
+            let pairs = pairs
+                .iter()
+                .map(|(name, value)| format!("{}: {}", outline(name), outline(value)));
             format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
         }
         other => other.to_string(),
@@ -115,7 +125,9 @@ fn replies_match_redis_in_cluster_mode() {
             let our = our.line(line);
             let their = their.line(line);
             if our != their {
-                bad.push(format!("{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"));
+                bad.push(format!(
+                    "{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"
+                ));
             }
         }
         for line in BUILT_ALIKE {
@@ -123,7 +135,9 @@ fn replies_match_redis_in_cluster_mode() {
             let their = outline(&their.line(line));
             // Redis knows its own address only after it has met another node.
             if our.replace("bulk", "") != their.replace("bulk", "") {
-                bad.push(format!("{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"));
+                bad.push(format!(
+                    "{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"
+                ));
             }
         }
         fields_are_there(&mut our, &mut their);
@@ -131,7 +145,8 @@ fn replies_match_redis_in_cluster_mode() {
     assert!(bad.is_empty(), "\n{}", bad.join("\n"));
 }
 
-/// Checks that our CLUSTER INFO has every field that Redis has, except those of its own kind of slot migration.
+/// Checks that our CLUSTER INFO has every field that Redis has, except those of its own kind of
+/// slot migration.
 fn fields_are_there(our: &mut Client, their: &mut Client) {
     let ours = our.line("CLUSTER INFO").text();
     for line in their.line("CLUSTER INFO").text().lines() {
@@ -139,7 +154,11 @@ fn fields_are_there(our: &mut Client, their: &mut Client) {
         if name.starts_with("cluster_slot_migration_") {
             continue;
         }
-        assert!(ours.lines().any(|line| line.split(':').next() == Some(name)), "no {name} in\n{ours}");
+        assert!(
+            ours.lines()
+                .any(|line| line.split(':').next() == Some(name)),
+            "no {name} in\n{ours}"
+        );
     }
 }
 
@@ -147,7 +166,11 @@ fn fields_are_there(our: &mut Client, their: &mut Client) {
 fn redis_cli(node: &Node, arguments: &[&str]) -> String {
     let mut command = Command::new("redis-cli");
     let finished = tool::run(command.args(["-p", &node.port()]).args(arguments), b"");
-    assert!(finished.status.success(), "{arguments:?}: {}", finished.all());
+    assert!(
+        finished.status.success(),
+        "{arguments:?}: {}",
+        finished.all()
+    );
     finished.all()
 }
 
@@ -159,11 +182,17 @@ fn redis_cli_cluster_check_succeeds() {
     let (nodes, _) = cluster(3);
     let address = nodes[0].address.to_string();
     let checked = redis_cli(&nodes[0], &["--cluster", "check", &address]);
-    assert!(checked.contains("All nodes agree about slots configuration"), "{checked}");
+    assert!(
+        checked.contains("All nodes agree about slots configuration"),
+        "{checked}"
+    );
     assert!(checked.contains("All 16384 slots covered"), "{checked}");
     let told = redis_cli(&nodes[0], &["--cluster", "info", &address]);
     assert!(told.contains("0 keys in 3 masters"), "{told}");
-    let called = redis_cli(&nodes[0], &["--cluster", "call", &address, "cluster", "myid"]);
+    let called = redis_cli(
+        &nodes[0],
+        &["--cluster", "call", &address, "cluster", "myid"],
+    );
     for node in &nodes {
         assert!(called.contains(&node.id.to_string()), "{called}");
     }

@@ -54,11 +54,13 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
+    timeout(LIMIT, waiting)
+        .await
+        .unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
 }
 
-/// Two nodes that replicate each other's slots, over loopback. They have no ports for clients, and different numbers of
-/// shards. The replication threads of both are the thread of the test.
+/// Two nodes that replicate each other's slots, over loopback. They have no ports for clients, and
+/// different numbers of shards. The replication threads of both are the thread of the test.
 pub struct Pair {
     pub nodes: [Arc<Node>; 2],
     /// Expected values of the keys of the first node.
@@ -69,9 +71,13 @@ impl Pair {
     pub async fn new() -> Self {
         let ports = [reserve_port(), reserve_port()];
         let seeds = ports.map(|port| format!("127.0.0.1:{port}"));
-        let [first, second] = [0, 1].map(|number| Self::start(number, ports[number], seeds.to_vec()));
+        let [first, second] =
+            [0, 1].map(|number| Self::start(number, ports[number], seeds.to_vec()));
         let nodes = [first.await, second.await];
-        let pair = Self { nodes, keys: BTreeMap::new() };
+        let pair = Self {
+            nodes,
+            keys: BTreeMap::new(),
+        };
         eventually("both nodes are in sync", || {
             let table = pair.nodes[0].ownership().table();
             table.members.len() == 2
@@ -110,14 +116,20 @@ impl Pair {
             listen: vec![address],
             peer_address: address,
             detects_address: false,
-            client_address: ClientAddress { host: "127.0.0.1".to_owned(), port, ..ClientAddress::default() },
+            client_address: ClientAddress {
+                host: "127.0.0.1".to_owned(),
+                port,
+                ..ClientAddress::default()
+            },
             zone: String::new(),
             weight: 1,
             dir: None,
             write_mode: WriteMode::Blocking,
         };
         let threads = NodeThreads::new(vec![Handle::current(); 2]);
-        start(hub, settings, Arc::new(TcpNet), threads, rng).await.expect("the port is free")
+        start(hub, settings, Arc::new(TcpNet), threads, rng)
+            .await
+            .expect("the port is free")
     }
 
     /// Writes keys of the first node.
@@ -131,15 +143,22 @@ impl Pair {
         for number in 0..count {
             let name = format!("{prefix}{number}");
             let key = hub.keyspace.shard_map().key(name.as_bytes());
-            if table.owner(key.slot.number()).is_none_or(|owner| owner.id != primary.id()) {
+            if table
+                .owner(key.slot.number())
+                .is_none_or(|owner| owner.id != primary.id())
+            {
                 continue;
             }
-            let value = NewString { bytes: name.as_bytes(), raw: false };
+            let value = NewString {
+                bytes: name.as_bytes(),
+                raw: false,
+            };
             let mut shard = hub.keyspace.lock(key.shard);
             let db = shard.db(0);
             let found = db.peek(&key);
             let now_ms = hub.clock.wall_ms();
-            db.set_string(&key, found, value, ExpiryUpdate::Clear, now_ms).expect("room");
+            db.set_string(&key, found, value, ExpiryUpdate::Clear, now_ms)
+                .expect("room");
             self.keys.insert(name.clone(), name);
         }
     }
@@ -151,7 +170,8 @@ impl Pair {
             let key = keyspace.shard_map().key(name.as_bytes());
             let mut shard = keyspace.lock(key.shard);
             let db = shard.db(0);
-            db.peek(&key).is_some_and(|found| db.plain_string(found).as_deref() == Some(value.as_bytes()))
+            db.peek(&key)
+                .is_some_and(|found| db.plain_string(found).as_deref() == Some(value.as_bytes()))
         })
     }
 
@@ -169,10 +189,19 @@ impl Pair {
         let stream = primary.streams().next_number();
         let slots = vec![(0, 16_383)];
         let table = primary.ownership().table().full_version();
-        let request = RpcRequest::Attach { stream, slots, kept: Vec::new(), copy: 0, table };
+        let request = RpcRequest::Attach {
+            stream,
+            slots,
+            kept: Vec::new(),
+            copy: 0,
+            table,
+        };
         let from = primary.process();
         let response = replica.receiver().handle(from, &request, &[]).await;
-        assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
+        assert!(
+            matches!(response, RpcResponse::Attached { .. }),
+            "{response:?}"
+        );
         stream
     }
 
@@ -191,13 +220,23 @@ impl Pair {
             cluster_name: String::new(),
         };
         let now_ms = replica.hub().clock.wall_ms();
-        let request = RpcRequest::Changesets { stream, sequence, now_ms, known_missing: 0 };
-        replica.receiver().receive(&from, &request, Bytes::from(payload))
+        let request = RpcRequest::Changesets {
+            stream,
+            sequence,
+            now_ms,
+            known_missing: 0,
+        };
+        replica
+            .receiver()
+            .receive(&from, &request, Bytes::from(payload))
     }
 }
 
 pub fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
     runtime.block_on(test);
 }
 
@@ -206,9 +245,16 @@ fn a_replica_has_the_keys_of_its_primary() {
     run(async {
         let mut pair = Pair::new().await;
         pair.write("key", 20_000);
-        assert!(pair.keys.len() > 5_000, "the first node owns half of the slots");
+        assert!(
+            pair.keys.len() > 5_000,
+            "the first node owns half of the slots"
+        );
         pair.wait_until_equal().await;
-        assert_eq!(pair.nodes[1].hub().keyspace.entries(0), 0, "copies are hidden");
+        assert_eq!(
+            pair.nodes[1].hub().keyspace.entries(0),
+            0,
+            "copies are hidden"
+        );
         // A value that is longer than a message.
         let name = pair.keys.keys().next().expect("a key").clone();
         let value = "v".repeat(3 * MESSAGE_BYTES);
@@ -216,8 +262,14 @@ fn a_replica_has_the_keys_of_its_primary() {
         let key = hub.keyspace.shard_map().key(name.as_bytes());
         let mut shard = hub.keyspace.lock(key.shard);
         let found = shard.db(0).peek(&key);
-        let new = NewString { bytes: value.as_bytes(), raw: false };
-        shard.db(0).set_string(&key, found, new, ExpiryUpdate::Clear, 0).expect("room");
+        let new = NewString {
+            bytes: value.as_bytes(),
+            raw: false,
+        };
+        shard
+            .db(0)
+            .set_string(&key, found, new, ExpiryUpdate::Clear, 0)
+            .expect("room");
         drop(shard);
         pair.keys.insert(name, value);
         pair.wait_until_equal().await;
@@ -251,15 +303,29 @@ fn a_diverged_replica_is_reported_and_repaired() {
         pair.write("key", 5_000);
         pair.wait_until_equal().await;
         let [primary, replica] = &pair.nodes;
-        let diverged = || primary.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
+        let diverged = || {
+            primary
+                .hub()
+                .cluster
+                .counters
+                .diverged_slots
+                .load(Ordering::Relaxed)
+        };
         let process = replica.process();
         anti_entropy::verify(primary, process, &SlotSet::all()).await;
         assert_eq!(diverged(), 0);
         let keyspace = &replica.hub().keyspace;
-        let key = keyspace.shard_map().key(pair.keys.keys().next().expect("a key").as_bytes());
-        let wrong = NewString { bytes: b"wrong", raw: false };
+        let key = keyspace
+            .shard_map()
+            .key(pair.keys.keys().next().expect("a key").as_bytes());
+        let wrong = NewString {
+            bytes: b"wrong",
+            raw: false,
+        };
         keyspace
-            .with_slot(key.slot, |db, _| db.set_string(&key, db.peek(&key), wrong, ExpiryUpdate::Clear, 0))
+            .with_slot(key.slot, |db, _| {
+                db.set_string(&key, db.peek(&key), wrong, ExpiryUpdate::Clear, 0)
+            })
             .expect("room");
         let finding = async {
             while diverged() == 0 {
@@ -267,7 +333,13 @@ fn a_diverged_replica_is_reported_and_repaired() {
             }
         };
         timeout(LIMIT, finding).await.expect("the checksums differ");
-        let is_in_sync = || primary.ownership().table().in_sync_slots(process.id).contains(key.slot);
+        let is_in_sync = || {
+            primary
+                .ownership()
+                .table()
+                .in_sync_slots(process.id)
+                .contains(key.slot)
+        };
         eventually("the replica cannot be promoted", || !is_in_sync()).await;
         eventually("the replica is in sync again", is_in_sync).await;
         assert!(pair.is_equal() && diverged() == 1);
@@ -283,10 +355,19 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
         pair.wait_until_equal().await;
         let [primary, replica] = &pair.nodes;
         let table = primary.ownership().table().full_version();
-        let table = TableVersion { version: table.version + 100, ..table };
+        let table = TableVersion {
+            version: table.version + 100,
+            ..table
+        };
         let stream = primary.streams().next_number();
         let none = Vec::new();
-        let request = RpcRequest::Attach { stream, slots: none.clone(), kept: none, copy: 0, table };
+        let request = RpcRequest::Attach {
+            stream,
+            slots: none.clone(),
+            kept: none,
+            copy: 0,
+            table,
+        };
         let from = primary.process();
         let response = replica.receiver().handle(from, &request, &[]).await;
         assert!(matches!(response, RpcResponse::Refused(_)), "{response:?}");
@@ -299,12 +380,23 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
 fn invalid_messages_are_counted_and_change_nothing() {
     run(async {
         let mut pair = Pair::new().await;
-        let own = pair.nodes[1].ownership().table().owned_ranges(pair.nodes[1].id()).next().copied();
+        let own = pair.nodes[1]
+            .ownership()
+            .table()
+            .owned_ranges(pair.nodes[1].id())
+            .next()
+            .copied();
         let foreign = Slot::new(own.expect("it owns slots").start).expect("a slot");
         let mut change = Vec::new();
         put_change(foreign, b"records", &mut change);
         let mut foreign = Vec::new();
-        ChangesetPart { shard: 0, ends_batch: true, number: 1, changes: &change }.encode_into(&mut foreign);
+        ChangesetPart {
+            shard: 0,
+            ends_batch: true,
+            number: 1,
+            changes: &change,
+        }
+        .encode_into(&mut foreign);
         let truncated = foreign[..foreign.len() - 1].to_vec();
         let cases = [
             (PeerError::MissingChangesets, 1, Vec::new()),
@@ -314,15 +406,25 @@ fn invalid_messages_are_counted_and_change_nothing() {
         for (number, (error, sequence, payload)) in cases.into_iter().enumerate() {
             let before = pair.errors(error);
             let stream = pair.attach().await;
-            assert_eq!(pair.send(stream, sequence, payload), Ok(()), "it is checked later");
+            assert_eq!(
+                pair.send(stream, sequence, payload),
+                Ok(()),
+                "it is checked later"
+            );
             eventually("the message is refused", || pair.errors(error) > before).await;
             pair.write(&format!("after{number}:"), 1_000);
             pair.wait_until_equal().await;
         }
         let stream = pair.attach().await;
-        assert_eq!(pair.send(stream - 1, 0, Vec::new()), Err(PeerError::OldStream));
+        assert_eq!(
+            pair.send(stream - 1, 0, Vec::new()),
+            Err(PeerError::OldStream)
+        );
         let too_much = vec![0; 32 * MESSAGE_BYTES];
-        assert_eq!(pair.send(stream, 0, too_much), Err(PeerError::ReplicationOverload));
+        assert_eq!(
+            pair.send(stream, 0, too_much),
+            Err(PeerError::ReplicationOverload)
+        );
         pair.write("last", 1_000);
         pair.wait_until_equal().await;
     });
@@ -337,12 +439,17 @@ fn a_long_command_does_not_block_the_replication() {
     let unsealed = streams.seal(ShardSet::of(0));
     assert_eq!(
         unsealed,
-        UnsealedShards { reserved: ShardSet::of(0), ..UnsealedShards::default() },
+        UnsealedShards {
+            reserved: ShardSet::of(0),
+            ..UnsealedShards::default()
+        },
         "it is sealed later"
     );
     drop(command);
     // Background expiry may hold the shard's lock for a moment, too.
-    wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());
+    wait_until("the shard is sealed", || {
+        streams.seal(unsealed.reserved) == UnsealedShards::default()
+    });
 }
 
 /// Otherwise the sealer would wake itself for good.
@@ -354,7 +461,9 @@ fn sealing_an_unchanged_shard_is_no_change() {
     streams.adopt(&SlotSet::all(), &[]);
     wait_until("the sealer rests", || {
         streams.seal(keyspace.take_logged_shards());
-        keyspace.poll_logged_shards(&mut Context::from_waker(Waker::noop())).is_pending()
+        keyspace
+            .poll_logged_shards(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
     });
     assert!(!*streams.subscribe_to_activity().borrow());
 }
@@ -378,17 +487,32 @@ impl Copied {
         let table = nodes::bootstrapped_table(members.to_vec());
         let ownership = Arc::new(SlotOwnership::new(
             Arc::clone(&replica.hub),
-            NodeProcess { id: replica.id, incarnation: 1 },
+            NodeProcess {
+                id: replica.id,
+                incarnation: 1,
+            },
             ClusterId::default(),
         ));
         replica.hub.cluster.router.extend_lease(u64::MAX - 1);
         primary.follow(&Arc::new(table.clone()));
         let is_own = |key: &String| {
-            table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == primary.id)
+            table
+                .owner(slot_of(key.as_bytes()).number())
+                .is_some_and(|owner| owner.id == primary.id)
         };
-        let key = (0..).map(|number| format!("key{number}")).find(is_own).expect("it owns slots");
+        let key = (0..)
+            .map(|number| format!("key{number}"))
+            .find(is_own)
+            .expect("it owns slots");
         let slot = slot_of(key.as_bytes());
-        let copied = Self { table, replica, ownership, primary, key, slot };
+        let copied = Self {
+            table,
+            replica,
+            ownership,
+            primary,
+            key,
+            slot,
+        };
         copied.install();
         copied
     }
@@ -405,17 +529,34 @@ impl Copied {
 
     /// Writes the key, and copies its slot. Returns the number of keys that were sent.
     fn copy(&self) -> u64 {
-        assert_eq!(self.primary.connect(false).cmd(&["SET", &self.key, "value"]).text(), "OK");
-        let keys =
-            copy_slot(self.primary.id, &self.primary.hub, &self.replica.hub, &self.ownership, self.slot);
-        assert_eq!(self.replica.hub.keyspace.entries(0), 0, "the copy is hidden");
+        assert_eq!(
+            self.primary
+                .connect(false)
+                .cmd(&["SET", &self.key, "value"])
+                .text(),
+            "OK"
+        );
+        let keys = copy_slot(
+            self.primary.id,
+            &self.primary.hub,
+            &self.replica.hub,
+            &self.ownership,
+            self.slot,
+        );
+        assert_eq!(
+            self.replica.hub.keyspace.entries(0),
+            0,
+            "the copy is hidden"
+        );
         keys
     }
 
     /// Claims the copy, as a replication thread does before it applies changes.
     fn claim(&self) -> Claim {
         let slots = SlotSet::from_iter([self.slot]);
-        let claim = self.ownership.claim(self.primary.id, &slots, |copies| copies.complete == slots);
+        let claim = self
+            .ownership
+            .claim(self.primary.id, &slots, |copies| copies.complete == slots);
         claim.expect("the copy is complete")
     }
 
@@ -455,24 +596,44 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
     let ownership = Arc::clone(&copied.ownership);
     run(async {
         let rpc = Arc::clone(Pair::start(2, reserve_port(), Vec::new()).await.rpc());
-        let receiver = ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
+        let receiver =
+            ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
         let table = copied.table.full_version();
-        let attach = RpcRequest::Attach { stream: 1, slots: Vec::new(), kept: Vec::new(), copy: 0, table };
-        let response = Arc::new(receiver).handle(NodeProcess { id, incarnation: 1 }, &attach, &[]).await;
-        assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
+        let attach = RpcRequest::Attach {
+            stream: 1,
+            slots: Vec::new(),
+            kept: Vec::new(),
+            copy: 0,
+            table,
+        };
+        let response = Arc::new(receiver)
+            .handle(NodeProcess { id, incarnation: 1 }, &attach, &[])
+            .await;
+        assert!(
+            matches!(response, RpcResponse::Attached { .. }),
+            "{response:?}"
+        );
 
         copied.declare_dead();
-        copied.change(&TableChange::Join(Member { incarnation: 2, ..nodes::member(0, 1) }));
+        copied.change(&TableChange::Join(Member {
+            incarnation: 2,
+            ..nodes::member(0, 1)
+        }));
         let number = copied.slot.number();
         nodes::migrate(&mut copied.table, &[(number, number)], id);
         copied.install();
         let slots = SlotSet::from_iter([copied.slot]);
-        ownership.begin_copies(id, &slots).expect("the new process owns the slot");
+        ownership
+            .begin_copies(id, &slots)
+            .expect("the new process owns the slot");
         ownership.complete_copies(&slots);
 
         tokio::time::pause();
         sleep(LIMIT).await;
-        assert!(ownership.copies_of(id).complete == slots, "the copy has ended");
+        assert!(
+            ownership.copies_of(id).complete == slots,
+            "the copy has ended"
+        );
     });
 }
 
@@ -486,10 +647,18 @@ fn a_former_owner_that_missed_its_hand_over_takes_over_with_the_keys() {
     let slot = copied.slot.number();
     let first = copied.primary.id;
     let second = copied.replica.id;
-    let hand_over =
-        |id, to| TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known: u64::MAX };
+    let hand_over = |id, to| TableChange::HandOver {
+        id,
+        incarnation: 1,
+        to,
+        slots: vec![(slot, slot)],
+        known: u64::MAX,
+    };
     copied.change(&hand_over(first, second));
-    copied.table.apply(&hand_over(second, first)).expect("the former owner is in sync");
+    copied
+        .table
+        .apply(&hand_over(second, first))
+        .expect("the former owner is in sync");
     copied.declare_dead();
     copied.check("\"value\"");
 }
@@ -509,11 +678,26 @@ fn a_copy_ends_with_the_epoch_of_its_primary() {
     let mut copied = Copied::new();
     copied.copy();
 
-    assert!(copied.ownership.copies_of(copied.primary.id).complete.contains(copied.slot));
+    assert!(
+        copied
+            .ownership
+            .copies_of(copied.primary.id)
+            .complete
+            .contains(copied.slot)
+    );
     let restarted = nodes::member(0, copied.primary.address.port());
-    let restarted = Member { incarnation: 2, ..restarted };
+    let restarted = Member {
+        incarnation: 2,
+        ..restarted
+    };
     copied.change(&TableChange::Join(restarted));
-    assert!(!copied.ownership.copies_of(copied.primary.id).complete.contains(copied.slot));
+    assert!(
+        !copied
+            .ownership
+            .copies_of(copied.primary.id)
+            .complete
+            .contains(copied.slot)
+    );
 }
 
 /// Half of a transaction must not be visible.
@@ -540,13 +724,19 @@ fn a_node_stops_after_its_last_claim() {
     let claim = copied.claim();
     copied.ownership.stop();
     let slots = SlotSet::from_iter([copied.slot]);
-    assert!(claim.begin_batch(&slots).is_none(), "it would leave half of a batch if it failed");
+    assert!(
+        claim.begin_batch(&slots).is_none(),
+        "it would leave half of a batch if it failed"
+    );
     run(async {
         tokio::time::pause();
         assert!(timeout(LIMIT, copied.ownership.stopped()).await.is_err());
         drop(claim);
         let (saved, _) = copied.ownership.stopped().await.expect("it has stopped");
-        assert_eq!(saved.complete, slots.union(&saved.table.owned_slots(saved.id)).to_ranges());
+        assert_eq!(
+            saved.complete,
+            slots.union(&saved.table.owned_slots(saved.id)).to_ranges()
+        );
     });
 }
 
@@ -557,9 +747,19 @@ fn a_copy_waits_for_the_end_of_an_atomic_batch() {
     copied.copy();
     let batch = SlotSet::from_iter([copied.slot]);
     let claim = copied.claim();
-    assert!(copied.ownership.begin_copies(copied.primary.id, &batch).is_none());
+    assert!(
+        copied
+            .ownership
+            .begin_copies(copied.primary.id, &batch)
+            .is_none()
+    );
     drop(claim);
-    assert!(copied.ownership.begin_copies(copied.primary.id, &batch).is_some());
+    assert!(
+        copied
+            .ownership
+            .begin_copies(copied.primary.id, &batch)
+            .is_some()
+    );
 }
 
 #[test]
@@ -576,9 +776,16 @@ fn an_outdated_copy_receives_only_the_difference() {
     for number in 0..3_000 {
         let name = format!("{tag}{number}");
         let keyspace = &copied.primary.hub.keyspace;
-        let value = NewString { bytes: b"v", raw: false };
+        let value = NewString {
+            bytes: b"v",
+            raw: false,
+        };
         let key = keyspace.shard_map().key(name.as_bytes());
-        keyspace.lock(key.shard).db(0).set_string(&key, None, value, ExpiryUpdate::Clear, 0).expect("room");
+        keyspace
+            .lock(key.shard)
+            .db(0)
+            .set_string(&key, None, value, ExpiryUpdate::Clear, 0)
+            .expect("room");
     }
     run(&[
         "HSET @hash a 1",
@@ -613,14 +820,23 @@ fn a_full_replica_can_resync_its_outdated_copies() {
     let mut copied = Copied::new();
     let hubs = [&copied.primary.hub, &copied.replica.hub].map(Arc::clone);
     let ownership = Arc::clone(&copied.ownership);
-    let slots: SlotSet = copied.table.owned_slots(copied.primary.id).iter().take(100).collect();
+    let slots: SlotSet = copied
+        .table
+        .owned_slots(copied.primary.id)
+        .iter()
+        .take(100)
+        .collect();
     copied.change(&TableChange::SetReplicas(1));
     ownership.set_planned_copies(&copied.table, &slots);
     let mut client = copied.primary.connect(false);
-    let keys =
-        (0..).map(|number| format!("key{number}")).filter(|key| slots.contains(slot_of(key.as_bytes())));
+    let keys = (0..)
+        .map(|number| format!("key{number}"))
+        .filter(|key| slots.contains(slot_of(key.as_bytes())));
     for (number, key) in keys.take(10_000).enumerate() {
-        assert_eq!(client.cmd(&["SET", &key, &noise(number, 1_000)]).text(), "OK");
+        assert_eq!(
+            client.cmd(&["SET", &key, &noise(number, 1_000)]).text(),
+            "OK"
+        );
     }
     for slot in slots.iter() {
         copy_slot(copied.primary.id, &hubs[0], &hubs[1], &ownership, slot);
@@ -632,15 +848,35 @@ fn a_full_replica_can_resync_its_outdated_copies() {
     keyspace.set_limit_bytes(keyspace.counted_bytes());
 
     let first: SlotSet = slots.iter().take(10).collect();
-    let bytes: u64 = first.iter().map(|slot| hubs[0].keyspace.slot_bytes(slot)).sum();
+    let bytes: u64 = first
+        .iter()
+        .map(|slot| hubs[0].keyspace.slot_bytes(slot))
+        .sum();
     let growth_bytes = ownership.copy_growth_bytes(&first, bytes);
-    assert!(growth_bytes < bytes / 100, "{growth_bytes} of {bytes} bytes: the copies replace its keys");
-    assert!(ownership.admits_copies(&first, bytes), "it has had these slots before");
-    let others: SlotSet =
-        copied.table.owned_slots(copied.primary.id).without(&slots).iter().take(10).collect();
-    assert!(!ownership.admits_copies(&others, bytes), "further copies would displace keys");
+    assert!(
+        growth_bytes < bytes / 100,
+        "{growth_bytes} of {bytes} bytes: the copies replace its keys"
+    );
+    assert!(
+        ownership.admits_copies(&first, bytes),
+        "it has had these slots before"
+    );
+    let others: SlotSet = copied
+        .table
+        .owned_slots(copied.primary.id)
+        .without(&slots)
+        .iter()
+        .take(10)
+        .collect();
+    assert!(
+        !ownership.admits_copies(&others, bytes),
+        "further copies would displace keys"
+    );
     while ownership.purge_dirty_some() {}
-    assert!(slots.iter().all(|slot| keyspace.slot_len(slot) > 0), "it needs all these copies again");
+    assert!(
+        slots.iter().all(|slot| keyspace.slot_len(slot) > 0),
+        "it needs all these copies again"
+    );
 }
 
 #[test]
@@ -649,7 +885,12 @@ fn a_flush_keeps_the_copies_of_other_nodes() {
     copied.copy();
     copied.set_in_sync();
     let mut client = copied.replica.connect(false);
-    assert!((0..100).filter(|number| !client.line(&format!("SET own{number} v")).is_error()).count() > 10);
+    assert!(
+        (0..100)
+            .filter(|number| !client.line(&format!("SET own{number} v")).is_error())
+            .count()
+            > 10
+    );
     client.check("FLUSHALL", "OK");
     client.check("DBSIZE", "0");
     copied.declare_dead();

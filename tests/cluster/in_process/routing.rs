@@ -1,5 +1,5 @@
-//! Replies of a node according to its slot table: redirections, keys in different slots, an expired lease, a
-//! paused slot. The test writes the table; there is no network.
+//! Replies of a node according to its slot table: redirections, keys in different slots, an expired
+//! lease, a paused slot. The test writes the table; there is no network.
 
 use crate::in_process::nodes::{bootstrapped_table, declare_dead, migrate};
 use larder::app;
@@ -31,11 +31,15 @@ use support::embedded::client_of;
 
 /// Longest wait for another thread.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Attempts to observe a running command. On a busy machine, the observing thread may come too late.
+/// Attempts to observe a running command. On a busy machine, the observing thread may come too
+/// late.
 const ATTEMPTS: usize = 10;
 
 fn member(number: u8) -> Member {
-    let process = NodeProcess { id: NodeId([number; 20]), incarnation: 1 };
+    let process = NodeProcess {
+        id: NodeId([number; 20]),
+        incarnation: 1,
+    };
     Member {
         name: format!("node-{number}"),
         client_address: ClientAddress {
@@ -57,12 +61,24 @@ struct Node {
 
 impl Node {
     fn new(config: Config) -> Self {
-        let config = Config { cluster_enabled: true, shards: 2, ..config };
-        let hub = app::build(Arc::new(ConfigStore::new(compression::configure(config), None)));
+        let config = Config {
+            cluster_enabled: true,
+            shards: 2,
+            ..config
+        };
+        let hub = app::build(Arc::new(ConfigStore::new(
+            compression::configure(config),
+            None,
+        )));
         let table = bootstrapped_table((1..=3).map(member).collect());
         let client = client_of(&hub);
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);
-        Self { hub, table, worker, session: Session::new(client, true) }
+        Self {
+            hub,
+            table,
+            worker,
+            session: Session::new(client, true),
+        }
     }
 
     /// A node that serves its slots under a lease.
@@ -76,7 +92,10 @@ impl Node {
         let routes = &node.hub.cluster.router;
         routes.install_view(Arc::clone(&view));
         let mut mine = SlotSet::default();
-        for slot in (0..16384).filter_map(Slot::new).filter(|slot| view.is_local(*slot)) {
+        for slot in (0..16384)
+            .filter_map(Slot::new)
+            .filter(|slot| view.is_local(*slot))
+        {
             mine.insert(slot);
         }
         routes.serve(&mine);
@@ -85,13 +104,19 @@ impl Node {
     }
 
     fn owner(&self, key: &str) -> NodeId {
-        self.table.owner(slot_of(key.as_bytes()).number()).expect("an owner").id
+        self.table
+            .owner(slot_of(key.as_bytes()).number())
+            .expect("an owner")
+            .id
     }
 
     /// A key in a slot of node `number`.
     fn key_of(&self, number: u8) -> String {
         let owned = |key: &String| self.owner(key) == member(number).id;
-        (0..).map(|index| format!("key:{index}")).find(owned).expect("every node owns some")
+        (0..)
+            .map(|index| format!("key:{index}"))
+            .find(owned)
+            .expect("every node owns some")
     }
 
     /// The reply to a command; `None` if the command is paused or blocked.
@@ -99,17 +124,28 @@ impl Node {
         self.worker.refresh_now();
         let mut reply = Reply::new(Proto::Resp2);
         let request = OwnedArgs::from_slices(words);
-        let progress = execute(&mut self.worker, &mut self.session, &mut reply, request.as_args());
+        let progress = execute(
+            &mut self.worker,
+            &mut self.session,
+            &mut reply,
+            request.as_args(),
+        );
         let mut slices = [std::io::IoSlice::new(&[]); 8];
         let filled = reply.slices(&mut slices);
-        let text: String = slices[..filled].iter().map(|slice| String::from_utf8_lossy(slice)).collect();
+        let text: String = slices[..filled]
+            .iter()
+            .map(|slice| String::from_utf8_lossy(slice))
+            .collect();
         match progress {
             CommandOutcome::Done => Some(text),
             CommandOutcome::Retry
             | CommandOutcome::Remote(_)
             | CommandOutcome::Blocked
             | CommandOutcome::Offload => {
-                assert!(text.is_empty(), "a paused command has no reply, but this one got {text}");
+                assert!(
+                    text.is_empty(),
+                    "a paused command has no reply, but this one got {text}"
+                );
                 None
             }
         }
@@ -148,7 +184,10 @@ fn keys_in_different_slots_are_refused() {
     let refused = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     node.assert_reply(&["MSET", &mine, "1", "another", "2"], refused);
     node.assert_reply(&["DEL", "a", "b"], refused);
-    node.assert_reply(&["MSET", &mine, "1", &format!("{{{mine}}}x"), "2"], "+OK\r\n");
+    node.assert_reply(
+        &["MSET", &mine, "1", &format!("{{{mine}}}x"), "2"],
+        "+OK\r\n",
+    );
 }
 
 #[test]
@@ -186,12 +225,18 @@ fn commands_for_a_paused_slot_wait() {
     let mine = node.key_of(1);
     let other = (0..)
         .map(|index| format!("other:{index}"))
-        .find(|key| node.owner(key) == member(1).id && slot_of(key.as_bytes()) != slot_of(mine.as_bytes()))
+        .find(|key| {
+            node.owner(key) == member(1).id && slot_of(key.as_bytes()) != slot_of(mine.as_bytes())
+        })
         .expect("more slots than one");
     node.assert_reply(&["SET", &mine, "v"], "+OK\r\n");
     node.hub.cluster.router.stop_serving(&slot_set_of(&mine));
     assert_eq!(node.reply_to(&["GET", &mine]), None);
-    assert_eq!(node.reply_to(&["GET", &mine]), None, "the command still waits");
+    assert_eq!(
+        node.reply_to(&["GET", &mine]),
+        None,
+        "the command still waits"
+    );
     assert_eq!(
         node.reply_to(&["SSUBSCRIBE", &mine]),
         None,
@@ -213,23 +258,34 @@ fn a_transaction_is_redirected_as_a_whole() {
     node.assert_reply(&["MULTI"], "+OK\r\n");
     node.assert_reply(&["SET", &mine, "v"], "+QUEUED\r\n");
     node.assert_reply(&["SET", &other, "v"], &moved);
-    node.assert_reply(&["EXEC"], "-EXECABORT Transaction discarded because of previous errors.\r\n");
+    node.assert_reply(
+        &["EXEC"],
+        "-EXECABORT Transaction discarded because of previous errors.\r\n",
+    );
 
     node.assert_reply(&["MULTI"], "+OK\r\n");
     node.assert_reply(&["SET", &mine, "v"], "+QUEUED\r\n");
     node.hub.cluster.router.stop_serving(&slot_set_of(&mine));
-    assert_eq!(node.reply_to(&["EXEC"]), None, "the whole transaction is paused");
+    assert_eq!(
+        node.reply_to(&["EXEC"]),
+        None,
+        "the whole transaction is paused"
+    );
     let mut table = node.table.clone();
     let number = slot_of(mine.as_bytes()).number();
     migrate(&mut table, &[(number, number)], member(3).id);
-    node.hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table), member(1).id)));
+    node.hub
+        .cluster
+        .router
+        .install_view(Arc::new(RoutingView::new(Arc::new(table), member(1).id)));
     node.assert_reply(&["EXEC"], &format!("-MOVED {number} 10.0.0.3:7003\r\n"));
     node.assert_reply(&["EXEC"], "-ERR EXEC without MULTI\r\n");
     node.assert_reply(&["DISCARD"], "-ERR DISCARD without MULTI\r\n");
 }
 
 /// CONFIG SET releases the locks of the transaction while the slot table of a failover arrives. The
-/// changes of the transaction are lost with the slot, so the client repeats all of it at the new owner.
+/// changes of the transaction are lost with the slot, so the client repeats all of it at the new
+/// owner.
 #[test]
 fn a_transaction_is_redirected_if_its_slot_is_lost_in_between() {
     let mut node = Node::serving();
@@ -246,10 +302,17 @@ fn a_transaction_is_redirected_if_its_slot_is_lost_in_between() {
         Ok(())
     }));
     node.assert_reply(&["MULTI"], "+OK\r\n");
-    for words in [&["SET", &mine, "1"][..], &["CONFIG", "SET", "hz", "20"], &["SET", &mine, "2"]] {
+    for words in [
+        &["SET", &mine, "1"][..],
+        &["CONFIG", "SET", "hz", "20"],
+        &["SET", &mine, "2"],
+    ] {
         node.assert_reply(words, "+QUEUED\r\n");
     }
-    node.assert_reply(&["EXEC"], &format!("-MOVED {slot} {}:{}\r\n", address.host, address.port));
+    node.assert_reply(
+        &["EXEC"],
+        &format!("-MOVED {slot} {}:{}\r\n", address.host, address.port),
+    );
     node.assert_reply(&["EXEC"], "-ERR EXEC without MULTI\r\n");
 }
 
@@ -259,24 +322,31 @@ fn a_transaction_over_two_slots_is_refused() {
     let mine = node.key_of(1);
     let other = (0..)
         .map(|index| format!("other:{index}"))
-        .find(|key| node.owner(key) == member(1).id && slot_of(key.as_bytes()) != slot_of(mine.as_bytes()))
+        .find(|key| {
+            node.owner(key) == member(1).id && slot_of(key.as_bytes()) != slot_of(mine.as_bytes())
+        })
         .expect("more slots than one");
     node.assert_reply(&["MULTI"], "+OK\r\n");
     node.assert_reply(&["SET", &mine, "v"], "+QUEUED\r\n");
     node.assert_reply(&["SET", &other, "v"], "+QUEUED\r\n");
-    node.assert_reply(&["EXEC"], "-CROSSSLOT Keys in request don't hash to the same slot\r\n");
+    node.assert_reply(
+        &["EXEC"],
+        "-CROSSSLOT Keys in request don't hash to the same slot\r\n",
+    );
     node.assert_reply(&["GET", &mine], "$-1\r\n");
 }
 
-/// Runs a command that unlocks its key's shard for a while, to evict or to decode a payload. `enter` runs in
-/// that gap, under the shard's lock.
+/// Runs a command that unlocks its key's shard for a while, to evict or to decode a payload.
+/// `enter` runs in that gap, under the shard's lock.
 fn run_in_gap<W: AsRef<[u8]>>(
     node: &mut Node,
     key: &str,
     words: &[W],
     enter: impl Fn(&Hub, &mut Shard) + Sync,
 ) -> Option<String> {
-    (0..ATTEMPTS).find_map(|_| try_in_gap(node, key, words, &enter)).expect("the command unlocks its shard")
+    (0..ATTEMPTS)
+        .find_map(|_| try_in_gap(node, key, words, &enter))
+        .expect("the command unlocks its shard")
 }
 
 /// One attempt of [`run_in_gap`]. Returns `None` if the command ended before `enter` could run.
@@ -290,8 +360,8 @@ fn try_in_gap<W: AsRef<[u8]>>(
     let layout = hub.keyspace.shard_map();
     let own = layout.key(key.as_bytes());
     let other = 1 - layout.key(key.as_bytes()).shard;
-    // The command removes this expired entry before it evicts, which tells the other thread that it has
-    // started.
+    // The command removes this expired entry before it evicts, which tells the other thread that it
+    // has started.
     node.assert_reply(&["SET", key, "v", "PX", "1"], "+OK\r\n");
     hub.clock.stop_and_advance_wall_ms(2);
     let (locked, is_locked) = mpsc::channel();
@@ -309,22 +379,31 @@ fn try_in_gap<W: AsRef<[u8]>>(
                     enter(&hub, &mut shard);
                     return true;
                 }
-                assert!(Instant::now() < deadline, "the command never looks at its key");
+                assert!(
+                    Instant::now() < deadline,
+                    "the command never looks at its key"
+                );
                 drop(shard);
                 thread::yield_now();
             }
             false
         });
-        is_locked.recv_timeout(LIMIT).expect("the other thread locks a shard");
+        is_locked
+            .recv_timeout(LIMIT)
+            .expect("the other thread locks a shard");
         let reply = node.reply_to(words);
         has_ended.store(true, Ordering::Release);
-        has_entered.join().expect("the other thread").then_some(reply)
+        has_entered
+            .join()
+            .expect("the other thread")
+            .then_some(reply)
     })
 }
 
 #[test]
 fn a_write_checks_slot_ownership_again_after_eviction() {
-    // A write that waits for a dictionary has no reply either, which would hide the cause that this test looks for.
+    // A write that waits for a dictionary has no reply either, which would hide the cause that this
+    // test looks for.
     let mut node = Node::serving_with(compression::with(Config::default(), compression::NEVER));
     node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb"], "+OK\r\n");
     let mine = node.key_of(1);
@@ -332,8 +411,11 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
     let own = shard(&mine);
     let value = "v".repeat(100_000);
     let is_beside = |key: &String| shard(key) != own && node.owner(key) == member(1).id;
-    let fillers: Vec<String> =
-        (0..).map(|index| format!("filler:{index}")).filter(is_beside).take(70).collect();
+    let fillers: Vec<String> = (0..)
+        .map(|index| format!("filler:{index}"))
+        .filter(is_beside)
+        .take(70)
+        .collect();
     for words in [
         &["SETRANGE", &mine, "4000000", "x"][..],
         &["SETBIT", &mine, "32000000", "1"],
@@ -352,12 +434,17 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         for key in &fillers {
             node.assert_reply(&["SET", key, &value], "+OK\r\n");
         }
-        let reserved =
-            run_in_gap(&mut node, &mine, words, |hub, _| hub.keyspace.reserve_shards(ShardSet::of(own)));
+        let reserved = run_in_gap(&mut node, &mine, words, |hub, _| {
+            hub.keyspace.reserve_shards(ShardSet::of(own))
+        });
         assert_eq!(reserved, None, "{words:?} while a script keeps the shard");
         node.hub.keyspace.end_reservation(ShardSet::of(own));
         node.assert_reply(&["EXISTS", &mine], ":0\r\n");
-        assert!(node.reply_to(words).is_some_and(|reply| !reply.starts_with('-')), "{words:?}");
+        assert!(
+            node.reply_to(words)
+                .is_some_and(|reply| !reply.starts_with('-')),
+            "{words:?}"
+        );
         node.assert_reply(&["DEL", &mine], ":1\r\n");
     }
 }
@@ -376,16 +463,32 @@ fn a_transaction_that_changes_the_configuration_is_atomic() {
         let hub = Arc::clone(&hub);
         let table = table.clone();
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);
-        let mut other = Node { hub, table, worker, session: Session::new(Arc::clone(&client), true) };
-        count.fetch_add(usize::from(other.reply_to(&["GET", &key]).is_none()), Ordering::Relaxed);
+        let mut other = Node {
+            hub,
+            table,
+            worker,
+            session: Session::new(Arc::clone(&client), true),
+        };
+        count.fetch_add(
+            usize::from(other.reply_to(&["GET", &key]).is_none()),
+            Ordering::Relaxed,
+        );
         Ok(())
     }));
     node.assert_reply(&["MULTI"], "+OK\r\n");
-    for words in [&["SET", &mine, "1"][..], &["CONFIG", "SET", "maxmemory", "8mb"], &["INCR", &mine]] {
+    for words in [
+        &["SET", &mine, "1"][..],
+        &["CONFIG", "SET", "maxmemory", "8mb"],
+        &["INCR", &mine],
+    ] {
         node.assert_reply(words, "+QUEUED\r\n");
     }
     node.assert_reply(&["EXEC"], "*3\r\n+OK\r\n+OK\r\n:2\r\n");
-    assert_eq!(refused.load(Ordering::Relaxed), 1, "another client saw half of the transaction");
+    assert_eq!(
+        refused.load(Ordering::Relaxed),
+        1,
+        "another client saw half of the transaction"
+    );
     node.assert_reply(&["GET", &mine], "$1\r\n2\r\n");
 }
 
@@ -400,23 +503,36 @@ fn restore_decodes_payloads_without_a_lock() {
     }
     let payload = value_dump::write(Value::Set(set).as_ref());
     let words = [&b"RESTORE"[..], mine.as_bytes(), b"0", &payload];
-    let withdrawn =
-        run_in_gap(&mut node, &mine, &words, |hub, _| hub.cluster.router.stop_serving(&slot_set_of(&mine)));
+    let withdrawn = run_in_gap(&mut node, &mine, &words, |hub, _| {
+        hub.cluster.router.stop_serving(&slot_set_of(&mine))
+    });
     assert_eq!(withdrawn, None, "the slot is paused");
     node.hub.cluster.router.serve(&slot_set_of(&mine));
     node.assert_reply(&["EXISTS", &mine], ":0\r\n");
     let taken = run_in_gap(&mut node, &mine, &words, |hub, shard| {
         let key = hub.keyspace.shard_map().key(mine.as_bytes());
-        let new = NewString { bytes: b"another client's", raw: false };
-        shard.db(0).set_string(&key, None, new, ExpiryUpdate::Clear, 0).expect("room");
+        let new = NewString {
+            bytes: b"another client's",
+            raw: false,
+        };
+        shard
+            .db(0)
+            .set_string(&key, None, new, ExpiryUpdate::Clear, 0)
+            .expect("room");
     });
-    assert_eq!(taken.as_deref(), Some("-BUSYKEY Target key name already exists.\r\n"));
+    assert_eq!(
+        taken.as_deref(),
+        Some("-BUSYKEY Target key name already exists.\r\n")
+    );
 }
 
 #[test]
 #[ignore = "nightly: it compares wall times"]
 fn long_computations_run_without_a_lock() {
-    assert!(locked_share_of_lcs() < 0.5, "the shard is locked for most of the time");
+    assert!(
+        locked_share_of_lcs() < 0.5,
+        "the shard is locked for most of the time"
+    );
 }
 
 /// The share of a long LCS command's time after which another thread gets the lock of its shard.
@@ -440,13 +556,19 @@ fn locked_share_of_lcs() -> f64 {
     thread::scope(|scope| {
         let unlocked = scope.spawn(|| {
             while !is_read() {
-                assert!(Instant::now() < began + LIMIT, "the command never reads its key");
+                assert!(
+                    Instant::now() < began + LIMIT,
+                    "the command never reads its key"
+                );
                 thread::yield_now();
             }
             began.elapsed()
         });
         node.assert_reply(&["LCS", &mine, &other, "LEN"], ":11399\r\n");
         let took = began.elapsed();
-        unlocked.join().expect("the other thread").div_duration_f64(took)
+        unlocked
+            .join()
+            .expect("the other thread")
+            .div_duration_f64(took)
     })
 }

@@ -1,10 +1,11 @@
-//! A model of two nodes that pause, crash, stop and return, while a client appends to a list (R6, R13 to R15). The slot
-//! table, the leader's placement and the choice of hand-overs are the production code.
+//! A model of two nodes that pause, crash, stop and return, while a client appends to a list (R6,
+//! R13 to R15). The slot table, the leader's placement and the choice of hand-overs are the
+//! production code.
 //!
 //! Simplifications:
 //! - Other nodes provide the quorum. The model follows one slot, which has one key.
-//! - `leases.rs` covers the leases. Here a running node always has the newest table, and only a node that does not run
-//!   is declared dead.
+//! - `leases.rs` covers the leases. Here a running node always has the newest table, and only a
+//!   node that does not run is declared dead.
 //! - `replicas.rs` covers the replication. Here a write, a copy and a hand-over are one step each.
 //!
 //! Each exploration is complete within its number of faults.
@@ -18,7 +19,9 @@ use larder_base::slot::Slot;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster::rebalance;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
-use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange};
+use larder_cluster::slot_table::{
+    Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange,
+};
 use stateright::{Model, Property};
 
 const SLOT: u16 = 0;
@@ -35,8 +38,8 @@ pub enum Rule {
     RemoveBeforeWrite,
     /// R13: a slot without another copy waits for its member.
     Wait,
-    /// R14: a copy replaces the old keys of its target. Otherwise they are merged by key: an old key stays unless the
-    /// source has written or deleted it.
+    /// R14: a copy replaces the old keys of its target. Otherwise they are merged by key: an old
+    /// key stays unless the source has written or deleted it.
     NoMerge,
     /// R14: a node purges its old keys before it serves a slot that starts empty.
     PurgeBeforeServing,
@@ -60,8 +63,8 @@ pub struct Absences {
 struct Table(Arc<SlotTable>, u64);
 
 impl Table {
-    /// Replaces the members' versions by their ranks and resets those of the slots, so that histories with the same
-    /// outcome lead to one state.
+    /// Replaces the members' versions by their ranks and resets those of the slots, so that
+    /// histories with the same outcome lead to one state.
     fn new(mut table: SlotTable) -> Self {
         let mut versions: Vec<&mut u64> = Vec::new();
         for member in &mut table.members {
@@ -92,7 +95,8 @@ impl Hash for Table {
     }
 }
 
-/// The result of the leader's placement, by the digest of a table. It visits all slots, and many states share a table.
+/// The result of the leader's placement, by the digest of a table. It visits all slots, and many
+/// states share a table.
 static PLACED: Mutex<BTreeMap<u64, SlotTable>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -130,8 +134,8 @@ struct Node {
     keys: Keys,
     /// The last snapshot, and the process that has saved it. The model never deletes it.
     snapshot: Option<(u64, Keys)>,
-    /// For the check only: it has kept the list, and its wait has not ended. It has missed no write, and
-    /// no chance of one unless it has stopped.
+    /// For the check only: it has kept the list, and its wait has not ended. It has missed no
+    /// write, and no chance of one unless it has stopped.
     is_holder: bool,
 }
 
@@ -165,9 +169,16 @@ pub enum Action {
 }
 
 fn member(node: usize, incarnation: u64) -> Member {
-    let process = NodeProcess { id: NodeId([node as u8; 20]), incarnation };
+    let process = NodeProcess {
+        id: NodeId([node as u8; 20]),
+        incarnation,
+    };
     let member = Member::new(process, ([10, 0, 0, node as u8], 1).into());
-    Member { name: node.to_string(), has_dir: true, ..member }
+    Member {
+        name: node.to_string(),
+        has_dir: true,
+        ..member
+    }
 }
 
 impl State {
@@ -184,7 +195,8 @@ impl State {
     }
 
     fn is_listed(&self, node: usize) -> bool {
-        self.member(node).is_present() && self.member(node).incarnation == self.nodes[node].incarnation
+        self.member(node).is_present()
+            && self.member(node).incarnation == self.nodes[node].incarnation
     }
 
     fn begin_fault(&mut self, node: usize, phase: Phase) -> Option<()> {
@@ -202,7 +214,9 @@ impl State {
 
     fn set_table(&mut self, table: SlotTable) {
         let before = self.range();
-        let is_same_epoch = table.range_containing(SLOT).is_some_and(|range| range.epoch == before.epoch);
+        let is_same_epoch = table
+            .range_containing(SLOT)
+            .is_some_and(|range| range.epoch == before.epoch);
         self.table = Table::new(table);
         if is_same_epoch {
             return;
@@ -224,7 +238,9 @@ impl State {
         table.unplaced_since?;
         let place = || {
             let mut placed = SlotTable::clone(table);
-            placed.apply(&TableChange::Place(rebalance::place(table))).expect("the leader's placement");
+            placed
+                .apply(&TableChange::Place(rebalance::place(table)))
+                .expect("the leader's placement");
             placed
         };
         let placed = PLACED.lock().entry(*digest).or_insert_with(place).clone();
@@ -242,7 +258,12 @@ impl State {
             joins,
             slots,
         }];
-        self.apply(&TableChange::SetInSync { id, incarnation, changes, known: self.table.0.version })
+        self.apply(&TableChange::SetInSync {
+            id,
+            incarnation,
+            changes,
+            known: self.table.0.version,
+        })
     }
 }
 
@@ -254,7 +275,8 @@ impl Absences {
     /// Whether a node has a lease, and executes commands and replicated writes.
     fn is_working(&self, state: &State, node: usize) -> bool {
         let phase = state.nodes[node].phase;
-        let runs = phase == Phase::Running || phase == Phase::Stopped && !self.has(Rule::StopBeforeSnapshot);
+        let runs = phase == Phase::Running
+            || phase == Phase::Stopped && !self.has(Rule::StopBeforeSnapshot);
         runs && state.is_listed(node)
     }
 
@@ -272,18 +294,33 @@ impl Absences {
         let is_in_sync = state.is_in_sync(node);
         let is_served = state.table.0.owner(SLOT).is_some_and(Member::is_present);
         let is_working = self.is_working(state, node);
-        let has_stopped = state.member(node).is_restarting() && state.nodes[node].phase == Phase::Stopped;
-        let Node { phase, keys, is_holder, .. } = &mut state.nodes[node];
+        let has_stopped =
+            state.member(node).is_restarting() && state.nodes[node].phase == Phase::Stopped;
+        let Node {
+            phase,
+            keys,
+            is_holder,
+            ..
+        } = &mut state.nodes[node];
         let stays = !is_served || has_stopped && keys.epoch == Epoch::Current;
-        *is_holder = if is_owner || is_in_sync { *is_holder || is_working } else { *is_holder && stays };
+        *is_holder = if is_owner || is_in_sync {
+            *is_holder || is_working
+        } else {
+            *is_holder && stays
+        };
         if *phase != Phase::Running {
             return;
         }
-        let is_valid = keys.epoch == Epoch::Current || keys.epoch == Epoch::Earlier && range.continues != 0;
+        let is_valid =
+            keys.epoch == Epoch::Current || keys.epoch == Epoch::Earlier && range.continues != 0;
         if is_owner && !is_valid && self.has(Rule::PurgeBeforeServing) {
             keys.list.clear();
         }
-        keys.epoch = if is_owner || is_in_sync && is_valid { Epoch::Current } else { Epoch::None };
+        keys.epoch = if is_owner || is_in_sync && is_valid {
+            Epoch::Current
+        } else {
+            Epoch::None
+        };
     }
 
     fn append(&self, state: &mut State) -> Option<()> {
@@ -319,23 +356,41 @@ impl Absences {
     }
 
     fn hand_over(&self, state: &mut State) -> Option<()> {
-        let owner = self.server(state).filter(|owner| self.is_working(state, 1 - owner))?;
-        let hand_overs = rebalance::hand_overs(&state.table.0, state.member(owner), &BTreeSet::new());
-        let (to, _) =
-            hand_overs.iter().find(|(_, slots)| Slot::new(SLOT).is_some_and(|slot| slots.contains(slot)))?;
+        let owner = self
+            .server(state)
+            .filter(|owner| self.is_working(state, 1 - owner))?;
+        let hand_overs =
+            rebalance::hand_overs(&state.table.0, state.member(owner), &BTreeSet::new());
+        let (to, _) = hand_overs
+            .iter()
+            .find(|(_, slots)| Slot::new(SLOT).is_some_and(|slot| slots.contains(slot)))?;
         let NodeProcess { id, incarnation } = state.member(owner).process();
         let known = state.table.0.version;
-        state.apply(&TableChange::HandOver { id, incarnation, to: to.id, slots: vec![(SLOT, SLOT)], known })
+        state.apply(&TableChange::HandOver {
+            id,
+            incarnation,
+            to: to.id,
+            slots: vec![(SLOT, SLOT)],
+            known,
+        })
     }
 
     fn start(&self, state: &mut State, node: usize, loads: bool) -> Option<()> {
         let listed = state.member(node).incarnation;
         let node = &mut state.nodes[node];
         matches!(node.phase, Phase::Stopped | Phase::Down).then_some(())?;
-        let snapshot = if loads { Some(node.snapshot.clone()?) } else { None };
-        node.predecessor = snapshot
-            .as_ref()
-            .map(|(saved, _)| if self.has(Rule::LastSnapshotOnly) { *saved } else { listed });
+        let snapshot = if loads {
+            Some(node.snapshot.clone()?)
+        } else {
+            None
+        };
+        node.predecessor = snapshot.as_ref().map(|(saved, _)| {
+            if self.has(Rule::LastSnapshotOnly) {
+                *saved
+            } else {
+                listed
+            }
+        });
         node.keys = snapshot.map(|(_, keys)| keys).unwrap_or_default();
         node.is_holder &= loads;
         node.phase = Phase::Running;
@@ -346,10 +401,18 @@ impl Absences {
     fn declare_absent(&self, state: &mut State, nodes: &[usize]) -> Option<()> {
         let wait_s = u32::from(self.has(Rule::Wait));
         let absence = |node: &usize| {
-            let &Member { id, joined_at, state: membership, .. } = state.member(*node);
+            let &Member {
+                id,
+                joined_at,
+                state: membership,
+                ..
+            } = state.member(*node);
             // Without the rule, a stop counts as a failure, which ends the member's copies.
-            let membership =
-                if self.has(Rule::KeepStoppedCopies) { membership } else { MembershipState::Active };
+            let membership = if self.has(Rule::KeepStoppedCopies) {
+                membership
+            } else {
+                MembershipState::Active
+            };
             let is_silent = state.member(*node).is_present() && !self.is_working(state, *node);
             is_silent.then_some(NewAbsence {
                 id,
@@ -363,7 +426,8 @@ impl Absences {
         let absences = nodes.iter().map(absence).collect::<Option<_>>()?;
         let mut table = SlotTable::clone(&state.table.0);
         table.apply(&TableChange::SetAbsent(absences)).ok()?;
-        // Even then the member has announced its restart, by which the check knows that it holds a snapshot.
+        // Even then the member has announced its restart, by which the check knows that it holds a
+        // snapshot.
         for node in nodes {
             table.members[*node].state = state.member(*node).state;
         }
@@ -396,14 +460,21 @@ impl Absences {
             Action::Stop(node) => {
                 state.begin_fault(node, Phase::Stopped)?;
                 let node = &mut state.nodes[node];
-                node.snapshot = Some((node.predecessor.unwrap_or(node.incarnation), node.keys.clone()));
+                node.snapshot = Some((
+                    node.predecessor.unwrap_or(node.incarnation),
+                    node.keys.clone(),
+                ));
             }
             Action::Start { node, loads } => self.start(state, node, loads)?,
             Action::Join(node) => {
-                (state.nodes[node].phase == Phase::Running && !state.is_listed(node)).then_some(())?;
+                (state.nodes[node].phase == Phase::Running && !state.is_listed(node))
+                    .then_some(())?;
                 let member = member(node, state.nodes[node].incarnation);
                 let change = match state.nodes[node].predecessor.take() {
-                    Some(predecessor) => TableChange::Resume { member, predecessor },
+                    Some(predecessor) => TableChange::Resume {
+                        member,
+                        predecessor,
+                    },
                     None => TableChange::Join(member),
                 };
                 state.apply(&change)?
@@ -412,7 +483,11 @@ impl Absences {
             Action::EndWait(node) => {
                 let absence = state.member(node).absence?.version;
                 state.nodes[node].is_holder = false;
-                state.apply(&TableChange::EndWait { id: state.member(node).id, absence, forgets: false })?
+                state.apply(&TableChange::EndWait {
+                    id: state.member(node).id,
+                    absence,
+                    forgets: false,
+                })?
             }
             Action::Place => state.place()?,
             Action::Copy => self.copy(state)?,
@@ -445,7 +520,11 @@ impl Model for Absences {
         };
         let mut table = SlotTable::default();
         let members = NODES.map(|node| member(node, 1)).to_vec();
-        let bootstrap = TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: self.replicas };
+        let bootstrap = TableChange::Bootstrap {
+            cluster: ClusterId(1),
+            members,
+            replicas: self.replicas,
+        };
         table.apply(&bootstrap).expect("the first change");
         let mut state = State {
             table: Table::new(table),
@@ -458,12 +537,20 @@ impl Model for Absences {
         for action in [Action::Place, Action::Append, Action::Copy] {
             self.execute(&mut state, action);
         }
-        assert_eq!((self.server(&state), state.is_in_sync(1)), (Some(0), self.replicas > 0));
+        assert_eq!(
+            (self.server(&state), state.is_in_sync(1)),
+            (Some(0), self.replicas > 0)
+        );
         vec![state]
     }
 
     fn actions(&self, _: &State, actions: &mut Vec<Action>) {
-        actions.extend([Action::Append, Action::Place, Action::Copy, Action::HandOver]);
+        actions.extend([
+            Action::Append,
+            Action::Place,
+            Action::Copy,
+            Action::HandOver,
+        ]);
         actions.extend([&[0][..], &[1], &NODES].map(Action::DeclareAbsent));
         for node in NODES {
             actions.extend([
@@ -473,7 +560,11 @@ impl Model for Absences {
                 Action::Stop(node),
             ]);
             actions.extend([false, true].map(|loads| Action::Start { node, loads }));
-            actions.extend([Action::AnnounceRestart(node), Action::Join(node), Action::EndWait(node)]);
+            actions.extend([
+                Action::AnnounceRestart(node),
+                Action::Join(node),
+                Action::EndWait(node),
+            ]);
         }
     }
 
@@ -488,25 +579,40 @@ impl Model for Absences {
             Property::<Self>::always(
                 "the served list is complete, and has no old element",
                 |model, state| {
-                    model.server(state).is_none_or(|owner| state.nodes[owner].keys.list == state.list)
+                    model
+                        .server(state)
+                        .is_none_or(|owner| state.nodes[owner].keys.list == state.list)
                 },
             ),
             Property::<Self>::always(
                 "a slot starts empty only after the wait, or without a copy",
                 |_, state| !state.has_lost_early,
             ),
-            Property::<Self>::sometimes("the list survives a restart of both nodes", |model, state| {
-                model.has_kept_the_list(state, |_| state.nodes.iter().all(|node| node.incarnation > 1))
-            }),
-            Property::<Self>::sometimes("the list survives an absence of its owner", |model, state| {
-                model.has_kept_the_list(state, |owner| {
-                    state.nodes[owner].incarnation == 1
-                        && state.member(owner).joined_at > state.member(1 - owner).joined_at
-                })
-            }),
-            Property::<Self>::sometimes("a slot that has started empty migrates back", |model, state| {
-                model.server(state) == Some(0) && state.list == [ELEMENTS] && state.range().continues != 0
-            }),
+            Property::<Self>::sometimes(
+                "the list survives a restart of both nodes",
+                |model, state| {
+                    model.has_kept_the_list(state, |_| {
+                        state.nodes.iter().all(|node| node.incarnation > 1)
+                    })
+                },
+            ),
+            Property::<Self>::sometimes(
+                "the list survives an absence of its owner",
+                |model, state| {
+                    model.has_kept_the_list(state, |owner| {
+                        state.nodes[owner].incarnation == 1
+                            && state.member(owner).joined_at > state.member(1 - owner).joined_at
+                    })
+                },
+            ),
+            Property::<Self>::sometimes(
+                "a slot that has started empty migrates back",
+                |model, state| {
+                    model.server(state) == Some(0)
+                        && state.list == [ELEMENTS]
+                        && state.range().continues != 0
+                },
+            ),
         ]
     }
 }

@@ -1,19 +1,19 @@
-//! A model of the bootstrap protocol. Nodes ask for promises, promise, abort, create a cluster, learn of one,
-//! and restart, in any order. Any message may arrive at any time, repeatedly, or never. Any node may ask any
-//! other, as their views of the members may differ.
+//! A model of the bootstrap protocol. Nodes ask for promises, promise, abort, create a cluster,
+//! learn of one, and restart, in any order. Any message may arrive at any time, repeatedly, or
+//! never. Any node may ask any other, as their views of the members may differ.
 //!
-//! The implementation follows these rules. The model shows that they are sufficient, and that each one is
-//! necessary.
+//! The implementation follows these rules. The model shows that they are sufficient, and that each
+//! one is necessary.
 //!
-//! The model has no time: a majority never waits and no node listens first, which is the worst case. It also
-//! omits how a node learns that its proposer's process has been replaced.
+//! The model has no time: a majority never waits and no node listens first, which is the worst
+//! case. It also omits how a node learns that its proposer's process has been replaced.
 
 use std::collections::BTreeSet;
 
 use stateright::{Model, Property};
 
-/// Largest number of clusters created in one run. A second one is a fault, unless all nodes have forgotten
-/// the first.
+/// Largest number of clusters created in one run. A second one is a fault, unless all nodes have
+/// forgotten the first.
 const FOUNDED_MAX: u8 = 2;
 
 /// The rules of the protocol. The model is checked with all of them, and without each one.
@@ -31,9 +31,11 @@ pub enum Rule {
     CountUnresolved,
     /// For a majority, only promises count that survive a restart of both nodes.
     LastingMajority,
-    /// A node that took back a promise because its proposer's process was gone does not count for a majority.
+    /// A node that took back a promise because its proposer's process was gone does not count for a
+    /// majority.
     Doubt,
-    /// A promise to a proposer with a disk ends only if that disk shows that no cluster was created.
+    /// A promise to a proposer with a disk ends only if that disk shows that no cluster was
+    /// created.
     AskTheDisk,
 }
 
@@ -51,8 +53,8 @@ pub struct ColdStart {
     pub restarts: u8,
     /// Largest number of rounds of one process.
     pub rounds: u8,
-    /// Whether the first node has already created a cluster with all promises, and one other node knows of
-    /// it.
+    /// Whether the first node has already created a cluster with all promises, and one other node
+    /// knows of it.
     pub bootstrapped: bool,
 }
 
@@ -67,7 +69,11 @@ pub struct Round {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Message {
     Ask(Round),
-    Promise { from: usize, round: Round, lasting: bool },
+    Promise {
+        from: usize,
+        round: Round,
+        lasting: bool,
+    },
     Release(Round),
 }
 
@@ -78,8 +84,8 @@ struct Node {
     held: Option<Round>,
     /// Whether it took back a promise because its proposer's process was gone.
     doubtful: bool,
-    /// The nodes that promised in the current round, and whether their promises survive restarts. `None`
-    /// while the node does not ask.
+    /// The nodes that promised in the current round, and whether their promises survive restarts.
+    /// `None` while the node does not ask.
     promises: Option<BTreeSet<(usize, bool)>>,
     /// The cluster of the node; 0 for none.
     cluster: u8,
@@ -98,8 +104,8 @@ pub enum Action {
     Ask(usize),
     DeclareDead(usize),
     Receive(usize, Message),
-    /// The node learns that its proposer's process is gone. Without the rule, it forgets its promise at any
-    /// time.
+    /// The node learns that its proposer's process is gone. Without the rule, it forgets its
+    /// promise at any time.
     Forget(usize),
     Found(usize),
     /// The node learns of the other node's cluster.
@@ -121,7 +127,11 @@ impl ColdStart {
         let seeds = nodes - uncounted;
         let lasting = promised.iter().filter(|(_, lasting)| *lasting);
         let seeds_lasting = lasting.clone().filter(|(other, _)| is_seed(*other)).count();
-        let seeds_needed = if self.keeps(Rule::SeedsMajority) { majority(seeds) } else { 0 };
+        let seeds_needed = if self.keeps(Rule::SeedsMajority) {
+            majority(seeds)
+        } else {
+            0
+        };
         let is_complete = promised.iter().filter(|(other, _)| is_seed(*other)).count() == seeds;
         is_complete && promised.len() >= self.expect
             || lasting.count() >= majority(self.expect) && seeds_lasting >= seeds_needed
@@ -133,8 +143,8 @@ impl ColdStart {
         !(forgotten && self.keeps(Rule::LastingMajority) || doubtful && self.keeps(Rule::Doubt))
     }
 
-    /// Whether `round` tells that its proposer no longer counts the promise `held`. The next process of a node
-    /// without a disk has another id and cannot tell.
+    /// Whether `round` tells that its proposer no longer counts the promise `held`. The next
+    /// process of a node without a disk has another id and cannot tell.
     fn ends(&self, held: Round, round: Round) -> bool {
         let later_process = round.process > held.process && self.durable[held.proposer];
         let same_process = round.process == held.process && round.number >= held.number;
@@ -142,7 +152,11 @@ impl ColdStart {
     }
 
     fn round(&self, state: &State, proposer: usize) -> Round {
-        Round { proposer, process: state.nodes[proposer].process, number: state.nodes[proposer].rounds }
+        Round {
+            proposer,
+            process: state.nodes[proposer].process,
+            number: state.nodes[proposer].rounds,
+        }
     }
 
     /// Whether `message` has an effect at `node`.
@@ -150,7 +164,9 @@ impl ColdStart {
         let this = &state.nodes[node];
         match message {
             Message::Ask(round) => {
-                let free = this.held.is_none_or(|held| held != round && self.ends(held, round));
+                let free = this
+                    .held
+                    .is_none_or(|held| held != round && self.ends(held, round));
                 round.proposer != node
                     && this.promises.is_none()
                     && (free || !self.keeps(Rule::OnePromise) && this.held != Some(round))
@@ -175,7 +191,11 @@ impl ColdStart {
             Message::Ask(round) => {
                 let lasting = self.lasts(node, state.nodes[node].doubtful, round.proposer);
                 state.nodes[node].held = Some(round);
-                state.wire.insert(Message::Promise { from: node, round, lasting });
+                state.wire.insert(Message::Promise {
+                    from: node,
+                    round,
+                    lasting,
+                });
             }
             Message::Promise { from, lasting, .. } => {
                 if let Some(promises) = &mut state.nodes[node].promises {
@@ -192,7 +212,9 @@ impl ColdStart {
         this.process += 1;
         this.rounds = 0;
         this.promises = None;
-        this.held = this.held.filter(|held| self.durable[node] && held.proposer != node);
+        this.held = this
+            .held
+            .filter(|held| self.durable[node] && held.proposer != node);
         if !self.durable[node] {
             this.cluster = 0;
             this.doubtful = false;
@@ -205,17 +227,33 @@ impl Model for ColdStart {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let node = Node { process: 0, rounds: 0, held: None, doubtful: false, promises: None, cluster: 0 };
+        let node = Node {
+            process: 0,
+            rounds: 0,
+            held: None,
+            doubtful: false,
+            promises: None,
+            cluster: 0,
+        };
         let mut nodes = vec![node; self.durable.len()];
         if self.bootstrapped {
             for node in &mut nodes {
-                node.held = Some(Round { proposer: 0, process: 0, number: 1 });
+                node.held = Some(Round {
+                    proposer: 0,
+                    process: 0,
+                    number: 1,
+                });
             }
             nodes[0].rounds = 1;
             nodes[0].cluster = 1;
             nodes[1].cluster = 1;
         }
-        vec![State { nodes, wire: BTreeSet::new(), bootstrapped: u8::from(self.bootstrapped), restarts: 0 }]
+        vec![State {
+            nodes,
+            wire: BTreeSet::new(),
+            bootstrapped: u8::from(self.bootstrapped),
+            restarts: 0,
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -228,7 +266,10 @@ impl Model for ColdStart {
             }
             let members = (0..state.nodes.len()).filter(|&other| state.nodes[other].cluster != 0);
             actions.extend(members.map(|other| Action::Join(node, other)));
-            let messages = state.wire.iter().filter(|message| self.matters(state, node, **message));
+            let messages = state
+                .wire
+                .iter()
+                .filter(|message| self.matters(state, node, **message));
             actions.extend(messages.map(|&message| Action::Receive(node, message)));
             match (&this.promises, this.held) {
                 (Some(promises), _) => {
@@ -241,7 +282,9 @@ impl Model for ColdStart {
                     let proposer = &state.nodes[held.proposer];
                     let nothing_founded = proposer.cluster == 0 || !self.keeps(Rule::AskTheDisk);
                     let known = !self.durable[held.proposer] || nothing_founded;
-                    if proposer.process > held.process && known || !self.keeps(Rule::FreedByProposer) {
+                    if proposer.process > held.process && known
+                        || !self.keeps(Rule::FreedByProposer)
+                    {
                         actions.push(Action::Forget(node));
                     }
                 }
@@ -263,14 +306,19 @@ impl Model for ColdStart {
                 state.wire.insert(Message::Ask(round));
             }
             Action::DeclareDead(node) => {
-                state.wire.insert(Message::Release(self.round(&state, node)));
+                state
+                    .wire
+                    .insert(Message::Release(self.round(&state, node)));
                 state.nodes[node].promises = None;
                 state.nodes[node].held = None;
             }
             Action::Receive(node, message) => self.receive(&mut state, node, message),
             Action::Forget(node) => {
                 let this = &mut state.nodes[node];
-                this.doubtful |= this.held.take().is_some_and(|held| !self.durable[held.proposer]);
+                this.doubtful |= this
+                    .held
+                    .take()
+                    .is_some_and(|held| !self.durable[held.proposer]);
             }
             Action::Found(node) => {
                 state.bootstrapped += 1;
@@ -289,7 +337,11 @@ impl Model for ColdStart {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("no two clusters are remembered", |_, state: &State| {
-                let remembered = state.nodes.iter().map(|node| node.cluster).filter(|&cluster| cluster != 0);
+                let remembered = state
+                    .nodes
+                    .iter()
+                    .map(|node| node.cluster)
+                    .filter(|&cluster| cluster != 0);
                 remembered.collect::<BTreeSet<u8>>().len() <= 1
             }),
             Property::sometimes("all are in one cluster", |_, state: &State| {

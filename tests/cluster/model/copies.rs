@@ -1,9 +1,12 @@
-//! A model of one replica's copy of one slot. The states and their transitions are the production code. The model adds the writes, the
-//! stream, the proposals and the stops of the replica, in any order.
+//! A model of one replica's copy of one slot. The states and their transitions are the production
+//! code. The model adds the writes, the stream, the proposals and the stops of the replica, in any
+//! order.
 //!
 //! Simplifications:
-//! - The primary may just have received the slot, but then keeps it. The model of the [replicas](super::replicas) has several owners.
-//! - The slot has one key. Each write replaces its value by a larger number, and follows the reply to the last one.
+//! - The primary may just have received the slot, but then keeps it. The model of the
+//!   [replicas](super::replicas) has several owners.
+//! - The slot has one key. Each write replaces its value by a larger number, and follows the reply
+//!   to the last one.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,8 @@ use stateright::{Model, Property};
 const WRITES_MAX: u8 = 1;
 const VERSIONS_MAX: u8 = 4;
 
-/// Replaces each transition from the first state to the second by one to the third, to show that the model would notice.
+/// Replaces each transition from the first state to the second by one to the third, to show that
+/// the model would notice.
 pub type Mistake = [CopyState; 3];
 
 pub struct Copies {
@@ -130,7 +134,10 @@ impl State {
 
     fn propose(&mut self, joins: bool) {
         self.proposed_on = self.known.version;
-        self.proposals.insert(Proposal { joins, known: self.known.version });
+        self.proposals.insert(Proposal {
+            joins,
+            known: self.known.version,
+        });
     }
 
     fn decide(&mut self) {
@@ -148,7 +155,9 @@ impl Copies {
     fn apply(&self, state: &mut State, event: CopyEvent) {
         let from = state.copy;
         match (from.next(event), self.mistake) {
-            (Ok(to), Some([first, second, wrong])) if [from, to] == [first, second] => state.copy = wrong,
+            (Ok(to), Some([first, second, wrong])) if [from, to] == [first, second] => {
+                state.copy = wrong
+            }
             (Ok(to), _) => state.copy = to,
             (Err(_), _) => state.has_forbidden_transition = true,
         }
@@ -175,20 +184,36 @@ impl Copies {
             };
             let copy = state.copy;
             self.apply(state, CopyEvent::Table(facts));
-            state.is_disturbed |= state.copy != copy && table == Table { version: table.version, ..before };
+            state.is_disturbed |= state.copy != copy
+                && table
+                    == Table {
+                        version: table.version,
+                        ..before
+                    };
             if !facts.is_same_epoch {
                 state.end_stream();
             }
         }
         let liveness = match table {
-            Table { is_absent: true, .. } => Liveness::Stopped,
-            Table { is_stopping: true, .. } => Liveness::Stopping,
+            Table {
+                is_absent: true, ..
+            } => Liveness::Stopped,
+            Table {
+                is_stopping: true, ..
+            } => Liveness::Stopping,
             _ => Liveness::Running,
         };
         let is_continued = state.arrival == Arrival::TakenOver && table.joined_at == 0;
         let is_attached = state.replica.is_attached || is_continued;
         let is_taken_over = state.arrival != Arrival::Announced;
-        self.apply(state, CopyEvent::Member { liveness, is_attached, is_taken_over });
+        self.apply(
+            state,
+            CopyEvent::Member {
+                liveness,
+                is_attached,
+                is_taken_over,
+            },
+        );
         if state.arrival == Arrival::TakenOver {
             state.arrival = Arrival::Served;
             state.replica.is_attached = state.copy.is_in_sync();
@@ -197,8 +222,16 @@ impl Copies {
         if state.replica.applied < state.written {
             self.apply(state, CopyEvent::Write);
         }
-        self.apply(state, CopyEvent::Stream { is_attached, is_stalled, is_planned: !table.is_listed });
-        let may_be_listed = table.is_listed || state.proposals.iter().any(|proposal| proposal.joins);
+        self.apply(
+            state,
+            CopyEvent::Stream {
+                is_attached,
+                is_stalled,
+                is_planned: !table.is_listed,
+            },
+        );
+        let may_be_listed =
+            table.is_listed || state.proposals.iter().any(|proposal| proposal.joins);
         let is_needless = if may_be_listed {
             table.is_listed && table.is_stopping && !is_attached
         } else {
@@ -231,11 +264,25 @@ impl Model for Copies {
     fn init_states(&self) -> Vec<State> {
         let is_in_sync = self.scenario == Scenario::Restarts;
         let is_hand_over = self.scenario == Scenario::HandOver;
-        let known = Table { is_listed: is_in_sync, ..Table::default() };
+        let known = Table {
+            is_listed: is_in_sync,
+            ..Table::default()
+        };
         vec![State {
-            copy: if is_in_sync { CopyState::InSync } else { CopyState::Absent },
-            arrival: if is_hand_over { Arrival::Announced } else { Arrival::Served },
-            table: Table { is_listed: is_in_sync || is_hand_over, ..known },
+            copy: if is_in_sync {
+                CopyState::InSync
+            } else {
+                CopyState::Absent
+            },
+            arrival: if is_hand_over {
+                Arrival::Announced
+            } else {
+                Arrival::Served
+            },
+            table: Table {
+                is_listed: is_in_sync || is_hand_over,
+                ..known
+            },
             known,
             proposals: BTreeSet::new(),
             proposed_on: 0,
@@ -243,7 +290,10 @@ impl Model for Copies {
             acknowledged: 0,
             mark: 0,
             comparison: None,
-            replica: Replica { is_attached: is_in_sync, ..Replica::default() },
+            replica: Replica {
+                is_attached: is_in_sync,
+                ..Replica::default()
+            },
             has_forbidden_transition: false,
             waits_in_vain: false,
             is_disturbed: false,
@@ -251,13 +301,23 @@ impl Model for Copies {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let State { copy, replica, table, comparison, .. } = state;
+        let State {
+            copy,
+            replica,
+            table,
+            comparison,
+            ..
+        } = state;
         let is_served = state.arrival == Arrival::Served;
         let is_awaited = copy.is_detached() || copy.is_counted() && replica.applied < state.written;
-        let may_copy = is_served && copy.may_be_replaced() && !replica.is_attached && state.reaches_replica();
+        let may_copy =
+            is_served && copy.may_be_replaced() && !replica.is_attached && state.reaches_replica();
         let has_room = table.version < VERSIONS_MAX;
         let candidates = [
-            (Action::Write, is_served && state.acknowledged == state.written && state.written < WRITES_MAX),
+            (
+                Action::Write,
+                is_served && state.acknowledged == state.written && state.written < WRITES_MAX,
+            ),
             (Action::Reply, !is_awaited),
             (Action::Evict, is_served && !replica.is_attached),
             (Action::Replicate, replica.is_attached),
@@ -266,14 +326,23 @@ impl Model for Copies {
             (Action::EndCopy, may_copy),
             (Action::Observe { is_stalled: false }, true),
             (Action::Observe { is_stalled: true }, true),
-            (Action::ProposeRemoval, copy.may_be_in_sync() || copy.is_detached()),
+            (
+                Action::ProposeRemoval,
+                copy.may_be_in_sync() || copy.is_detached(),
+            ),
             (Action::DecideOther, has_room),
             (Action::ChangeOtherSlot, has_room),
             (Action::TakeOver, state.arrival == Arrival::Announced),
-            (Action::Recover, has_room && self.scenario == Scenario::Recovery && !table.is_listed),
+            (
+                Action::Recover,
+                has_room && self.scenario == Scenario::Recovery && !table.is_listed,
+            ),
             (
                 Action::AnnounceStop,
-                has_room && self.scenario == Scenario::Restarts && !table.is_absent && !table.is_stopping,
+                has_room
+                    && self.scenario == Scenario::Restarts
+                    && !table.is_absent
+                    && !table.is_stopping,
             ),
             (Action::Stop, has_room && !table.is_absent),
             (Action::Return, has_room && table.is_absent),
@@ -282,13 +351,25 @@ impl Model for Copies {
             (CopyEvent::LogsMarked, *copy != CopyState::CatchingUp),
             (CopyEvent::MarkReached, replica.applied >= state.mark),
             (CopyEvent::Propose, copy.may_join() && replica.is_attached),
-            (CopyEvent::Resume, is_served && *copy == CopyState::Detached && state.reaches_replica()),
+            (
+                CopyEvent::Resume,
+                is_served && *copy == CopyState::Detached && state.reaches_replica(),
+            ),
             (CopyEvent::Suspend, true),
             (CopyEvent::Stop, true),
             (CopyEvent::Loss, true),
-            (CopyEvent::BeginComparison, copy.is_resumed() && comparison.is_none()),
-            (CopyEvent::EndComparison { is_equal: false }, comparison.is_some()),
-            (CopyEvent::EndComparison { is_equal: true }, comparison.is_some() && replica.is_attached),
+            (
+                CopyEvent::BeginComparison,
+                copy.is_resumed() && comparison.is_none(),
+            ),
+            (
+                CopyEvent::EndComparison { is_equal: false },
+                comparison.is_some(),
+            ),
+            (
+                CopyEvent::EndComparison { is_equal: true },
+                comparison.is_some() && replica.is_attached,
+            ),
         ];
         let events = events.map(|(event, is_possible)| (Action::Event(event), is_possible));
         actions.extend(
@@ -297,7 +378,13 @@ impl Model for Copies {
                 .chain(events)
                 .filter_map(|(action, is_possible)| is_possible.then_some(action)),
         );
-        actions.extend(state.proposals.iter().filter(|_| has_room).map(|proposal| Action::Decide(*proposal)));
+        actions.extend(
+            state
+                .proposals
+                .iter()
+                .filter(|_| has_room)
+                .map(|proposal| Action::Decide(*proposal)),
+        );
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
@@ -317,7 +404,12 @@ impl Model for Copies {
                 }
             }
             Action::LoseStream => state.end_stream(),
-            Action::BeginCopy => state.replica = Replica { has_gap: true, ..Replica::default() },
+            Action::BeginCopy => {
+                state.replica = Replica {
+                    has_gap: true,
+                    ..Replica::default()
+                }
+            }
             Action::EndCopy => {
                 state.replica = Replica {
                     is_attached: true,
@@ -359,36 +451,57 @@ impl Model for Copies {
             }
         }
         // The table ignores the others.
-        let Table { decided_at, joined_at, epoch, .. } = state.table;
-        state.proposals.retain(|proposal| proposal.known >= decided_at.max(joined_at).max(epoch));
+        let Table {
+            decided_at,
+            joined_at,
+            epoch,
+            ..
+        } = state.table;
+        state
+            .proposals
+            .retain(|proposal| proposal.known >= decided_at.max(joined_at).max(epoch));
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("an in-sync member has each acknowledged write", |_, state: &State| {
-                !state.table.is_listed || state.replica.value >= state.acknowledged
-            }),
+            Property::always(
+                "an in-sync member has each acknowledged write",
+                |_, state: &State| {
+                    !state.table.is_listed || state.replica.value >= state.acknowledged
+                },
+            ),
             Property::always(
                 "a counted copy with a stream has no key that its primary lacks",
                 |_, state: &State| {
-                    !(state.copy.is_counted() && state.replica.is_attached && state.replica.has_surplus)
+                    !(state.copy.is_counted()
+                        && state.replica.is_attached
+                        && state.replica.has_surplus)
                 },
             ),
             Property::always(
                 "a new or stopping replica that gets no changes delays no reply",
                 |_, state: &State| !state.waits_in_vain,
             ),
-            Property::always("a stopped member is neither counted nor compared", |_, state: &State| {
-                !state.known.is_absent || !state.copy.is_counted() && !state.copy.is_resumed()
-            }),
+            Property::always(
+                "a stopped member is neither counted nor compared",
+                |_, state: &State| {
+                    !state.known.is_absent || !state.copy.is_counted() && !state.copy.is_resumed()
+                },
+            ),
             Property::always("only a stop detaches a copy", |_, state: &State| {
-                let Table { is_absent, is_stopping, joined_at, .. } = state.known;
+                let Table {
+                    is_absent,
+                    is_stopping,
+                    joined_at,
+                    ..
+                } = state.known;
                 !state.copy.is_detached() || is_absent || is_stopping || joined_at > 0
             }),
-            Property::always("changes of other slots change no state", |_, state: &State| {
-                !state.is_disturbed
-            }),
+            Property::always(
+                "changes of other slots change no state",
+                |_, state: &State| !state.is_disturbed,
+            ),
             Property::always("no transition is forbidden", |_, state: &State| {
                 !state.has_forbidden_transition
             }),

@@ -1,15 +1,22 @@
-//! Writes to one key of database 0 that reach its owner in any order (R22). The history and the fates are the production code.
+//! Writes to one key of database 0 that reach its owner in any order (R22). The history and the
+//! fates are the production code.
 //!
-//! The writes arrive one after another, at two gateways. Each then waits in a socket, or is held by an outage. Its client
-//! either waits, or gives up before the next write arrives. The owner may forget writes, and may change.
+//! The writes arrive one after another, at two gateways. Each then waits in a socket, or is held by
+//! an outage. Its client either waits, or gives up before the next write arrives. The owner may
+//! forget writes, and may change.
 
 use larder_store::index::KeyHash;
 use larder_store::local_slot::LocalSlot;
-use larder_store::write_order::{Arrival, Effect, Fate, Later, Wait, WriteHistory, WriteKind, fate};
+use larder_store::write_order::{
+    Arrival, Effect, Fate, Later, Wait, WriteHistory, WriteKind, fate,
+};
 use stateright::{Model, Property};
 
 const WRITES: usize = 3;
-const KEY: KeyHash = KeyHash { slot: LocalSlot::FIRST, hash: 1 };
+const KEY: KeyHash = KeyHash {
+    slot: LocalSlot::FIRST,
+    hash: 1,
+};
 /// Time between two arrivals.
 const STEP_MS: i64 = 1_000;
 /// The part of a value that stems from before all writes.
@@ -45,7 +52,8 @@ pub struct Write {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     writes: Vec<Write>,
-    /// The writes that have ended, those that have taken effect, and those of which the value has parts, as bits.
+    /// The writes that have ended, those that have taken effect, and those of which the value has
+    /// parts, as bits.
     ended: u8,
     applied: u8,
     value: u8,
@@ -75,7 +83,9 @@ impl State {
     fn run(&mut self, number: usize, arrival: &Arrival) {
         let write = self.writes[number];
         self.has_overtaken |= write.is_abandoned && self.later_writes(number).count() > 0;
-        let is_invalidated = self.later_writes(number).any(|later| later.kind == WriteKind::Deletion);
+        let is_invalidated = self
+            .later_writes(number)
+            .any(|later| later.kind == WriteKind::Deletion);
         self.has_stale_fill |=
             write.wait != Wait::Delayed && write.kind == WriteKind::Overwrite && is_invalidated;
         let effect = match (write.kind, self.value) {
@@ -106,11 +116,17 @@ impl LateWrites {
         let arrived_ms = (number as i64 + 1) * STEP_MS;
         let is_refused = self.has(Rule::Refusal) && state.history.has_write_after(KEY, arrived_ms);
         let wait = match write {
-            Write { wait: Wait::Delayed, .. } if !is_refused => Wait::None,
-            Write { is_abandoned: true, .. } => Wait::Abandoned,
+            Write {
+                wait: Wait::Delayed,
+                ..
+            } if !is_refused => Wait::None,
+            Write {
+                is_abandoned: true, ..
+            } => Wait::Abandoned,
             Write { wait, .. } => wait,
         };
-        if wait == Wait::Abandoned && (write.kind == WriteKind::Other || !self.has(Rule::Delivery)) {
+        if wait == Wait::Abandoned && (write.kind == WriteKind::Other || !self.has(Rule::Delivery))
+        {
             return;
         }
         let arrival = Arrival {
@@ -131,7 +147,8 @@ impl LateWrites {
             Fate::Skip => {}
             Fate::Evict | Fate::EvictAfterwards | Fate::EvictIfCreated => state.value = 0,
         }
-        state.has_needless_miss |= state.may_change_owner && state.later_writes(number).count() == 0;
+        state.has_needless_miss |=
+            state.may_change_owner && state.later_writes(number).count() == 0;
     }
 }
 
@@ -164,14 +181,20 @@ impl Model for LateWrites {
         if state.writes.len() < WRITES {
             for kind in [WriteKind::Overwrite, WriteKind::Deletion, WriteKind::Other] {
                 for wait in [Wait::Delayed, Wait::Held, Wait::Queued] {
-                    actions.extend(
-                        [false, true].map(|is_abandoned| Action::Arrive(Write { kind, wait, is_abandoned })),
-                    );
+                    actions.extend([false, true].map(|is_abandoned| {
+                        Action::Arrive(Write {
+                            kind,
+                            wait,
+                            is_abandoned,
+                        })
+                    }));
                 }
             }
         }
         actions.extend(
-            (0..state.writes.len()).filter(|number| state.ended & 1 << number == 0).map(Action::Deliver),
+            (0..state.writes.len())
+                .filter(|number| state.ended & 1 << number == 0)
+                .map(Action::Deliver),
         );
         if state.may_change_owner {
             actions.push(Action::ChangeOwner);
@@ -199,23 +222,37 @@ impl Model for LateWrites {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no abandoned write overtakes a later one", |_: &Self, state: &State| {
-                !state.has_overtaken
-            }),
-            Property::always("no held fill outlives a later deletion", |_: &Self, state: &State| {
-                !state.has_stale_fill
-            }),
-            Property::always("a write that nothing has overtaken runs", |_: &Self, state: &State| {
-                !state.has_needless_miss
-            }),
-            Property::always("an invalidation ends the old value", |_: &Self, state: &State| {
-                let mut ended =
-                    state.writes.iter().enumerate().filter(|(number, _)| state.ended & 1 << number != 0);
-                state.value & OLD == 0 || ended.all(|(_, write)| write.kind == WriteKind::Other)
-            }),
-            Property::sometimes("the last write stays although it came first", |_: &Self, state: &State| {
-                state.ended == OLD - 1 && state.applied == 1 << (WRITES - 1) && state.value == state.applied
-            }),
+            Property::always(
+                "no abandoned write overtakes a later one",
+                |_: &Self, state: &State| !state.has_overtaken,
+            ),
+            Property::always(
+                "no held fill outlives a later deletion",
+                |_: &Self, state: &State| !state.has_stale_fill,
+            ),
+            Property::always(
+                "a write that nothing has overtaken runs",
+                |_: &Self, state: &State| !state.has_needless_miss,
+            ),
+            Property::always(
+                "an invalidation ends the old value",
+                |_: &Self, state: &State| {
+                    let mut ended = state
+                        .writes
+                        .iter()
+                        .enumerate()
+                        .filter(|(number, _)| state.ended & 1 << number != 0);
+                    state.value & OLD == 0 || ended.all(|(_, write)| write.kind == WriteKind::Other)
+                },
+            ),
+            Property::sometimes(
+                "the last write stays although it came first",
+                |_: &Self, state: &State| {
+                    state.ended == OLD - 1
+                        && state.applied == 1 << (WRITES - 1)
+                        && state.value == state.applied
+                },
+            ),
         ]
     }
 }

@@ -1,8 +1,10 @@
-//! The times of leases. The leader's `LeaseTable` and the holder's `Lease` are the production code, with real durations.
+//! The times of leases. The leader's `LeaseTable` and the holder's `Lease` are the production code,
+//! with real durations.
 //!
-//! Two members have different timeouts, and their clocks are slow. Responses are delayed, and the leader pauses, is interrupted or
-//! replaced. Time jumps by half a lease, or to the next moment at which the leader would act. This shows what the model of the
-//! [leases](super::leases) counts in ticks: a lease has ended at its holder when the leader declares that node dead.
+//! Two members have different timeouts, and their clocks are slow. Responses are delayed, and the
+//! leader pauses, is interrupted or replaced. Time jumps by half a lease, or to the next moment at
+//! which the leader would act. This shows what the model of the [leases](super::leases) counts in
+//! ticks: a lease has ended at its holder when the leader declares that node dead.
 
 use std::sync::Arc;
 
@@ -53,7 +55,10 @@ impl LeaseTimes {
     pub fn new(drift_percent: u64) -> Self {
         let mut table = new_cluster(2, 0);
         table.members[1].lease_ms *= 2;
-        Self { table: Arc::new(table), drift_percent }
+        Self {
+            table: Arc::new(table),
+            drift_percent,
+        }
     }
 
     fn holder_ns(&self, state: &State) -> u64 {
@@ -67,14 +72,25 @@ impl Model for LeaseTimes {
 
     fn init_states(&self) -> Vec<State> {
         let leader = LeaseTable::begin(&self.table, LEASE_NS, 0);
-        vec![State { steps: 0, now_ns: 0, last_grant_ns: 0, leader, holders: Default::default() }]
+        vec![State {
+            steps: 0,
+            now_ns: 0,
+            last_grant_ns: 0,
+            leader,
+            holders: Default::default(),
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.steps == STEPS_MAX {
             return;
         }
-        actions.extend(state.leader.next_expiry_ns(state.now_ns).map(Action::WaitUntil));
+        actions.extend(
+            state
+                .leader
+                .next_expiry_ns(state.now_ns)
+                .map(Action::WaitUntil),
+        );
         actions.push(Action::WaitUntil(state.now_ns + LEASE_NS / 2));
         actions.extend([Action::Pause, Action::Interrupt, Action::Expire]);
         // Raft commits a death before the next leader grants a lease, or never.
@@ -126,10 +142,16 @@ impl Model for LeaseTimes {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("a dead node has no lease", |model: &Self, state: &State| {
-                state.holders.iter().all(|holder| !holder.is_dead || holder.end_ns <= model.holder_ns(state))
+                state
+                    .holders
+                    .iter()
+                    .all(|holder| !holder.is_dead || holder.end_ns <= model.holder_ns(state))
             }),
             Property::sometimes("both die after a lease", |_, state: &State| {
-                state.holders.iter().all(|holder| holder.is_dead && holder.end_ns > 0)
+                state
+                    .holders
+                    .iter()
+                    .all(|holder| holder.is_dead && holder.end_ns > 0)
             }),
         ]
     }

@@ -1,18 +1,19 @@
-//! A model of two nodes that own two slots by leases. Table changes, leases and one slot migration happen in
-//! any order. Messages are delayed and lost, clocks differ, the leader changes and a node restarts. The model
-//! shows that the lease rules are sufficient, and that each one is necessary.
+//! A model of two nodes that own two slots by leases. Table changes, leases and one slot migration
+//! happen in any order. Messages are delayed and lost, clocks differ, the leader changes and a node
+//! restarts. The model shows that the lease rules are sufficient, and that each one is necessary.
 //!
 //! Simplifications:
-//! - The log is one list of tables, and the current leader appends to it at once. Raft itself is not
-//!   modelled.
-//! - A new leader knows the earliest time that the model of the [succession](super::succession) allows.
+//! - The log is one list of tables, and the current leader appends to it at once. Raft itself is
+//!   not modelled.
+//! - A new leader knows the earliest time that the model of the [succession](super::succession)
+//!   allows.
 //! - A node applies any later table at any time.
-//! - Time is counted in ticks. A lease lasts two, and a slow clock may add one. The model of the [times](super::lease_times)
-//!   checks the production code for that.
+//! - Time is counted in ticks. A lease lasts two, and a slow clock may add one. The model of the
+//!   [times](super::lease_times) checks the production code for that.
 //!
-//! Actions without effect are omitted, which reduces the number of states a hundredfold. These are lease
-//! requests of a node whose lease began in the current tick, and messages of a migration that no node can
-//! know any more.
+//! Actions without effect are omitted, which reduces the number of states a hundredfold. These are
+//! lease requests of a node whose lease began in the current tick, and messages of a migration that
+//! no node can know any more.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +33,8 @@ const WRITES_MAX: u8 = 2;
 pub enum Rule {
     /// A node serves a slot only with a valid lease.
     LeaseCheck,
-    /// The leader waits for the end of a lease and a margin for its clock before it declares a node dead
-    /// (R4).
+    /// The leader waits for the end of a lease and a margin for its clock before it declares a node
+    /// dead (R4).
     Margin,
     /// The holder counts its lease from the time of its request (R1).
     StampAtSend,
@@ -41,7 +42,8 @@ pub enum Rule {
     ConfirmedGrant,
     /// A lease comes with the leader's table, which the node applies first (R3).
     TableInGrant,
-    /// A new leader assumes that every node has a lease from the last confirmation of an earlier leader (R4).
+    /// A new leader assumes that every node has a lease from the last confirmation of an earlier
+    /// leader (R4).
     NewLeaderWaits,
     /// A slot that arrives without a migration starts empty, even if old keys are left.
     ClearBeforeServe,
@@ -205,7 +207,12 @@ impl Leases {
 
     /// Time between a grant and the moment when the leader may declare the node dead.
     fn patience(&self) -> u8 {
-        LEASE + if self.keeps(Rule::Margin) { CLOCK_LAG } else { 0 }
+        LEASE
+            + if self.keeps(Rule::Margin) {
+                CLOCK_LAG
+            } else {
+                0
+            }
     }
 
     fn renewal_actions(&self, state: &State, node: usize, actions: &mut Vec<Action>) {
@@ -235,7 +242,9 @@ impl Leases {
     fn node_actions(&self, state: &State, node: usize, actions: &mut Vec<Action>) {
         let this = &state.nodes[node];
         self.renewal_actions(state, node, actions);
-        actions.extend((this.version + 1..=state.version()).map(|version| Action::Apply(node, version)));
+        actions.extend(
+            (this.version + 1..=state.version()).map(|version| Action::Apply(node, version)),
+        );
         for slot in 0..2 {
             if state.writes < WRITES_MAX && self.serves(state, node, slot) {
                 actions.push(Action::Write(node, slot));
@@ -331,12 +340,16 @@ impl Leases {
             }
             Action::Grant(node) => {
                 if let Renewal::Arrived { at, leader } = state.nodes[node].renewal {
-                    state.nodes[node].renewal = Renewal::Granted { at, version: state.version() };
+                    state.nodes[node].renewal = Renewal::Granted {
+                        at,
+                        version: state.version(),
+                    };
                     // A replaced leader's record has no effect.
                     if leader == state.leader {
                         state.granted[node] = now;
                     }
-                    // The last leader has no successor, so its times would only multiply the states.
+                    // The last leader has no successor, so its times would only multiply the
+                    // states.
                     if state.leader == 0 {
                         state.confirmed = state.confirmed.max(at);
                     }
@@ -348,7 +361,11 @@ impl Leases {
                         self.apply(state, node, version);
                     }
                     let this = &mut state.nodes[node];
-                    let from = if self.keeps(Rule::StampAtSend) { at } else { now };
+                    let from = if self.keeps(Rule::StampAtSend) {
+                        at
+                    } else {
+                        now
+                    };
                     this.lease = this.lease.max(Some(from));
                     this.renewal = Renewal::None;
                 }
@@ -368,7 +385,9 @@ impl State {
     }
 
     fn known(&self, node: usize) -> Option<&Table> {
-        usize::from(self.nodes[node].version).checked_sub(1).map(|index| &self.log[index])
+        usize::from(self.nodes[node].version)
+            .checked_sub(1)
+            .map(|index| &self.log[index])
     }
 
     /// Assigns all slots of `node` to the other one, empty, and cancels their migration.
@@ -388,7 +407,8 @@ impl State {
         self.log.push(table);
     }
 
-    /// Drops messages of past migrations, once no node has or can receive the table of that migration.
+    /// Drops messages of past migrations, once no node has or can receive the table of that
+    /// migration.
     fn forget_messages(&mut self, may_restart: bool) {
         let current = self.newest().moving.map(|mv| mv.id);
         let first_known = |node: usize| match may_restart {
@@ -396,7 +416,9 @@ impl State {
             false => usize::from(self.nodes[node].version).saturating_sub(1),
         };
         let may_receive = |id: u8, node: usize| {
-            let mut moves = self.log[first_known(node)..].iter().filter_map(|table| table.moving);
+            let mut moves = self.log[first_known(node)..]
+                .iter()
+                .filter_map(|table| table.moving);
             moves.any(|mv| mv.id == id && mv.from != node)
         };
         let mut wire = std::mem::take(&mut self.wire);
@@ -416,10 +438,17 @@ impl State {
     fn move_a_slot(&mut self, action: Action) {
         match action {
             Action::BeginMove(slot) => self.change(|table, version| {
-                table.moving = Some(Move { id: version, slot, from: table.owner[slot] });
+                table.moving = Some(Move {
+                    id: version,
+                    slot,
+                    from: table.owner[slot],
+                });
             }),
             Action::Hold(node) => {
-                self.nodes[node].held = self.known(node).and_then(|table| table.moving).map(|mv| mv.id);
+                self.nodes[node].held = self
+                    .known(node)
+                    .and_then(|table| table.moving)
+                    .map(|mv| mv.id);
             }
             Action::SendKeys(node) => {
                 if let Some(mv) = self.known(node).and_then(|table| table.moving) {
@@ -455,8 +484,13 @@ impl Model for Leases {
 
     /// Node 0 owns both slots, and both nodes have new leases.
     fn init_states(&self) -> Vec<State> {
-        let table =
-            Table { owner: [0, 0], epoch: [1, 1], by_move: [0, 0], moving: None, incarnation: [0, 0] };
+        let table = Table {
+            owner: [0, 0],
+            epoch: [1, 1],
+            by_move: [0, 0],
+            moving: None,
+            incarnation: [0, 0],
+        };
         let node = Node {
             incarnation: 0,
             version: 1,
@@ -499,7 +533,11 @@ impl Model for Leases {
             Action::NewLeader => {
                 state.leader += 1;
                 let confirmed = std::mem::take(&mut state.confirmed);
-                state.granted = if self.keeps(Rule::NewLeaderWaits) { [confirmed; 2] } else { [0; 2] };
+                state.granted = if self.keeps(Rule::NewLeaderWaits) {
+                    [confirmed; 2]
+                } else {
+                    [0; 2]
+                };
             }
             Action::LoseRequest(node) => state.nodes[node].renewal = Renewal::None,
             Action::Apply(node, version) => self.apply(&mut state, node, version),
@@ -533,9 +571,12 @@ impl Model for Leases {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("never two owners serve one slot", |model: &Leases, state: &State| {
-                (0..2).all(|slot| !(0..2).all(|node| model.serves(state, node, slot)))
-            }),
+            Property::always(
+                "never two owners serve one slot",
+                |model: &Leases, state: &State| {
+                    (0..2).all(|slot| !(0..2).all(|node| model.serves(state, node, slot)))
+                },
+            ),
             Property::always(
                 "no read is older than what was acknowledged",
                 |model: &Leases, state: &State| {
@@ -547,15 +588,21 @@ impl Model for Leases {
                     })
                 },
             ),
-            Property::sometimes("a survivor serves what it was given", |model: &Leases, state: &State| {
-                let is_given = state.newest().epoch[0] > 1 && state.newest().by_move[0] == 0;
-                // In a shorter run no lease expires.
-                model.ticks < LEASE + CLOCK_LAG || model.serves(state, 1, 0) && is_given
-            }),
-            Property::sometimes("a move brings a slot's value", |model: &Leases, state: &State| {
-                let is_moved = state.newest().by_move[0] > 0 && state.acknowledged[0] > 0;
-                !model.moves || model.serves(state, 1, 0) && is_moved
-            }),
+            Property::sometimes(
+                "a survivor serves what it was given",
+                |model: &Leases, state: &State| {
+                    let is_given = state.newest().epoch[0] > 1 && state.newest().by_move[0] == 0;
+                    // In a shorter run no lease expires.
+                    model.ticks < LEASE + CLOCK_LAG || model.serves(state, 1, 0) && is_given
+                },
+            ),
+            Property::sometimes(
+                "a move brings a slot's value",
+                |model: &Leases, state: &State| {
+                    let is_moved = state.newest().by_move[0] > 0 && state.acknowledged[0] > 0;
+                    !model.moves || model.serves(state, 1, 0) && is_moved
+                },
+            ),
         ]
     }
 }

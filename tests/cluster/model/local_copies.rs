@@ -1,6 +1,8 @@
-//! A model of one slot at a node that is a replica or the owner, in turn. The states and their transitions are the production code.
+//! A model of one slot at a node that is a replica or the owner, in turn. The states and their
+//! transitions are the production code.
 //!
-//! The model knows which keys the node really has. Any table may follow any other, because a node need not see all of them.
+//! The model knows which keys the node really has. Any table may follow any other, because a node
+//! need not see all of them.
 
 use larder_cluster::copies::{LocalCopy, LocalEvent, StateMachine};
 use stateright::{Model, Property};
@@ -82,7 +84,10 @@ impl State {
         let was_owner = std::mem::take(&mut self.serves);
         self.has_agreed = false;
         self.role = role;
-        self.apply(LocalEvent::NewEpoch { is_continued, was_owner });
+        self.apply(LocalEvent::NewEpoch {
+            is_continued,
+            was_owner,
+        });
         if role == Role::Owner {
             self.apply(LocalEvent::Purge);
         } else if was_withheld {
@@ -122,7 +127,8 @@ impl Model for LocalCopies {
             actions.extend([false, true].map(|continues| Action::NewEpoch { role, continues }));
             if (role == Role::Owner) == (state.role == Role::Owner) {
                 actions.extend(
-                    [false, role == Role::InSync].map(|is_expected| Action::SameEpoch { role, is_expected }),
+                    [false, role == Role::InSync]
+                        .map(|is_expected| Action::SameEpoch { role, is_expected }),
                 );
             }
         }
@@ -131,13 +137,18 @@ impl Model for LocalCopies {
             (LocalEvent::BeginCopy, state.role == Role::Unlisted),
             (LocalEvent::EndCopy, true),
             (LocalEvent::ExpectHandOver, is_in_sync),
-            (LocalEvent::Release { is_in_sync }, state.role != Role::Owner),
+            (
+                LocalEvent::Release { is_in_sync },
+                state.role != Role::Owner,
+            ),
             (LocalEvent::Discard, !state.serves),
             (LocalEvent::Purge, true),
             (LocalEvent::TakeOver, state.role == Role::Owner),
         ];
         actions.extend(
-            events.into_iter().filter_map(|(event, is_possible)| is_possible.then_some(Action::Event(event))),
+            events
+                .into_iter()
+                .filter_map(|(event, is_possible)| is_possible.then_some(Action::Event(event))),
         );
         if state.copy.is_stored() {
             actions.push(Action::Restart);
@@ -160,7 +171,9 @@ impl Model for LocalCopies {
                 }
                 state.has_agreed = false;
                 state.copy = LocalCopy::default();
-                state.apply(LocalEvent::Adopt { is_complete: last.copy.is_complete() });
+                state.apply(LocalEvent::Adopt {
+                    is_complete: last.copy.is_complete(),
+                });
             }
         }
         Some(state)
@@ -171,22 +184,29 @@ impl Model for LocalCopies {
             Property::always("no stale or partial keys are served", |_, state: &State| {
                 !state.serves || state.keys == Keys::All
             }),
-            Property::always("exactly a copy with all keys is complete", |_, state: &State| {
-                state.copy.is_complete() == (state.keys == Keys::All && !state.serves)
+            Property::always(
+                "exactly a copy with all keys is complete",
+                |_, state: &State| {
+                    state.copy.is_complete() == (state.keys == Keys::All && !state.serves)
+                },
+            ),
+            Property::always("only stale keys are purged", |_, state: &State| {
+                !state.has_lost_keys
             }),
-            Property::always("only stale keys are purged", |_, state: &State| !state.has_lost_keys),
             Property::always("no keys are forgotten", |_, state: &State| {
                 state.serves || state.copy.is_stored() == (state.keys != Keys::None)
             }),
-            Property::always("commands wait exactly during a hand-over", |_, state: &State| {
-                state.has_agreed == (state.copy == LocalCopy::Arriving)
-            }),
+            Property::always(
+                "commands wait exactly during a hand-over",
+                |_, state: &State| state.has_agreed == (state.copy == LocalCopy::Arriving),
+            ),
             Property::always("no transition is forbidden", |_, state: &State| {
                 !state.has_forbidden_transition
             }),
-            Property::sometimes("a slot that comes back is recognized", |_, state: &State| {
-                state.role == Role::Owner && state.copy == LocalCopy::GivenBack
-            }),
+            Property::sometimes(
+                "a slot that comes back is recognized",
+                |_, state: &State| state.role == Role::Owner && state.copy == LocalCopy::GivenBack,
+            ),
         ]
     }
 }

@@ -1,9 +1,10 @@
-//! Models of the cluster's rules for a model checker. With all rules, no fault is reachable. Without any one
-//! of them a fault must be reachable, or the model would prove nothing.
+//! Models of the cluster's rules for a model checker. With all rules, no fault is reachable.
+//! Without any one of them a fault must be reachable, or the model would prove nothing.
 //!
 //! By default each exploration ends after [`bound`] states, breadth first, so that all of them take
-//! seconds. The following command explores all states up to a number of ticks. A lease can expire on a slow
-//! clock after 3 ticks. That takes three minutes on one core and 4 GB for 17 million states.
+//! seconds. The following command explores all states up to a number of ticks. A lease can expire
+//! on a slow clock after 3 ticks. That takes three minutes on one core and 4 GB for 17 million
+//! states.
 //! ```text
 //! LARDER_MODEL_DEPTH=3 cargo test --test model -- --nocapture --test-threads 1 all_rules
 //! ```
@@ -48,17 +49,29 @@ const TICKS: u8 = 3;
 /// The number of ticks for an unbounded exploration, if requested.
 fn depth() -> Option<u8> {
     let text = std::env::var("LARDER_MODEL_DEPTH").ok()?;
-    Some(text.parse().unwrap_or_else(|error| panic!("LARDER_MODEL_DEPTH {text}: {error}")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|error| panic!("LARDER_MODEL_DEPTH {text}: {error}")),
+    )
 }
 
-/// The number of states in a bounded exploration: [`STATES_MAX`] with `LARDER_TEST_FULL=1`, and otherwise a quarter.
+/// The number of states in a bounded exploration: [`STATES_MAX`] with `LARDER_TEST_FULL=1`, and
+/// otherwise a quarter.
 fn bound() -> usize {
-    if std::env::var_os("LARDER_TEST_FULL").is_some() { STATES_MAX } else { STATES_MAX / 4 }
+    if std::env::var_os("LARDER_TEST_FULL").is_some() {
+        STATES_MAX
+    } else {
+        STATES_MAX / 4
+    }
 }
 
-/// Explores `model`. Returns a violated property with the actions that lead there, and the states that should
-/// be reachable but were not found.
-fn explore<M>(name: &str, model: M, states_max: Option<usize>) -> (Option<String>, Vec<&'static str>)
+/// Explores `model`. Returns a violated property with the actions that lead there, and the states
+/// that should be reachable but were not found.
+fn explore<M>(
+    name: &str,
+    model: M,
+    states_max: Option<usize>,
+) -> (Option<String>, Vec<&'static str>)
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
@@ -77,7 +90,11 @@ where
     for property in checker.model().properties() {
         match (property.expectation, found.get(property.name)) {
             (Expectation::Always, Some(path)) => {
-                broken = Some(format!("{}: {:?}", property.name, path.clone().into_actions()));
+                broken = Some(format!(
+                    "{}: {:?}",
+                    property.name,
+                    path.clone().into_actions()
+                ));
             }
             (Expectation::Sometimes, None) => unreached.push(property.name),
             _ => {}
@@ -112,7 +129,10 @@ where
 {
     let (broken, unreached) = explore(name, model, states_max);
     assert_eq!(broken, None, "{name}");
-    assert!(unreached.is_empty() || states_max.is_some(), "{name}: never {unreached:?}");
+    assert!(
+        unreached.is_empty() || states_max.is_some(),
+        "{name}: never {unreached:?}"
+    );
 }
 
 /// Checks that a fault is reachable.
@@ -128,7 +148,12 @@ where
 
 #[test]
 fn leases_and_migrations_are_safe_with_all_rules() {
-    let all = |ticks, restarts, moves| Leases { without: None, ticks, restarts, moves };
+    let all = |ticks, restarts, moves| Leases {
+        without: None,
+        ticks,
+        restarts,
+        moves,
+    };
     match depth() {
         Some(ticks) => {
             holds("leases", all(ticks, 0, false));
@@ -147,7 +172,11 @@ fn leases_and_migrations_are_safe_with_all_rules() {
 
 #[test]
 fn a_new_leader_knows_of_earlier_leases_with_all_rules() {
-    let all = |campaigns, changes_voters| Succession { without: None, campaigns, changes_voters };
+    let all = |campaigns, changes_voters| Succession {
+        without: None,
+        campaigns,
+        changes_voters,
+    };
     holds_within("leaders in a row", all(3, false), None);
     holds_within("leaders and new voters", all(2, true), None);
 }
@@ -156,7 +185,14 @@ fn a_new_leader_knows_of_earlier_leases_with_all_rules() {
 fn each_kind_of_contact_with_a_leader_is_necessary() {
     use succession::Rule;
     for rule in [Rule::Answer, Rule::OwnConfirmation, Rule::Start, Rule::Vote] {
-        breaks(&format!("{rule:?}"), Succession { without: Some(rule), campaigns: 1, changes_voters: false });
+        breaks(
+            &format!("{rule:?}"),
+            Succession {
+                without: Some(rule),
+                campaigns: 1,
+                changes_voters: false,
+            },
+        );
     }
 }
 
@@ -164,7 +200,12 @@ fn each_kind_of_contact_with_a_leader_is_necessary() {
 fn each_lease_rule_is_necessary() {
     use leases::Rule;
     let without = |rule, ticks, restarts, moves| {
-        let model = Leases { without: Some(rule), ticks, restarts, moves };
+        let model = Leases {
+            without: Some(rule),
+            ticks,
+            restarts,
+            moves,
+        };
         breaks(&format!("{rule:?}"), model);
     };
     without(Rule::LeaseCheck, TICKS, 0, false);
@@ -180,20 +221,48 @@ fn each_lease_rule_is_necessary() {
 }
 
 /// A primary and a replica in sync. The table changes twice.
-const PAIR: Replicas =
-    Replicas { without: None, nodes: 2, in_sync: 0b10, tables: 3, writes: 2, crashes: 0, deaths: 1 };
+const PAIR: Replicas = Replicas {
+    without: None,
+    nodes: 2,
+    in_sync: 0b10,
+    tables: 3,
+    writes: 2,
+    crashes: 0,
+    deaths: 1,
+};
 
 /// A primary and two replicas in sync.
-const TRIO: Replicas = Replicas { nodes: 3, in_sync: 0b110, writes: 1, deaths: 2, ..PAIR };
+const TRIO: Replicas = Replicas {
+    nodes: 3,
+    in_sync: 0b110,
+    writes: 1,
+    deaths: 2,
+    ..PAIR
+};
 
 #[test]
 fn replicas_keep_acknowledged_writes_with_all_rules() {
     holds_within("replicas", PAIR, None);
     holds("two replicas in sync", TRIO);
-    holds("replicas and a restart", Replicas { tables: 4, crashes: 1, ..PAIR });
+    holds(
+        "replicas and a restart",
+        Replicas {
+            tables: 4,
+            crashes: 1,
+            ..PAIR
+        },
+    );
     if depth().is_none() {
         holds("replicas, six tables", Replicas { tables: 6, ..PAIR });
-        holds("two replicas", Replicas { nodes: 3, tables: 5, deaths: 2, ..PAIR });
+        holds(
+            "two replicas",
+            Replicas {
+                nodes: 3,
+                tables: 5,
+                deaths: 2,
+                ..PAIR
+            },
+        );
     }
 }
 
@@ -214,27 +283,56 @@ fn each_replication_rule_is_necessary() {
         Rule::TrustTheTable,
         Rule::ResumeByLog,
     ] {
-        breaks(&format!("{rule:?}"), Replicas { without: Some(rule), tables: 4, ..PAIR });
+        breaks(
+            &format!("{rule:?}"),
+            Replicas {
+                without: Some(rule),
+                tables: 4,
+                ..PAIR
+            },
+        );
     }
     for rule in [Rule::AloneAfterPromotion, Rule::AllEqualAtHandOver] {
-        breaks(&format!("{rule:?}"), Replicas { without: Some(rule), ..TRIO });
+        breaks(
+            &format!("{rule:?}"),
+            Replicas {
+                without: Some(rule),
+                ..TRIO
+            },
+        );
     }
 }
 
 /// One replica in sync, and one member that may become another.
-const ONE_REPLICA: ReplicaReads =
-    ReplicaReads { without: None, acks: WriteAcks::Auto, in_sync: 0b010, drops_copies: false };
+const ONE_REPLICA: ReplicaReads = ReplicaReads {
+    without: None,
+    acks: WriteAcks::Auto,
+    in_sync: 0b010,
+    drops_copies: false,
+};
 
 #[test]
 fn no_read_from_a_replica_is_outdated_with_all_rules() {
     for acks in [WriteAcks::Auto, WriteAcks::All, WriteAcks::None] {
         for in_sync in [0b010, 0b110] {
             let name = format!("reads from replicas {in_sync:03b}, {acks:?}");
-            holds_within(&name, ReplicaReads { acks, in_sync, ..ONE_REPLICA }, None);
+            holds_within(
+                &name,
+                ReplicaReads {
+                    acks,
+                    in_sync,
+                    ..ONE_REPLICA
+                },
+                None,
+            );
         }
     }
     for acks in [WriteAcks::Auto, WriteAcks::All] {
-        let model = ReplicaReads { acks, drops_copies: true, ..ONE_REPLICA };
+        let model = ReplicaReads {
+            acks,
+            drops_copies: true,
+            ..ONE_REPLICA
+        };
         holds_within(
             &format!("reads from a replica that loses its copy, {acks:?}"),
             model,
@@ -249,11 +347,21 @@ fn each_rule_for_reads_from_replicas_is_necessary() {
     let without = |rule, acks, in_sync| {
         breaks(
             &format!("{rule:?}, {acks:?}"),
-            ReplicaReads { without: Some(rule), acks, in_sync, drops_copies: rule == Rule::CompleteCopy },
+            ReplicaReads {
+                without: Some(rule),
+                acks,
+                in_sync,
+                drops_copies: rule == Rule::CompleteCopy,
+            },
         );
     };
     without(Rule::WritesWait, WriteAcks::None, 0b010);
-    for rule in [Rule::InSyncOnly, Rule::CompleteCopy, Rule::Quorum, Rule::SettledLog] {
+    for rule in [
+        Rule::InSyncOnly,
+        Rule::CompleteCopy,
+        Rule::Quorum,
+        Rule::SettledLog,
+    ] {
         without(rule, WriteAcks::Auto, 0b010);
     }
     without(Rule::SameAnswers, WriteAcks::All, 0b110);
@@ -261,12 +369,19 @@ fn each_rule_for_reads_from_replicas_is_necessary() {
     without(Rule::WitnessesLast, WriteAcks::All, 0b010);
 }
 
-const TWO_FAULTS: Absences = Absences { without: None, replicas: 0, faults: 2 };
+const TWO_FAULTS: Absences = Absences {
+    without: None,
+    replicas: 0,
+    faults: 2,
+};
 
 #[test]
 fn a_list_is_never_wrong_after_absences_with_all_rules() {
     for replicas in [0, 1] {
-        let model = Absences { replicas, ..TWO_FAULTS };
+        let model = Absences {
+            replicas,
+            ..TWO_FAULTS
+        };
         holds_within(&format!("absences, {replicas} replicas"), model, None);
     }
 }
@@ -281,10 +396,23 @@ fn each_absence_rule_is_necessary() {
         Rule::StopBeforeSnapshot,
         Rule::LastSnapshotOnly,
     ] {
-        breaks(&format!("{rule:?}"), Absences { without: Some(rule), ..TWO_FAULTS });
+        breaks(
+            &format!("{rule:?}"),
+            Absences {
+                without: Some(rule),
+                ..TWO_FAULTS
+            },
+        );
     }
     for rule in [Rule::KeepStoppedCopies, Rule::RemoveBeforeWrite] {
-        breaks(&format!("{rule:?}"), Absences { without: Some(rule), replicas: 1, ..TWO_FAULTS });
+        breaks(
+            &format!("{rule:?}"),
+            Absences {
+                without: Some(rule),
+                replicas: 1,
+                ..TWO_FAULTS
+            },
+        );
     }
 }
 
@@ -301,7 +429,15 @@ fn bootstrap_creates_one_cluster_with_all_rules() {
         let unresolved = false;
         holds(
             &name,
-            ColdStart { without: None, durable, expect, unresolved, restarts, rounds, bootstrapped: false },
+            ColdStart {
+                without: None,
+                durable,
+                expect,
+                unresolved,
+                restarts,
+                rounds,
+                bootstrapped: false,
+            },
         );
     };
     all(DISKS, 3, 0, 2);
@@ -319,8 +455,16 @@ fn bootstrap_creates_one_cluster_with_all_rules() {
     };
     holds("bootstrap, cluster already exists", model);
     for durable in [DISKS, MIXED] {
-        let model = ColdStart { durable, unresolved: true, bootstrapped: false, ..model };
-        holds(&format!("bootstrap, a name does not resolve, disks {durable:?}"), model);
+        let model = ColdStart {
+            durable,
+            unresolved: true,
+            bootstrapped: false,
+            ..model
+        };
+        holds(
+            &format!("bootstrap, a name does not resolve, disks {durable:?}"),
+            model,
+        );
     }
 }
 
@@ -329,8 +473,15 @@ fn each_bootstrap_rule_is_necessary() {
     use bootstrap::Rule;
     let without = |rule, durable, expect, restarts, rounds, bootstrapped| {
         let unresolved = rule == Rule::CountUnresolved;
-        let model =
-            ColdStart { without: Some(rule), durable, expect, unresolved, restarts, rounds, bootstrapped };
+        let model = ColdStart {
+            without: Some(rule),
+            durable,
+            expect,
+            unresolved,
+            restarts,
+            rounds,
+            bootstrapped,
+        };
         breaks(&format!("{rule:?}"), model);
     };
     without(Rule::OnePromise, DISKS, 3, 0, 2, false);
@@ -351,23 +502,41 @@ fn late_writes_are_safe_with_all_rules() {
 #[test]
 fn each_rule_for_late_writes_is_necessary() {
     use late_writes::Rule;
-    for rule in [Rule::Refusal, Rule::Delivery, Rule::History, Rule::MissIfForgotten, Rule::InheritedDoubt] {
-        breaks(&format!("{rule:?}"), LateWrites { without: Some(rule) });
+    for rule in [
+        Rule::Refusal,
+        Rule::Delivery,
+        Rule::History,
+        Rule::MissIfForgotten,
+        Rule::InheritedDoubt,
+    ] {
+        breaks(
+            &format!("{rule:?}"),
+            LateWrites {
+                without: Some(rule),
+            },
+        );
     }
 }
 
 #[test]
 fn the_states_of_a_copy_keep_each_acknowledged_write() {
     for scenario in [Scenario::Recovery, Scenario::Restarts, Scenario::HandOver] {
-        holds_within(&format!("copies, {scenario:?}"), Copies { mistake: None, scenario }, None);
+        holds_within(
+            &format!("copies, {scenario:?}"),
+            Copies {
+                mistake: None,
+                scenario,
+            },
+            None,
+        );
     }
 }
 
 #[test]
 fn a_wrong_transition_of_a_copy_is_found() {
     use CopyState::{
-        Absent, CatchingUp, Comparing, Counted, Detached, InSync, Inherited, Missed, Proposed, Ready,
-        Resumed, Unusable,
+        Absent, CatchingUp, Comparing, Counted, Detached, InSync, Inherited, Missed, Proposed,
+        Ready, Resumed, Unusable,
     };
     for mistake in [
         [Absent, Counted, Ready],
@@ -384,8 +553,14 @@ fn a_wrong_transition_of_a_copy_is_found() {
         [Comparing, Resumed, InSync],
         [Unusable, Missed, Unusable],
     ] {
-        let (broken, _) =
-            explore("copies", Copies { mistake: Some(mistake), scenario: Scenario::NewReplica }, None);
+        let (broken, _) = explore(
+            "copies",
+            Copies {
+                mistake: Some(mistake),
+                scenario: Scenario::NewReplica,
+            },
+            None,
+        );
         assert!(broken.is_some(), "{mistake:?}");
     }
 }
@@ -405,10 +580,23 @@ fn a_lease_ends_at_its_holder_first_if_the_clocks_differ_by_a_tenth() {
 fn the_gateway_repeats_only_what_is_safe() {
     use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Read, Unrepeatable, Watched};
     let watched = Watched { writes: true };
-    for class in
-        [Read, BlockedWrite, IdempotentWrite, Unrepeatable, watched, Watched { writes: false }, AllSlots]
-    {
-        holds_within(&format!("{class:?}"), Retries { class, mistake: None }, None);
+    for class in [
+        Read,
+        BlockedWrite,
+        IdempotentWrite,
+        Unrepeatable,
+        watched,
+        Watched { writes: false },
+        AllSlots,
+    ] {
+        holds_within(
+            &format!("{class:?}"),
+            Retries {
+                class,
+                mistake: None,
+            },
+            None,
+        );
     }
     for (class, failure) in [
         (Unrepeatable, Failure::Lost),
@@ -416,6 +604,12 @@ fn the_gateway_repeats_only_what_is_safe() {
         (BlockedWrite, Failure::TimedOut),
         (watched, Failure::NotServed),
     ] {
-        breaks(&format!("the rule for {class:?}"), Retries { class, mistake: Some(failure) });
+        breaks(
+            &format!("the rule for {class:?}"),
+            Retries {
+                class,
+                mistake: Some(failure),
+            },
+        );
     }
 }

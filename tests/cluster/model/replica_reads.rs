@@ -1,13 +1,17 @@
-//! A model of the gateway's reads from replicas. The primary may be alive behind cut links: it goes on writing,
-//! removes replicas and adds others, while the gateway and the replicas still have an earlier table.
+//! A model of the gateway's reads from replicas. The primary may be alive behind cut links: it goes
+//! on writing, removes replicas and adds others, while the gateway and the replicas still have an
+//! earlier table.
 //!
-//! Node 0 is the primary, and all three nodes vote. The model knows no clocks, so any lease may still be valid, and it
-//! needs no leader for a read. The judgement of the witnesses is the production code.
+//! Node 0 is the primary, and all three nodes vote. The model knows no clocks, so any lease may
+//! still be valid, and it needs no leader for a read. The judgement of the witnesses is the
+//! production code.
 //!
 //! Simplifications:
 //! - The log is one list of tables. A proposal may reach each voter at any time or never.
-//! - The primary has lost its lease when a failover is proposed. The model of the leases shows that this is safe.
-//! - The slot has one key. Each write replaces its value by a larger number, so a key that is missing has value 0.
+//! - The primary has lost its lease when a failover is proposed. The model of the leases shows that
+//!   this is safe.
+//! - The slot has one key. Each write replaces its value by a larger number, so a key that is
+//!   missing has value 0.
 //! - One write and one read are in progress at a time.
 //! - The witnesses make their statements at one moment. A later statement can only know more.
 
@@ -24,7 +28,8 @@ const REPLICAS: [usize; 2] = [1, 2];
 const WRITES_MAX: u8 = 2;
 const TABLES_MAX: usize = 3;
 
-/// The conditions for the answer of a replica. The model is checked with all of them, and without each one.
+/// The conditions for the answer of a replica. The model is checked with all of them, and without
+/// each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// No replica answers with `cluster-write-acks none`.
@@ -33,7 +38,8 @@ pub enum Rule {
     InSyncOnly,
     /// A replica answers only from a complete copy.
     CompleteCopy,
-    /// A quorum confirms the gateway's table. The word of the replica, with its lease, is not enough.
+    /// A quorum confirms the gateway's table. The word of the replica, with its lease, is not
+    /// enough.
     Quorum,
     /// A voter confirms nothing while its log has an entry that it has not applied.
     SettledLog,
@@ -94,8 +100,8 @@ pub struct State {
     writes: u8,
     /// Whether the last write is a deletion or a lock without a reply.
     is_unanswered: bool,
-    /// No later read may return less: the last acknowledged deletion or lock, and with `all` any value that a client
-    /// has seen.
+    /// No later read may return less: the last acknowledged deletion or lock, and with `all` any
+    /// value that a client has seen.
     promised: u8,
     read: Option<Read>,
     has_outdated_read: bool,
@@ -134,12 +140,18 @@ impl Table {
     fn to_slot_table(self, version: usize) -> SlotTable {
         let member = |number| {
             Member::new(
-                NodeProcess { id: NodeId([number; _]), incarnation: 1 },
+                NodeProcess {
+                    id: NodeId([number; _]),
+                    incarnation: 1,
+                },
                 ([10, 0, 0, number], 1).into(),
             )
         };
         let mut in_sync = NO_REPLICAS;
-        for (place, replica) in in_sync.iter_mut().zip((0..NODES).filter(|node| has(self.in_sync, *node))) {
+        for (place, replica) in in_sync
+            .iter_mut()
+            .zip((0..NODES).filter(|node| has(self.in_sync, *node)))
+        {
             *place = replica as u16;
         }
         let owner = self.owner as u16;
@@ -185,7 +197,11 @@ impl State {
     /// Whether the replicas for which the owner waits have all its writes.
     fn is_replicated(&self, owner: usize) -> bool {
         let has_all = |replica: usize| self.nodes[replica].value >= self.nodes[0].value;
-        owner != 0 || REPLICAS.into_iter().filter(|replica| has(self.waits_for, *replica)).all(has_all)
+        owner != 0
+            || REPLICAS
+                .into_iter()
+                .filter(|replica| has(self.waits_for, *replica))
+                .all(has_all)
     }
 
     fn propose(&mut self, owner: usize, in_sync: u8) {
@@ -216,7 +232,11 @@ impl ReplicaReads {
     fn replica_actions(&self, state: &State, replica: usize, actions: &mut Vec<Action>) {
         let value = state.nodes[replica].value;
         let is_awaited = has(state.waits_for, replica);
-        if is_awaited && value.is_some() && value < state.nodes[0].value && state.known(replica).owner == 0 {
+        if is_awaited
+            && value.is_some()
+            && value < state.nodes[0].value
+            && state.known(replica).owner == 0
+        {
             actions.push(Action::Replicate(replica));
         }
         if state.newest().owner != 0 {
@@ -245,8 +265,8 @@ impl ReplicaReads {
         let table = state.log[read.table];
         let is_all = self.acks == WriteAcks::All;
         let needs_each = is_all && self.keeps(Rule::SameAnswers);
-        let has_answers =
-            read.answer.is_some() && (!needs_each || read.answered & table.in_sync == table.in_sync);
+        let has_answers = read.answer.is_some()
+            && (!needs_each || read.answered & table.in_sync == table.in_sync);
         for replica in REPLICAS {
             let is_asked = has(table.in_sync, replica) || !self.keeps(Rule::InSyncOnly);
             let value = state.nodes[replica].value;
@@ -272,9 +292,16 @@ impl ReplicaReads {
             let node = state.nodes[number];
             // Without the rule, a replica that has answered is a quorum by itself.
             let is_alone = !self.keeps(Rule::Quorum) && has(read.answered, number);
-            let voters = if is_alone { &table.members[number..=number] } else { &table.members };
+            let voters = if is_alone {
+                &table.members[number..=number]
+            } else {
+                &table.members
+            };
             let log_end = LogEnd {
-                table: TableVersion { version: node.applied as u64, ..TableVersion::default() },
+                table: TableVersion {
+                    version: node.applied as u64,
+                    ..TableVersion::default()
+                },
                 voters: voters.iter().map(|voter| voter.id).collect(),
             };
             let is_settled = node.stored == node.applied || !self.keeps(Rule::SettledLog);
@@ -286,7 +313,8 @@ impl ReplicaReads {
         let statement_of = |id| statements.get(table.index_of(id)?);
         let allows_others = self.acks != WriteAcks::All || !self.keeps(Rule::NoOtherCopy);
         table.is_newest_by(statement_of)
-            && (allows_others || table.has_all_copies_in_sync_by(Slot::new(0).expect("a slot"), statement_of))
+            && (allows_others
+                || table.has_all_copies_in_sync_by(Slot::new(0).expect("a slot"), statement_of))
     }
 
     /// Ends a read that has returned `value`, and had to return at least `promised`.
@@ -303,10 +331,16 @@ impl Model for ReplicaReads {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let node =
-            |number: usize| Node { stored: 0, applied: 0, value: has(self.in_sync | 1, number).then_some(0) };
+        let node = |number: usize| Node {
+            stored: 0,
+            applied: 0,
+            value: has(self.in_sync | 1, number).then_some(0),
+        };
         vec![State {
-            log: vec![Table { owner: 0, in_sync: self.in_sync }],
+            log: vec![Table {
+                owner: 0,
+                in_sync: self.in_sync,
+            }],
             nodes: std::array::from_fn(node),
             waits_for: self.in_sync,
             writes: 0,
@@ -326,8 +360,10 @@ impl Model for ReplicaReads {
         }
         for (number, node) in state.nodes.iter().enumerate() {
             actions.extend((node.stored + 1 < state.log.len()).then_some(Action::Store(number)));
-            actions
-                .extend((node.applied < state.committed().min(node.stored)).then_some(Action::Apply(number)));
+            actions.extend(
+                (node.applied < state.committed().min(node.stored))
+                    .then_some(Action::Apply(number)),
+            );
         }
         match state.read {
             Some(read) => self.read_actions(state, read, actions),
@@ -370,10 +406,18 @@ impl Model for ReplicaReads {
                     state.waits_for &= !(last.known(0).in_sync & !state.known(0).in_sync);
                 }
             }
-            Action::ReadOwner(owner) => self.observe(&mut state, last.nodes[owner].value?, last.promised),
+            Action::ReadOwner(owner) => {
+                self.observe(&mut state, last.nodes[owner].value?, last.promised)
+            }
             Action::Begin(table) => {
                 let promised = state.promised;
-                state.read = Some(Read { table, promised, answer: None, answered: 0, is_confirmed: false });
+                state.read = Some(Read {
+                    table,
+                    promised,
+                    answer: None,
+                    answered: 0,
+                    is_confirmed: false,
+                });
             }
             Action::Answer(replica) => {
                 let read = state.read.as_mut()?;
@@ -391,11 +435,18 @@ impl Model for ReplicaReads {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no read is outdated", |_: &Self, state: &State| !state.has_outdated_read),
-            Property::sometimes("a replica returns an acknowledged write", |model: &Self, state: &State| {
-                model.acks == WriteAcks::None
-                    || state.read.is_some_and(|read| read.is_confirmed && read.promised > 0)
+            Property::always("no read is outdated", |_: &Self, state: &State| {
+                !state.has_outdated_read
             }),
+            Property::sometimes(
+                "a replica returns an acknowledged write",
+                |model: &Self, state: &State| {
+                    model.acks == WriteAcks::None
+                        || state
+                            .read
+                            .is_some_and(|read| read.is_confirmed && read.promised > 0)
+                },
+            ),
         ]
     }
 }

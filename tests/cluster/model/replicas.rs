@@ -1,11 +1,12 @@
-//! A model of a slot with one primary and its replicas. Writes, replies, changes of the in-sync members,
-//! hand-overs and failures happen in any order. Messages are delayed, repeated and lost. The model shows that
-//! the rules of replication are sufficient, and that each one is necessary.
+//! A model of a slot with one primary and its replicas. Writes, replies, changes of the in-sync
+//! members, hand-overs and failures happen in any order. Messages are delayed, repeated and lost.
+//! The model shows that the rules of replication are sufficient, and that each one is necessary.
 //!
 //! Simplifications:
-//! - The log is one list of tables, and a node applies only the newest one. Raft itself is not modelled.
-//! - A dead node has lost its lease, and a member that applies the table has one. The model of the leases shows
-//!   that this is safe.
+//! - The log is one list of tables, and a node applies only the newest one. Raft itself is not
+//!   modelled.
+//! - A dead node has lost its lease, and a member that applies the table has one. The model of the
+//!   leases shows that this is safe.
 //! - The slot has one key. Each write replaces its value by a larger number.
 //! - A primary executes a write only after the reply to the last one.
 
@@ -22,7 +23,8 @@ pub enum Rule {
     WaitForAll,
     /// The primary reads its lease again when a reply that has waited leaves.
     LeaseAtReply,
-    /// A replica accepts writes only from the primary and epoch that its own table names, in their order (R5).
+    /// A replica accepts writes only from the primary and epoch that its own table names, in their
+    /// order (R5).
     FenceStream,
     /// The primary waits for a lost replica until the table no longer lists it (R6).
     WaitUntilShrunk,
@@ -40,11 +42,13 @@ pub enum Rule {
     ResumeByLog,
     /// A promoted replica starts without in-sync members.
     AloneAfterPromotion,
-    /// A hand-over waits until all in-sync members have every write, because they stay in sync (R16).
+    /// A hand-over waits until all in-sync members have every write, because they stay in sync
+    /// (R16).
     AllEqualAtHandOver,
     /// The new owner waits for these members from its first write on (R16).
     WaitAfterHandOver,
-    /// A node that has missed the table with a hand-over still keeps its copy if a later table says so.
+    /// A node that has missed the table with a hand-over still keeps its copy if a later table says
+    /// so.
     TrustTheTable,
 }
 
@@ -182,19 +186,25 @@ impl State {
     }
 
     fn known(&self, node: usize) -> Option<Table> {
-        usize::from(self.nodes[node].version).checked_sub(1).map(|index| self.log[index])
+        usize::from(self.nodes[node].version)
+            .checked_sub(1)
+            .map(|index| self.log[index])
     }
 
     /// The table by which `node` owns the slot.
     fn owned(&self, node: usize) -> Option<Table> {
         let this = &self.nodes[node];
         self.known(node).filter(|table| {
-            table.owner == node && table.incarnation[node] == this.incarnation && table.epoch == this.epoch
+            table.owner == node
+                && table.incarnation[node] == this.incarnation
+                && table.epoch == this.epoch
         })
     }
 
     fn acknowledge(&mut self, node: usize) {
-        self.acknowledged = self.acknowledged.max(std::mem::take(&mut self.nodes[node].unanswered));
+        self.acknowledged = self
+            .acknowledged
+            .max(std::mem::take(&mut self.nodes[node].unanswered));
     }
 
     fn serves(&self, node: usize) -> bool {
@@ -214,8 +224,9 @@ impl Replicas {
         if serves && this.unanswered == 0 && state.writes < self.writes {
             actions.push(Action::Write(node));
         }
-        let is_applied =
-            |other: usize| !has(this.waits_for, other) || this.applied[other] >= Some(this.unanswered);
+        let is_applied = |other: usize| {
+            !has(this.waits_for, other) || this.applied[other] >= Some(this.unanswered)
+        };
         if this.unanswered != 0
             && (this.is_leased || !self.keeps(Rule::LeaseAtReply))
             && ((0..self.nodes).all(is_applied) || !self.keeps(Rule::WaitForAll))
@@ -233,7 +244,8 @@ impl Replicas {
         if may_resume {
             actions.push(Action::Resume(node));
         }
-        for replica in (0..self.nodes).filter(|other| *other != node && has(table.members, *other)) {
+        for replica in (0..self.nodes).filter(|other| *other != node && has(table.members, *other))
+        {
             self.replica_actions(state, node, table, replica, actions);
         }
     }
@@ -254,35 +266,55 @@ impl Replicas {
         let mut proposals = Vec::new();
         if has(table.in_sync, replica) {
             proposals.push(Message::Shrink { known, replica });
-            let is_equal =
-                |other: usize| !has(table.in_sync, other) || this.applied[other] >= Some(this.value);
+            let is_equal = |other: usize| {
+                !has(table.in_sync, other) || this.applied[other] >= Some(this.value)
+            };
             let are_equal = (0..self.nodes).all(is_equal) || !self.keeps(Rule::AllEqualAtHandOver);
-            if this.pause != Pause::None && has_all && are_equal || !self.keeps(Rule::HoldBeforeHandOver) {
+            if this.pause != Pause::None && has_all && are_equal
+                || !self.keeps(Rule::HoldBeforeHandOver)
+            {
                 proposals.push(Message::HandOver { known, replica });
             }
         } else {
             if !waits && this.is_leased {
                 actions.push(Action::Attach(node, replica));
             }
-            if (has_all || !self.keeps(Rule::SyncBeforeGrow)) && (waits || !self.keeps(Rule::WaitBeforeGrow))
+            if (has_all || !self.keeps(Rule::SyncBeforeGrow))
+                && (waits || !self.keeps(Rule::WaitBeforeGrow))
             {
                 let incarnation = table.incarnation[replica];
-                proposals.push(Message::Grow { known, replica, incarnation });
+                proposals.push(Message::Grow {
+                    known,
+                    replica,
+                    incarnation,
+                });
             }
         }
-        let new = proposals.into_iter().filter(|proposal| !state.wire.contains(proposal));
+        let new = proposals
+            .into_iter()
+            .filter(|proposal| !state.wire.contains(proposal));
         actions.extend(new.map(|proposal| Action::Propose(node, proposal)));
     }
 
     /// Whether `to` accepts the content of the slot.
     fn accepts(&self, state: &State, message: Message) -> bool {
-        let Message::Content { to, incarnation, epoch, value, is_first } = message else {
+        let Message::Content {
+            to,
+            incarnation,
+            epoch,
+            value,
+            is_first,
+        } = message
+        else {
             return false;
         };
         let this = &state.nodes[to];
         let is_fenced = self.keeps(Rule::FenceStream);
-        let is_primary = state.known(to).is_some_and(|table| table.epoch == epoch && table.owner != to);
-        let is_next = (this.follows == epoch && value > this.value) || (this.follows != epoch && is_first);
+        let is_primary = state
+            .known(to)
+            .is_some_and(|table| table.epoch == epoch && table.owner != to);
+        let is_next =
+            (this.follows == epoch && value > this.value) || (this.follows != epoch && is_first);
         this.incarnation == incarnation
             && (is_primary || !is_fenced && this.epoch == 0)
             && (is_next || !is_fenced && value != this.value)
@@ -298,30 +330,43 @@ impl Replicas {
         else {
             return None;
         };
-        if known != table.decided_at && self.keeps(Rule::KnownDecision) || !has(table.members, replica) {
+        if known != table.decided_at && self.keeps(Rule::KnownDecision)
+            || !has(table.members, replica)
+        {
             return None;
         }
         match proposal {
-            Message::Grow { incarnation, .. } if incarnation != table.incarnation[replica] => return None,
+            Message::Grow { incarnation, .. } if incarnation != table.incarnation[replica] => {
+                return None;
+            }
             Message::Grow { .. } if replica != table.owner => table.in_sync |= 1 << replica,
             Message::Shrink { .. } => table.in_sync &= !(1 << replica),
             Message::HandOver { .. } if has(table.in_sync, replica) => {
                 let in_sync = table.in_sync & !(1 << replica) | 1 << table.owner;
-                table = Table { owner: replica, epoch: version, continues: table.epoch, in_sync, ..table };
+                table = Table {
+                    owner: replica,
+                    epoch: version,
+                    continues: table.epoch,
+                    in_sync,
+                    ..table
+                };
             }
             _ => return None,
         }
-        Some(Table { decided_at: version, ..table })
+        Some(Table {
+            decided_at: version,
+            ..table
+        })
     }
 
     fn leader_actions(&self, state: &State, actions: &mut Vec<Action>) {
         let table = state.newest();
         let has_room = state.log.len() < self.tables;
-        let proposals = state
-            .wire
-            .iter()
-            .filter(|message| !matches!(message, Message::Content { .. } | Message::Applied { .. }));
-        let possible = proposals.filter(|message| has_room || self.decide(state, **message).is_none());
+        let proposals = state.wire.iter().filter(|message| {
+            !matches!(message, Message::Content { .. } | Message::Applied { .. })
+        });
+        let possible =
+            proposals.filter(|message| has_room || self.decide(state, **message).is_none());
         actions.extend(possible.map(|message| Action::Decide(*message)));
         if !has_room {
             return;
@@ -334,20 +379,25 @@ impl Replicas {
             let others = table.members & !(1 << node);
             if !has(table.members, node) {
                 actions.push(Action::Join(node));
-            } else if (state.deaths < self.deaths || !is_alive) && (others != 0 || table.owner != node) {
+            } else if (state.deaths < self.deaths || !is_alive)
+                && (others != 0 || table.owner != node)
+            {
                 actions.push(Action::DeclareDead(node));
             }
         }
     }
 
-    /// Applies the newest table. The owner of a new epoch continues with its copy, or starts with an empty slot.
+    /// Applies the newest table. The owner of a new epoch continues with its copy, or starts with
+    /// an empty slot.
     fn apply(&self, state: &mut State, node: usize) {
         let table = state.newest();
         let is_growing = |replica: usize| {
             state.wire.iter().any(|message| match *message {
-                Message::Grow { known, replica: other, .. } => {
-                    other == replica && state.log[usize::from(known) - 1].epoch == table.epoch
-                }
+                Message::Grow {
+                    known,
+                    replica: other,
+                    ..
+                } => other == replica && state.log[usize::from(known) - 1].epoch == table.epoch,
                 _ => false,
             })
         };
@@ -363,7 +413,11 @@ impl Replicas {
         if table.owner != node || !is_current {
             if is_continued && is_current && has(table.in_sync, node) {
                 this.follows = table.epoch;
-                state.wire.insert(Message::Applied { by: node, epoch: table.epoch, value: this.value });
+                state.wire.insert(Message::Applied {
+                    by: node,
+                    epoch: table.epoch,
+                    value: this.value,
+                });
             }
 
             this.epoch = 0;
@@ -381,7 +435,11 @@ impl Replicas {
             this.epoch = table.epoch;
             this.unanswered = 0;
             this.pause = Pause::None;
-            this.waits_for = if self.keeps(Rule::WaitAfterHandOver) { table.in_sync } else { 0 };
+            this.waits_for = if self.keeps(Rule::WaitAfterHandOver) {
+                table.in_sync
+            } else {
+                0
+            };
             // A replica confirms its copy when it has seen this table.
             this.applied = [None; NODES_MAX];
         } else {
@@ -404,7 +462,13 @@ impl Replicas {
         this.unanswered = value;
         for to in (0..NODES_MAX).filter(|to| has(this.waits_for, *to)) {
             let incarnation = table.incarnation[to];
-            let content = Message::Content { to, incarnation, epoch: table.epoch, value, is_first: false };
+            let content = Message::Content {
+                to,
+                incarnation,
+                epoch: table.epoch,
+                value,
+                is_first: false,
+            };
             state.wire.insert(content);
         }
     }
@@ -421,13 +485,21 @@ impl Replicas {
         }
         let incarnation = table.incarnation[to];
         let value = this.value;
-        state.wire.insert(Message::Content { to, incarnation, epoch: table.epoch, value, is_first: true });
+        state.wire.insert(Message::Content {
+            to,
+            incarnation,
+            epoch: table.epoch,
+            value,
+            is_first: true,
+        });
     }
 
     fn propose(&self, state: &mut State, node: usize, proposal: Message) {
         let this = &mut state.nodes[node];
         match proposal {
-            Message::Grow { replica, .. } => this.applied[replica] = this.applied[replica].max(Some(0)),
+            Message::Grow { replica, .. } => {
+                this.applied[replica] = this.applied[replica].max(Some(0))
+            }
             Message::Shrink { replica, .. } if !self.keeps(Rule::WaitUntilShrunk) => {
                 this.waits_for &= !(1 << replica);
             }
@@ -445,7 +517,11 @@ impl Replicas {
             Message::Content { epoch, value, .. } => {
                 this.follows = epoch;
                 this.value = value;
-                state.wire.insert(Message::Applied { by: node, epoch, value });
+                state.wire.insert(Message::Applied {
+                    by: node,
+                    epoch,
+                    value,
+                });
             }
             Message::Applied { by, value, .. } => {
                 this.applied[by] = Some(value);
@@ -455,7 +531,8 @@ impl Replicas {
         }
     }
 
-    /// Removes a node. An in-sync member takes over its slot with the keys, or another member without them.
+    /// Removes a node. An in-sync member takes over its slot with the keys, or another member
+    /// without them.
     fn declare_dead(&self, state: &mut State, node: usize) {
         let mut table = state.newest();
         let version = state.version() + 1;
@@ -467,7 +544,11 @@ impl Replicas {
         table.in_sync &= !(1 << node);
         table.decided_at = version;
         if table.owner == node {
-            let copies = if self.keeps(Rule::InSyncOnly) { table.in_sync } else { table.members };
+            let copies = if self.keeps(Rule::InSyncOnly) {
+                table.in_sync
+            } else {
+                table.members
+            };
             let successors = if copies == 0 { table.members } else { copies };
             table.owner = successors.ilog2() as usize;
             table.continues = if copies == 0 { 0 } else { table.epoch };
@@ -492,7 +573,15 @@ impl Model for Replicas {
         let members = (1 << self.nodes) - 1;
         let incarnation = [0; NODES_MAX];
         let in_sync = self.in_sync;
-        let table = Table { owner: 0, epoch: 1, continues: 0, in_sync, decided_at: 1, incarnation, members };
+        let table = Table {
+            owner: 0,
+            epoch: 1,
+            continues: 0,
+            in_sync,
+            decided_at: 1,
+            incarnation,
+            members,
+        };
         let node = |number: usize| Node {
             incarnation: 0,
             version: 1,
@@ -507,7 +596,15 @@ impl Model for Replicas {
         };
         let nodes = std::array::from_fn(node);
         let wire = BTreeSet::new();
-        vec![State { log: vec![table], nodes, wire, writes: 0, acknowledged: 0, crashes: 0, deaths: 0 }]
+        vec![State {
+            log: vec![table],
+            nodes,
+            wire,
+            writes: 0,
+            acknowledged: 0,
+            crashes: 0,
+            deaths: 0,
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -562,7 +659,10 @@ impl Model for Replicas {
                     state.acknowledge(former);
                 }
             }
-            Action::Confirm => state.log.push(Table { decided_at: version, ..state.newest() }),
+            Action::Confirm => state.log.push(Table {
+                decided_at: version,
+                ..state.newest()
+            }),
             Action::Crash(node) => {
                 state.crashes += 1;
                 state.nodes[node] = Node {
@@ -591,13 +691,19 @@ impl Model for Replicas {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("two owners never serve the slot", |model: &Replicas, state: &State| {
-                (0..model.nodes).filter(|node| state.serves(*node)).count() < 2
-            }),
-            Property::always("an acknowledged write is not lost", |model: &Replicas, state: &State| {
-                let has_all = |node: usize| state.nodes[node].value >= state.acknowledged;
-                (0..model.nodes).all(|node| !state.serves(node) || has_all(node))
-            }),
+            Property::always(
+                "two owners never serve the slot",
+                |model: &Replicas, state: &State| {
+                    (0..model.nodes).filter(|node| state.serves(*node)).count() < 2
+                },
+            ),
+            Property::always(
+                "an acknowledged write is not lost",
+                |model: &Replicas, state: &State| {
+                    let has_all = |node: usize| state.nodes[node].value >= state.acknowledged;
+                    (0..model.nodes).all(|node| !state.serves(node) || has_all(node))
+                },
+            ),
             // The real stream sends differences, so such a replica would diverge for good.
             Property::always(
                 "no replica has a write that its primary lacks",
@@ -628,11 +734,14 @@ impl Model for Replicas {
                     && state.newest().continues != 0
                     && state.serves(state.newest().owner)
             }),
-            Property::sometimes("a lost replica is in sync again", |model: &Replicas, state: &State| {
-                let table = state.newest();
-                // The table removes the replica, accepts it as a member, and lists it in sync.
-                model.tables < 4 || state.deaths > 0 && table.epoch == 1 && table.in_sync != 0
-            }),
+            Property::sometimes(
+                "a lost replica is in sync again",
+                |model: &Replicas, state: &State| {
+                    let table = state.newest();
+                    // The table removes the replica, accepts it as a member, and lists it in sync.
+                    model.tables < 4 || state.deaths > 0 && table.epoch == 1 && table.in_sync != 0
+                },
+            ),
         ]
     }
 }

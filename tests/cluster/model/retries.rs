@@ -1,6 +1,8 @@
-//! One request at the gateway, whose attempts fail in any order. The table of failures and actions is the production code.
+//! One request at the gateway, whose attempts fail in any order. The table of failures and actions
+//! is the production code.
 //!
-//! The model knows what each failure has really done. The model of the [late writes](super::late_writes) has the other clients.
+//! The model knows what each failure has really done. The model of the
+//! [late writes](super::late_writes) has the other clients.
 
 use larder_cluster::id::NodeId;
 use larder_gateway::failure::{Action, Failure, RequestClass, action};
@@ -10,7 +12,8 @@ const ATTEMPTS_MAX: u8 = 4;
 
 pub struct Retries {
     pub class: RequestClass,
-    /// A failure after which the gateway sends the request again against the table, to show that the model would notice.
+    /// A failure after which the gateway sends the request again against the table, to show that
+    /// the model would notice.
     pub mistake: Option<Failure>,
 }
 
@@ -56,8 +59,14 @@ impl Model for Retries {
         if state.outcome.is_none() && state.failures < ATTEMPTS_MAX {
             steps.push(Step::Succeed);
             let all = [Moved(NodeId([1; _])), Busy, NotServed, Late, Lost, TimedOut];
-            steps.extend(all.map(|failure| Step::Fail { failure, has_run: false }));
-            steps.extend([Lost, TimedOut].map(|failure| Step::Fail { failure, has_run: true }));
+            steps.extend(all.map(|failure| Step::Fail {
+                failure,
+                has_run: false,
+            }));
+            steps.extend([Lost, TimedOut].map(|failure| Step::Fail {
+                failure,
+                has_run: true,
+            }));
         }
     }
 
@@ -96,26 +105,40 @@ impl Model for Retries {
     fn properties(&self) -> Vec<Property<Self>> {
         use RequestClass::{AllSlots, Read, Unrepeatable, Watched};
         vec![
-            Property::always("an unrepeatable write runs at most once", |model: &Self, state: &State| {
-                model.class != Unrepeatable || state.runs <= 1
-            }),
+            Property::always(
+                "an unrepeatable write runs at most once",
+                |model: &Self, state: &State| model.class != Unrepeatable || state.runs <= 1,
+            ),
             // A late flush causes only misses.
-            Property::always("no write runs after its reply", |model: &Self, state: &State| {
-                matches!(model.class, Read | AllSlots) || !state.has_run_after_reply
-            }),
-            Property::always("no transaction runs without its watch", |model: &Self, state: &State| {
-                !matches!(model.class, Watched { .. })
-                    || state.failures == 0
-                    || state.outcome != Some(Outcome::Reply)
-            }),
-            Property::always("an aborted transaction writes nothing", |model: &Self, state: &State| {
-                state.outcome != Some(Outcome::Aborted)
-                    || state.runs == 0
-                    || model.class == Watched { writes: false }
-            }),
-            Property::always("only a write with an unknown result closes", |model: &Self, state: &State| {
-                state.outcome != Some(Outcome::Closed) || state.is_unknown && model.class != Read
-            }),
+            Property::always(
+                "no write runs after its reply",
+                |model: &Self, state: &State| {
+                    matches!(model.class, Read | AllSlots) || !state.has_run_after_reply
+                },
+            ),
+            Property::always(
+                "no transaction runs without its watch",
+                |model: &Self, state: &State| {
+                    !matches!(model.class, Watched { .. })
+                        || state.failures == 0
+                        || state.outcome != Some(Outcome::Reply)
+                },
+            ),
+            Property::always(
+                "an aborted transaction writes nothing",
+                |model: &Self, state: &State| {
+                    state.outcome != Some(Outcome::Aborted)
+                        || state.runs == 0
+                        || model.class == Watched { writes: false }
+                },
+            ),
+            Property::always(
+                "only a write with an unknown result closes",
+                |model: &Self, state: &State| {
+                    state.outcome != Some(Outcome::Closed)
+                        || state.is_unknown && model.class != Read
+                },
+            ),
         ]
     }
 }

@@ -1,23 +1,26 @@
-//! A model of the voters, which shows that a new leader never assumes too early a start for a lease of its predecessors
-//! (R4). The model of [leases](super::leases) relies on that.
+//! A model of the voters, which shows that a new leader never assumes too early a start for a lease
+//! of its predecessors (R4). The model of [leases](super::leases) relies on that.
 //!
-//! One lease is requested at any moment. Leaders follow each other, voters restart, and the voters change once.
+//! One lease is requested at any moment. Leaders follow each other, voters restart, and the voters
+//! change once.
 //!
 //! Simplifications:
-//! - A time is only before that request or not. The delay of a vote makes its time later, which is safe. The rates of the
-//!   clocks are the subject of the other model.
-//! - There are no timeouts: a voter campaigns and votes at any time. That includes each transfer of the leadership.
+//! - A time is only before that request or not. The delay of a vote makes its time later, which is
+//!   safe. The rates of the clocks are the subject of the other model.
+//! - There are no timeouts: a voter campaigns and votes at any time. That includes each transfer of
+//!   the leadership.
 //! - Each campaign has a term of its own, and a message arrives with its response or not at all.
 //! - The log has only the two entries that change the voters, and the first entry of each leader.
 
 use stateright::{Model, Property};
 
 const NODES: usize = 4;
-/// The sets of voters, as bits, of which a quorum needs a majority each: before, during and after the change. The first
-/// and the last stage have quorums without a common node.
+/// The sets of voters, as bits, of which a quorum needs a majority each: before, during and after
+/// the change. The first and the last stage have quorums without a common node.
 const STAGES: [[u8; 2]; 3] = [[0b0111, 0b0111], [0b0111, 0b1110], [0b1110, 0b1110]];
 
-/// The events that count as a contact with a leader. The model is checked with all of them, and without each one.
+/// The events that count as a contact with a leader. The model is checked with all of them, and
+/// without each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// A node answers a leader.
@@ -62,7 +65,8 @@ struct Node {
 pub struct State {
     nodes: [Node; NODES],
     last_term: u8,
-    /// The term of the leader that got the request, and the nodes that have confirmed that leader since.
+    /// The term of the leader that got the request, and the nodes that have confirmed that leader
+    /// since.
     request: Option<(u8, u8)>,
     is_granted: bool,
     /// The last term whose leader has counted the leases from a time before the request.
@@ -85,7 +89,9 @@ impl Node {
     }
 
     fn is_quorum(self, nodes: u8) -> bool {
-        self.voters().iter().all(|voters| 2 * (voters & nodes).count_ones() > voters.count_ones())
+        self.voters()
+            .iter()
+            .all(|voters| 2 * (voters & nodes).count_ones() > voters.count_ones())
     }
 
     fn has_voter(self, node: usize) -> bool {
@@ -102,7 +108,11 @@ impl Succession {
     fn append(&self, state: &mut State, leader: usize, to: usize) {
         let sender = state.nodes[leader];
         let has_contact = state.nodes[to].has_contact || self.records(Rule::Answer, state);
-        state.nodes[to] = Node { role: Role::Follower, has_contact, ..sender };
+        state.nodes[to] = Node {
+            role: Role::Follower,
+            has_contact,
+            ..sender
+        };
         if let Role::Leader(current) = &mut state.nodes[leader].role {
             *current |= 1 << to;
         }
@@ -120,7 +130,9 @@ impl Succession {
         let tells_of_contact = state.nodes[voter].has_contact && self.records(Rule::Vote, state);
         let this = &mut state.nodes[candidate];
         this.has_contact |= tells_of_contact;
-        let Role::Candidate(earlier) = this.role else { return };
+        let Role::Candidate(earlier) = this.role else {
+            return;
+        };
         let granted = earlier | (1 << voter);
         this.role = Role::Candidate(granted);
         if this.is_quorum(granted) {
@@ -150,24 +162,35 @@ impl Model for Succession {
             if state.last_term < self.campaigns && this.has_voter(node) {
                 actions.push(Action::Campaign(node));
             }
-            for (to, other) in
-                state.nodes.iter().enumerate().filter(|(to, _)| *to != node && this.has_voter(*to))
+            for (to, other) in state
+                .nodes
+                .iter()
+                .enumerate()
+                .filter(|(to, _)| *to != node && this.has_voter(*to))
             {
                 match this.role {
                     Role::Leader(_) if other.term <= this.term => {
                         actions.push(Action::Append { leader: node, to })
                     }
                     Role::Candidate(_) if other.term < this.term && other.log <= this.log => {
-                        actions.push(Action::Vote { candidate: node, voter: to });
+                        actions.push(Action::Vote {
+                            candidate: node,
+                            voter: to,
+                        });
                     }
                     _ => {}
                 }
             }
-            let Role::Leader(current) = this.role else { continue };
+            let Role::Leader(current) = this.role else {
+                continue;
+            };
             if state.request.is_none() {
                 actions.push(Action::Request(node));
             }
-            if self.changes_voters && this.is_quorum(current) && usize::from(this.log.1) + 1 < STAGES.len() {
+            if self.changes_voters
+                && this.is_quorum(current)
+                && usize::from(this.log.1) + 1 < STAGES.len()
+            {
                 actions.push(Action::ChangeVoters(node));
             }
         }
@@ -201,14 +224,21 @@ impl Model for Succession {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("each later leader waits for the lease", |_, state: &State| {
-                !state.is_granted || state.request.is_some_and(|(term, _)| state.unaware_term <= term)
-            }),
+            Property::always(
+                "each later leader waits for the lease",
+                |_, state: &State| {
+                    !state.is_granted
+                        || state
+                            .request
+                            .is_some_and(|(term, _)| state.unaware_term <= term)
+                },
+            ),
             Property::sometimes(
                 "the last leader follows a grant of the first",
                 |model: &Self, state: &State| {
                     let last = state.nodes[if model.changes_voters { 3 } else { 2 }];
-                    let leads = matches!(last.role, Role::Leader(_)) && last.term == model.campaigns;
+                    let leads =
+                        matches!(last.role, Role::Leader(_)) && last.term == model.campaigns;
                     leads && state.is_granted && matches!(state.request, Some((0, _)))
                 },
             ),

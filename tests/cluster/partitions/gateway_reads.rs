@@ -1,7 +1,8 @@
-//! Reads through the gateways stay linearizable while replicas answer them: during failovers, and while a primary is
-//! alive behind a cut link.
+//! Reads through the gateways stay linearizable while replicas answer them: during failovers, and
+//! while a primary is alive behind a cut link.
 //!
-//! Each key has a reader and a writer at each gateway, so that a request which is held stops no other.
+//! Each key has a reader and a writer at each gateway, so that a request which is held stops no
+//! other.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ const NODES: usize = 3;
 const KEYS: usize = 12;
 const READ_PAUSE: Duration = Duration::from_millis(50);
 const WRITE_PAUSE: Duration = Duration::from_millis(150);
-/// Rounds of all faults, until replicas have answered in one of them. A busy machine may miss the short time before a
-/// failover.
+/// Rounds of all faults, until replicas have answered in one of them. A busy machine may miss the
+/// short time before a failover.
 const ROUNDS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
@@ -56,20 +57,38 @@ impl Clients {
         let mut link: Option<Client> = None;
         while !self.is_over.load(Ordering::Relaxed) {
             thread::sleep(if wrote { WRITE_PAUSE } else { READ_PAUSE });
-            let Some(mut client) = link.take().or_else(|| Client::connect(address).ok()) else { continue };
+            let Some(mut client) = link.take().or_else(|| Client::connect(address).ok()) else {
+                continue;
+            };
             let value = wrote.then(|| self.next_value.fetch_add(1, Ordering::Relaxed));
             let request = value.map_or(Request::Read, Request::Write);
             let sent_ns = self.now_ns();
-            let reply = client.try_send_raw(&request.encode(key)).and_then(|()| client.try_receive());
-            let observation = Observation { key, node, wrote, value, sent_ns, answered_ns: self.now_ns() };
+            let reply = client
+                .try_send_raw(&request.encode(key))
+                .and_then(|()| client.try_receive());
+            let observation = Observation {
+                key,
+                node,
+                wrote,
+                value,
+                sent_ns,
+                answered_ns: self.now_ns(),
+            };
             link = reply.is_ok().then_some(client);
             let reply = reply.ok().filter(|reply| !reply.is_error());
             match reply.and_then(|reply| request.check_reply(&reply).expect("a possible reply")) {
                 Some(value) => {
-                    seen.push(Observation { value, ..observation });
-                    self.written_ns[key].fetch_max(if wrote { sent_ns } else { 0 }, Ordering::Relaxed);
+                    seen.push(Observation {
+                        value,
+                        ..observation
+                    });
+                    self.written_ns[key]
+                        .fetch_max(if wrote { sent_ns } else { 0 }, Ordering::Relaxed);
                 }
-                None if wrote => seen.push(Observation { answered_ns: NEVER, ..observation }),
+                None if wrote => seen.push(Observation {
+                    answered_ns: NEVER,
+                    ..observation
+                }),
                 None => {}
             }
         }
@@ -80,7 +99,9 @@ impl Clients {
     fn wait_for_writes(&self, cluster: &Cluster) {
         let since_ns = self.now_ns();
         let is_written = |written_ns: &AtomicU64| written_ns.load(Ordering::Relaxed) > since_ns;
-        cluster.wait("each key is written", || self.written_ns.iter().all(is_written));
+        cluster.wait("each key is written", || {
+            self.written_ns.iter().all(is_written)
+        });
     }
 }
 
@@ -96,18 +117,29 @@ fn gateway(cluster: &Cluster, node: usize) -> SocketAddr {
     SocketAddr::new(cluster.address(node).ip(), GATEWAY_PORT)
 }
 
-/// Injects a fault until the cluster has gone on without the `victim`, and mends it. Returns the number of reads that
-/// replicas have answered for the other nodes. A victim that stays alive is the node after the leader.
-fn inject(network: &Network, cluster: &mut Cluster, clients: &Clients, fault: Fault, victim: usize) -> f64 {
+/// Injects a fault until the cluster has gone on without the `victim`, and mends it. Returns the
+/// number of reads that replicas have answered for the other nodes. A victim that stays alive is
+/// the node after the leader.
+fn inject(
+    network: &Network,
+    cluster: &mut Cluster,
+    clients: &Clients,
+    fault: Fault,
+    victim: usize,
+) -> f64 {
     let others: Vec<usize> = (1..NODES).map(|step| (victim + step) % NODES).collect();
     let replica_reads = |cluster: &Cluster| -> f64 {
-        others.iter().map(|node| cluster.metric(*node, "larder_gateway_replica_reads_total", "")).sum()
+        others
+            .iter()
+            .map(|node| cluster.metric(*node, "larder_gateway_replica_reads_total", ""))
+            .sum()
     };
     let before = replica_reads(cluster);
     match fault {
         Fault::OneWayCut => network.drop_frames(&[victim], &others[..1]),
-        // The links are cut one after the other, and the leader's comes first. A node that still hears the leader would rightly
-        // remove its silent replica, and its own failure would then be a second one, which loses keys.
+        // The links are cut one after the other, and the leader's comes first. A node that still
+        // hears the leader would rightly remove its silent replica, and its own failure would then
+        // be a second one, which loses keys.
         Fault::Deaf => network.drop_frames(&[others[1], others[0]], &[victim]),
         Fault::Kill => cluster.kill(victim),
     }
@@ -128,7 +160,10 @@ fn check_histories(replicas: &str) {
         return;
     }
     let network = Arc::new(Network::new(NODES));
-    let mut cluster = start(&network, &["--dir", "{dir}", "--cluster-replicas", replicas]);
+    let mut cluster = start(
+        &network,
+        &["--dir", "{dir}", "--cluster-replicas", replicas],
+    );
     let clients = Clients {
         began: Instant::now(),
         next_value: AtomicU64::new(1),
@@ -152,19 +187,33 @@ fn check_histories(replicas: &str) {
         let has_answers = (0..ROUNDS_MAX).any(|_| {
             let answered = [Fault::OneWayCut, Fault::Deaf, Fault::Kill].map(|fault| {
                 let leader = cluster.leader();
-                let victim = if matches!(fault, Fault::Kill) { leader } else { (leader + 1) % NODES };
+                let victim = if matches!(fault, Fault::Kill) {
+                    leader
+                } else {
+                    (leader + 1) % NODES
+                };
                 let answered = inject(&network, &mut cluster, &clients, fault, victim);
-                say(&format!("{fault:?}: replicas have answered {answered} reads"));
+                say(&format!(
+                    "{fault:?}: replicas have answered {answered} reads"
+                ));
                 answered
             });
             answered.iter().sum::<f64>() > 0.0
         });
         assert!(has_answers, "no replica has answered\n{}", cluster.output());
         drop(end);
-        threads.into_iter().flat_map(|thread| thread.join().expect("no client panicked")).collect()
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().expect("no client panicked"))
+            .collect()
     });
     assert_linearizable(&cluster, &seen);
-    assert_eq!(history::lost_keys(&seen).first(), None, "{}", cluster.output());
+    assert_eq!(
+        history::lost_keys(&seen).first(),
+        None,
+        "{}",
+        cluster.output()
+    );
 }
 
 #[test]
@@ -187,17 +236,33 @@ fn a_replica_that_does_not_know_of_its_removal_returns_no_deleted_value() {
         return;
     }
     let network = Arc::new(Network::new(NODES));
-    let cluster = start(&network, &["--cluster-write-acks", "auto", "--cluster-node-timeout", "4000"]);
+    let cluster = start(
+        &network,
+        &[
+            "--cluster-write-acks",
+            "auto",
+            "--cluster-node-timeout",
+            "4000",
+        ],
+    );
     let primary = cluster.leader();
     let replica = (primary + 1) % NODES;
     let mut at_primary = cluster.connect(primary);
     let mut at_replica = cluster.connect(replica);
     at_replica.check("READONLY", "OK");
     let is_suitable = |name: &String| {
-        !at_replica.cmd(&["GET", name]).is_error() && !at_primary.cmd(&["SET", name, "old", "NX"]).is_error()
+        !at_replica.cmd(&["GET", name]).is_error()
+            && !at_primary.cmd(&["SET", name, "old", "NX"]).is_error()
     };
-    let name = (0..).map(key).find(is_suitable).expect("each node has replicas at each other one");
-    let connect = || network.at(replica, || Client::connect(gateway(&cluster, replica))).expect("a gateway");
+    let name = (0..)
+        .map(key)
+        .find(is_suitable)
+        .expect("each node has replicas at each other one");
+    let connect = || {
+        network
+            .at(replica, || Client::connect(gateway(&cluster, replica)))
+            .expect("a gateway")
+    };
 
     network.partition(&[replica], &[primary, (primary + 2) % NODES]);
     // After this read, the gateway knows that the primary is silent.
@@ -211,9 +276,14 @@ fn a_replica_that_does_not_know_of_its_removal_returns_no_deleted_value() {
     });
     let mut late = connect();
     late.send(&["GET", &name]);
-    cluster.wait("the lease of the replica ends", || cluster.info(replica, "cluster_state") == "fail");
+    cluster.wait("the lease of the replica ends", || {
+        cluster.info(replica, "cluster_state") == "fail"
+    });
     network.heal();
     // The node closes the connection if it has been declared dead.
     let reply = late.reply_or_close();
-    assert!(matches!(reply, None | Some(Frame::Null | Frame::Error(_))), "{reply:?}");
+    assert!(
+        matches!(reply, None | Some(Frame::Null | Frame::Error(_))),
+        "{reply:?}"
+    );
 }

@@ -38,11 +38,20 @@ impl Nodes {
         }
         let network = Arc::new(Network::new(ALL.len()));
         // A pause of the machine must not cost the keys that have no replica for a moment.
-        let more = ["--gateway-port", "6380", "--node-name", "node-{ip}", "--cluster-failure-grace", "600"];
+        let more = [
+            "--gateway-port",
+            "6380",
+            "--node-name",
+            "node-{ip}",
+            "--cluster-failure-grace",
+            "600",
+        ];
         let cluster = Cluster::start_on(&network, 0, ALL.len(), &flags(&more));
         cluster.wait_ok();
         let nodes = Self { cluster, network };
-        nodes.cluster.wait("the keys are written", || nodes.all_keys_give(0, "SET {} kept", "OK"));
+        nodes.cluster.wait("the keys are written", || {
+            nodes.all_keys_give(0, "SET {} kept", "OK")
+        });
         nodes.cluster.wait_ok();
         Some(nodes)
     }
@@ -53,7 +62,10 @@ impl Nodes {
 
     fn gateway(&self, node: usize) -> Client {
         let address = SocketAddr::from((self.network.address(node), GATEWAY_PORT));
-        let client = self.network.at(node, || Client::connect(address)).expect("the gateway accepts");
+        let client = self
+            .network
+            .at(node, || Client::connect(address))
+            .expect("the gateway accepts");
         client.limit_reading(Duration::from_secs(90));
         client
     }
@@ -66,14 +78,18 @@ impl Nodes {
             !client.line(select).is_error()
                 && commands.all(|line| {
                     client.send_line(&line);
-                    client.reply_or_close().is_some_and(|reply| !reply.is_error() && reply.text() == expected)
+                    client
+                        .reply_or_close()
+                        .is_some_and(|reply| !reply.is_error() && reply.text() == expected)
                 })
         })
     }
 
     /// Whether `/readyz` succeeds, and whether the gateway answers PING.
     fn readiness(&self, node: usize) -> [bool; 2] {
-        let page = self.network.at(node, || http::get(([127, 0, 0, 1], 9121).into(), "/readyz"));
+        let page = self
+            .network
+            .at(node, || http::get(([127, 0, 0, 1], 9121).into(), "/readyz"));
         [
             page.expect("the HTTP port answers").0.contains(" 200 "),
             !self.gateway(node).line("PING").is_error(),
@@ -86,7 +102,11 @@ impl Nodes {
         let has_failed = |kind| matches!(kind, EventKind::Failed | EventKind::Restarted);
         let may_be_down = seen.nodes.iter().any(|row| row.down_since_ms.is_some())
             || seen.events.iter().any(|event| has_failed(event.kind));
-        assert!(may_be_down || !seen.reason.contains("went down"), "{}", seen.reason);
+        assert!(
+            may_be_down || !seen.reason.contains("went down"),
+            "{}",
+            seen.reason
+        );
         seen
     }
 
@@ -112,25 +132,36 @@ impl Nodes {
         reply
     }
 
-    /// Waits until one of the `suspects` has stepped aside, and all nodes name the link. Returns that node.
+    /// Waits until one of the `suspects` has stepped aside, and all nodes name the link. Returns
+    /// that node.
     fn wait_until_healed(&self, suspects: &[usize], link: &str) -> usize {
         let mut aside = 0;
-        let took = self.cluster.wait("two nodes have all slots and their replicas", || {
-            let reasons = ALL.map(|node| self.overview(node).reason);
-            suspects.iter().any(|suspect| {
-                aside = *suspect;
-                let others: Vec<usize> = ALL.into_iter().filter(|node| node != suspect).collect();
-                let lacks = |field| others.iter().any(|node| number(&self.cluster, *node, field) > 0);
-                serve_all(&self.cluster, &others)
-                    && !lacks("cluster_slots_misplaced")
-                    && !lacks("cluster_slots_under_replicated")
-                    && reasons.iter().all(|reason| reason.contains(link))
-            })
-        });
+        let took = self
+            .cluster
+            .wait("two nodes have all slots and their replicas", || {
+                let reasons = ALL.map(|node| self.overview(node).reason);
+                suspects.iter().any(|suspect| {
+                    aside = *suspect;
+                    let others: Vec<usize> =
+                        ALL.into_iter().filter(|node| node != suspect).collect();
+                    let lacks = |field| {
+                        others
+                            .iter()
+                            .any(|node| number(&self.cluster, *node, field) > 0)
+                    };
+                    serve_all(&self.cluster, &others)
+                        && !lacks("cluster_slots_misplaced")
+                        && !lacks("cluster_slots_under_replicated")
+                        && reasons.iter().all(|reason| reason.contains(link))
+                })
+            });
         say(&format!("{link}: healed after {took:?}"));
         for node in ALL.into_iter().filter(|node| *node != aside) {
-            self.cluster.wait("the gateway is ready", || self.readiness(node) == [true; 2]);
-            self.cluster.wait("the gateway has all keys", || self.all_keys_give(node, "GET {}", "kept"));
+            self.cluster
+                .wait("the gateway is ready", || self.readiness(node) == [true; 2]);
+            self.cluster.wait("the gateway has all keys", || {
+                self.all_keys_give(node, "GET {}", "kept")
+            });
             self.cluster.wait(
                 "the health status has the advice, and an event and a metric name the link",
                 || {
@@ -142,7 +173,11 @@ impl Nodes {
                             .events
                             .iter()
                             .any(|event| event.kind == EventKind::LinkBroken && event.is_warning)
-                        && self.cluster.metric(node, METRIC, &format!("to=\"{}\"", self.name(aside))) > 0.0
+                        && self.cluster.metric(
+                            node,
+                            METRIC,
+                            &format!("to=\"{}\"", self.name(aside)),
+                        ) > 0.0
                 },
             );
         }
@@ -159,18 +194,26 @@ impl Nodes {
             self.cluster.wait("the node is well", || {
                 let seen = self.overview(node);
                 seen.health == HealthStatus::Ok
-                    && seen.events.iter().any(|event| event.kind == EventKind::LinkRestored)
+                    && seen
+                        .events
+                        .iter()
+                        .any(|event| event.kind == EventKind::LinkRestored)
                     && self.readiness(node) == [true; 2]
                     && self.cluster.metric(node, METRIC, "") == 0.0
             });
-            self.cluster.wait("the gateway has all keys", || self.all_keys_give(node, "GET {}", "kept"));
+            self.cluster.wait("the gateway has all keys", || {
+                self.all_keys_give(node, "GET {}", "kept")
+            });
         }
     }
 }
 
-/// The values that a counter may have after this reply to an increment; `None` for a closed connection.
+/// The values that a counter may have after this reply to an increment; `None` for a closed
+/// connection.
 fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
-    let Some(reply) = reply else { return before..=before + 1 };
+    let Some(reply) = reply else {
+        return before..=before + 1;
+    };
     match &reply {
         Frame::Integer(count) if *count == before + 1 => *count..=*count,
         Frame::Error(text) if text.starts_with("CLUSTERDOWN ") => before..=before,
@@ -180,8 +223,8 @@ fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
 
 /// Cuts the link between the leader and another node, and sends a script and a purge into it.
 ///
-/// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated at the new owners, and
-/// succeeds unless its hold ends first.
+/// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated
+/// at the new owners, and succeeds unless its hold ends first.
 #[test]
 #[ignore = "nightly"]
 fn one_end_of_a_cut_steps_aside_until_the_repair() {
@@ -193,38 +236,62 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
     let script = nodes.script_at(other, "return redis.call('INCR', KEYS[1])");
     let mut scripting = nodes.gateway(one);
     let mut purging = nodes.gateway(other);
-    nodes.cluster.wait("the keys of the purge are written", || nodes.all_keys_give(0, "SET old:{} v", "OK"));
+    nodes.cluster.wait("the keys of the purge are written", || {
+        nodes.all_keys_give(0, "SET old:{} v", "OK")
+    });
     // The links are open when they fall silent.
     let mut count = Frame::Null;
     nodes.cluster.wait("the script runs", || {
         count = scripting.cmd(&script);
         !count.is_error()
     });
-    nodes.cluster.wait("PURGE runs", || !purging.line("PURGE PREFIX none:").is_error());
+    nodes.cluster.wait("PURGE runs", || {
+        !purging.line("PURGE PREFIX none:").is_error()
+    });
 
     nodes.network.partition(&[one], &[other]);
     scripting.send(&script);
     purging.send_line("PURGE PREFIX old:");
-    let link = format!("{} and {} cannot reach each other", nodes.name(one), nodes.name(other));
+    let link = format!(
+        "{} and {} cannot reach each other",
+        nodes.name(one),
+        nodes.name(other)
+    );
     let aside = nodes.wait_until_healed(&ends, &link);
     let counts = possible_counts(count.integer(), scripting.reply_or_close());
     let purge = purging.receive();
-    say(&format!("{} has stepped aside, and the purge has the reply {purge}", nodes.name(aside)));
+    say(&format!(
+        "{} has stepped aside, and the purge has the reply {purge}",
+        nodes.name(aside)
+    ));
     let is_purged = match &purge {
         Frame::Integer(keys) if *keys <= KEYS as i64 => true,
         Frame::Error(text) if text.starts_with("CLUSTERDOWN ") => false,
         _ => panic!("the reply to the purge is {purge}"),
     };
     let check_effects = |node: usize| {
-        let count: i64 = nodes.read(node, &["GET", &script[3]]).text().parse().expect("a number");
-        assert!(counts.contains(&count), "the counter is {count}, and not in {counts:?}");
+        let count: i64 = nodes
+            .read(node, &["GET", &script[3]])
+            .text()
+            .parse()
+            .expect("a number");
+        assert!(
+            counts.contains(&count),
+            "the counter is {count}, and not in {counts:?}"
+        );
         let left = nodes.read(node, &["KEYS", "old:*"]);
-        assert!(!is_purged || left.items().is_empty(), "the purge has left {left}");
+        assert!(
+            !is_purged || left.items().is_empty(),
+            "the purge has left {left}"
+        );
     };
     check_effects((aside + 1) % ALL.len());
-    nodes.cluster.wait("the node that has stepped aside is not ready", || {
-        nodes.readiness(aside) == [false; 2] && nodes.overview(aside).health == HealthStatus::Down
-    });
+    nodes
+        .cluster
+        .wait("the node that has stepped aside is not ready", || {
+            nodes.readiness(aside) == [false; 2]
+                && nodes.overview(aside).health == HealthStatus::Down
+        });
 
     nodes.network.heal();
     nodes.wait_for_return(aside);
@@ -232,7 +299,8 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
     check_effects(aside);
 }
 
-/// After an ordinary close, the kernel would keep the write, and deliver it when the link is repaired.
+/// After an ordinary close, the kernel would keep the write, and deliver it when the link is
+/// repaired.
 #[test]
 #[ignore = "nightly"]
 fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
@@ -260,20 +328,35 @@ fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
     let mut client = nodes.gateway(0);
     client.check(&format!("GET {key}"), "nil");
     let clients = nodes.cluster.connect(1).line("CLIENT LIST").text();
-    let links = clients.lines().filter(|line| line.contains(" name=larder-gateway "));
-    let addresses: Vec<&str> =
-        links.filter_map(|line| line.split(' ').find_map(|field| field.strip_prefix("addr="))).collect();
+    let links = clients
+        .lines()
+        .filter(|line| line.contains(" name=larder-gateway "));
+    let addresses: Vec<&str> = links
+        .filter_map(|line| {
+            line.split(' ')
+                .find_map(|field| field.strip_prefix("addr="))
+        })
+        .collect();
     let has_unsent_bytes = || {
-        let sockets = nodes.network.command(0, "ss").arg("-Htn").output().expect("iproute2 has ss");
+        let sockets = nodes
+            .network
+            .command(0, "ss")
+            .arg("-Htn")
+            .output()
+            .expect("iproute2 has ss");
         String::from_utf8_lossy(&sockets.stdout).lines().any(|line| {
             matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, _, unsent, local, ..] if unsent != "0" && addresses.contains(&local))
         })
     };
     nodes.network.drop_frames(&[0], &[1]);
     client.send(&["SET", key, "old"]);
-    nodes.cluster.wait("the write is in the socket", has_unsent_bytes);
+    nodes
+        .cluster
+        .wait("the write is in the socket", has_unsent_bytes);
     assert_eq!(client.reply_or_close(), None);
-    nodes.cluster.wait("the write is discarded", || !has_unsent_bytes());
+    nodes
+        .cluster
+        .wait("the write is discarded", || !has_unsent_bytes());
 }
 
 /// Raft still works for such a leader, but no lease request reaches it.
@@ -287,14 +370,25 @@ fn a_leader_with_a_closed_port_resigns_and_hands_its_slots_over() {
     let closed = nodes.cluster.leader();
     let firewall = |action: &str| {
         let rule = format!("--wait {action} INPUT -p tcp --dport {PEER_PORT} -j DROP");
-        let status = nodes.network.command(closed, "iptables").args(rule.split(' ')).status();
-        assert!(status.is_ok_and(|status| status.success()), "iptables {rule}");
+        let status = nodes
+            .network
+            .command(closed, "iptables")
+            .args(rule.split(' '))
+            .status();
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "iptables {rule}"
+        );
     };
     firewall("--append");
     nodes.wait_until_healed(&[closed], &format!("cannot reach {}", nodes.name(closed)));
     // Its own connections work.
-    nodes.cluster.wait("the gateway is ready", || nodes.readiness(closed) == [true; 2]);
-    nodes.cluster.wait("the gateway has all keys", || nodes.all_keys_give(closed, "GET {}", "kept"));
+    nodes.cluster.wait("the gateway is ready", || {
+        nodes.readiness(closed) == [true; 2]
+    });
+    nodes.cluster.wait("the gateway has all keys", || {
+        nodes.all_keys_give(closed, "GET {}", "kept")
+    });
     firewall("--delete");
     nodes.wait_for_return(closed);
 }
@@ -306,7 +400,9 @@ fn a_long_script_on_a_healthy_link_is_not_cut_off() {
     let mut client = nodes.gateway(0);
     client.send(&nodes.script_at(2, "while true do end"));
     nodes.network.partition(&[0], &[1]);
-    nodes.cluster.wait("both ends report the link", || nodes.cluster.metric(0, METRIC, "") == 2.0);
+    nodes.cluster.wait("both ends report the link", || {
+        nodes.cluster.metric(0, METRIC, "") == 2.0
+    });
     nodes.cluster.connect(2).check("SCRIPT KILL", "OK");
     let reply = client.receive().to_string();
     assert!(reply.contains("killed"), "{reply}");
@@ -314,9 +410,14 @@ fn a_long_script_on_a_healthy_link_is_not_cut_off() {
 
 /// Bytes that a node has received from the network.
 fn received_bytes(cluster: &Cluster, node: usize) -> usize {
-    let devices = fs::read_to_string(format!("/proc/{}/net/dev", cluster.pid(node))).expect("a process");
-    let counters = devices.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
-    counters.and_then(|counters| counters.split_whitespace().next()?.parse().ok()).expect("a counter")
+    let devices =
+        fs::read_to_string(format!("/proc/{}/net/dev", cluster.pid(node))).expect("a process");
+    let counters = devices
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("eth0:"));
+    counters
+        .and_then(|counters| counters.split_whitespace().next()?.parse().ok())
+        .expect("a counter")
 }
 
 #[test]
@@ -326,14 +427,29 @@ fn function_libraries_do_not_travel_with_each_slot_table() {
         return;
     }
     let network = Arc::new(Network::new(4));
-    let mut cluster =
-        Cluster::start_on(&network, 0, 3, &flags(&["--cluster-node-timeout", PATIENT_TIMEOUT_MS]));
+    let mut cluster = Cluster::start_on(
+        &network,
+        0,
+        3,
+        &flags(&["--cluster-node-timeout", PATIENT_TIMEOUT_MS]),
+    );
     cluster.wait_ok();
     let padding = "x".repeat(LIBRARY_BYTES);
-    let library =
-        format!("#!lua name=big\nredis.register_function('f', function() return 7 end)\n--{padding}");
-    assert_eq!(cluster.connect(0).cmd(&["FUNCTION", "LOAD", &library]).text(), "big");
-    let received = |cluster: &Cluster| ALL.map(|node| received_bytes(cluster, node)).iter().sum::<usize>();
+    let library = format!(
+        "#!lua name=big\nredis.register_function('f', function() return 7 end)\n--{padding}"
+    );
+    assert_eq!(
+        cluster
+            .connect(0)
+            .cmd(&["FUNCTION", "LOAD", &library])
+            .text(),
+        "big"
+    );
+    let received = |cluster: &Cluster| {
+        ALL.map(|node| received_bytes(cluster, node))
+            .iter()
+            .sum::<usize>()
+    };
     let bytes_before = received(&cluster);
     let version_before = number(&cluster, 0, "cluster_table_version");
 
@@ -342,7 +458,12 @@ fn function_libraries_do_not_travel_with_each_slot_table() {
     assert_eq!(cluster.connect(new).line("FCALL f 0").integer(), 7);
     let bytes = received(&cluster) - bytes_before;
     let versions = (number(&cluster, 0, "cluster_table_version") - version_before) as usize;
-    say(&format!("three nodes received {bytes} bytes during {versions} versions of the slot table"));
+    say(&format!(
+        "three nodes received {bytes} bytes during {versions} versions of the slot table"
+    ));
     // With whole tables, each of the two followers receives the library for each version.
-    assert!(bytes < versions * LIBRARY_BYTES / 2, "{bytes} bytes for {versions} versions");
+    assert!(
+        bytes < versions * LIBRARY_BYTES / 2,
+        "{bytes} bytes for {versions} versions"
+    );
 }

@@ -1,4 +1,5 @@
-//! Locks by `SET lock NX PX`, taken continuously by clients at all nodes. No two grants of a lock may overlap.
+//! Locks by `SET lock NX PX`, taken continuously by clients at all nodes. No two grants of a lock
+//! may overlap.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,8 +16,8 @@ use support::namespaces::Network;
 const LOCKS: usize = 1_000;
 /// Lifetime of a lock: longer than a failover, short enough for many grants in a test.
 const LIFETIME: Duration = Duration::from_secs(8);
-/// Resolution of expiration times. They are whole milliseconds, and the clock is read once for several
-/// requests.
+/// Resolution of expiration times. They are whole milliseconds, and the clock is read once for
+/// several requests.
 const GRAIN: Duration = Duration::from_millis(2);
 /// Pause between two attempts of a client.
 const PAUSE: Duration = Duration::from_micros(500);
@@ -44,7 +45,8 @@ pub fn conflicting_grants(grants: &[Grant]) -> Vec<(Grant, Grant)> {
         for pair in grants.windows(2) {
             let first = pair[0];
             let second = pair[1];
-            let ran_out = second.answered_ns >= first.sent_ns + (LIFETIME - GRAIN).as_nanos() as u64;
+            let ran_out =
+                second.answered_ns >= first.sent_ns + (LIFETIME - GRAIN).as_nanos() as u64;
             if !ran_out {
                 found.push((first, second));
             }
@@ -79,27 +81,39 @@ impl LockClients {
                         return;
                     }
                     thread::sleep(PAUSE);
-                    let Some(mut client) = link.take().or_else(|| Client::connect(address).ok()) else {
+                    let Some(mut client) = link.take().or_else(|| Client::connect(address).ok())
+                    else {
                         thread::sleep(AGAIN);
                         continue;
                     };
                     // The locks come into use one by one, so that some are granted at every moment.
-                    let in_use =
-                        LOCKS.min(1 + (LOCKS as f64 * began.elapsed().div_duration_f64(LIFETIME)) as usize);
+                    let in_use = LOCKS.min(
+                        1 + (LOCKS as f64 * began.elapsed().div_duration_f64(LIFETIME)) as usize,
+                    );
                     let lock = (turn + node * LOCKS / 5) % in_use;
                     let sent_ns = began.elapsed().as_nanos() as u64;
-                    let Some(is_granted) = take(&mut client, lock) else { continue };
+                    let Some(is_granted) = take(&mut client, lock) else {
+                        continue;
+                    };
                     link = Some(client);
                     if is_granted {
                         let answered_ns = began.elapsed().as_nanos() as u64;
-                        let grant = Grant { lock, sent_ns, answered_ns };
+                        let grant = Grant {
+                            lock,
+                            sent_ns,
+                            answered_ns,
+                        };
                         grants.lock().expect("no client panicked").push(grant);
                     }
                 }
             })
         };
         let threads = cluster.running().into_iter().map(start).collect();
-        LockClients { is_over, grants, threads }
+        LockClients {
+            is_over,
+            grants,
+            threads,
+        }
     }
 
     /// Stops the clients. Returns all grants.
@@ -114,7 +128,14 @@ impl LockClients {
 
 /// Whether the node grants the lock; `None` if the connection failed.
 fn take(client: &mut Client, lock: usize) -> Option<bool> {
-    let words = ["SET", &format!("lock:{lock}"), "mine", "NX", "PX", &LIFETIME.as_millis().to_string()];
+    let words = [
+        "SET",
+        &format!("lock:{lock}"),
+        "mine",
+        "NX",
+        "PX",
+        &LIFETIME.as_millis().to_string(),
+    ];
     client.try_send_raw(&support::client::encode(&words)).ok()?;
     Some(client.try_receive().ok()? == Frame::Simple("OK".to_owned()))
 }
@@ -124,7 +145,11 @@ mod tests {
     use super::{GRAIN, Grant, LIFETIME, conflicting_grants};
 
     fn grant(sent_ns: u64) -> Grant {
-        Grant { lock: 0, sent_ns, answered_ns: sent_ns + 1 }
+        Grant {
+            lock: 0,
+            sent_ns,
+            answered_ns: sent_ns + 1,
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Clients next to each node that read, write and delete the same keys continuously, whichever node owns them.
+//! Clients next to each node that read, write and delete the same keys continuously, whichever node
+//! owns them.
 //!
-//! Network faults never separate a node from its client. A node that answers with data therefore considers
-//! itself the owner. Redirections and errors do not count as answers. A change that got no reply, or
-//! CLUSTERDOWN, may have taken effect. All times come from one clock.
+//! Network faults never separate a node from its client. A node that answers with data therefore
+//! considers itself the owner. Redirections and errors do not count as answers. A change that got
+//! no reply, or CLUSTERDOWN, may have taken effect. All times come from one clock.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -69,7 +70,9 @@ impl Watch {
         };
         let threads = cluster.running().into_iter().map(start).collect();
         let watch = Watch { shared, threads };
-        cluster.wait("every key is answered for", || watch.answered_since(0) == KEYS);
+        cluster.wait("every key is answered for", || {
+            watch.answered_since(0) == KEYS
+        });
         watch
     }
 
@@ -81,8 +84,13 @@ impl Watch {
     /// Number of keys that were requested and answered since then.
     pub fn answered_since(&self, since_ns: u64) -> usize {
         let seen = self.shared.seen.lock().expect("no client panicked");
-        let recent = seen.iter().filter(|one| one.sent_ns >= since_ns && one.answered_ns != NEVER);
-        recent.map(|one| one.key).collect::<std::collections::BTreeSet<_>>().len()
+        let recent = seen
+            .iter()
+            .filter(|one| one.sent_ns >= since_ns && one.answered_ns != NEVER);
+        recent
+            .map(|one| one.key)
+            .collect::<std::collections::BTreeSet<_>>()
+            .len()
     }
 
     /// Stops the clients. Returns their observations.
@@ -141,12 +149,16 @@ impl Request {
     pub fn check_reply(self, answer: &Frame) -> Result<Option<Option<u64>>, String> {
         match (self, answer) {
             (_, Frame::Error(text))
-                if ["MOVED ", "CLUSTERDOWN", "LOADING"].iter().any(|code| text.starts_with(code)) =>
+                if ["MOVED ", "CLUSTERDOWN", "LOADING"]
+                    .iter()
+                    .any(|code| text.starts_with(code)) =>
             {
                 Ok(None)
             }
             (Request::Write(value), Frame::Simple(text)) if text == "OK" => Ok(Some(Some(value))),
-            (Request::Delete, Frame::Integer(0 | 1)) | (Request::Read, Frame::Null) => Ok(Some(None)),
+            (Request::Delete, Frame::Integer(0 | 1)) | (Request::Read, Frame::Null) => {
+                Ok(Some(None))
+            }
             (Request::Read, Frame::Bulk(_)) => match answer.text().parse() {
                 Ok(value) => Ok(Some(Some(value))),
                 Err(_) => Err(format!("{answer:?}")),
@@ -195,7 +207,11 @@ impl Shared {
             key,
             node,
             wrote: request != Request::Read,
-            value: if let Request::Write(value) = request { Some(value) } else { None },
+            value: if let Request::Write(value) = request {
+                Some(value)
+            } else {
+                None
+            },
             sent_ns,
             answered_ns: self.now_ns(),
         };

@@ -1,8 +1,9 @@
-//! Soak: one node after the other is cut off, killed, suspended or drained, and joins again. Clients at all nodes
-//! read, write and take locks throughout.
+//! Soak: one node after the other is cut off, killed, suspended or drained, and joins again.
+//! Clients at all nodes read, write and take locks throughout.
 //!
-//! The controls show that the checkers can fail: they must catch `cluster-write-acks none`, a cluster without
-//! replicas, and Redis Cluster. Each test has one round of all faults, or lasts `LARDER_TEST_SOAK_SECONDS`.
+//! The controls show that the checkers can fail: they must catch `cluster-write-acks none`, a
+//! cluster without replicas, and Redis Cluster. Each test has one round of all faults, or lasts
+//! `LARDER_TEST_SOAK_SECONDS`.
 
 use std::sync::Arc;
 use std::thread;
@@ -40,15 +41,27 @@ struct Findings {
 }
 
 /// Lets a fault last for this time, and waits until the cluster has healed.
-pub fn inject(network: &Network, cluster: &mut Cluster, fault: Fault, victim: usize, length: Duration) {
-    let others: Vec<usize> = cluster.running().into_iter().filter(|node| *node != victim).collect();
+pub fn inject(
+    network: &Network,
+    cluster: &mut Cluster,
+    fault: Fault,
+    victim: usize,
+    length: Duration,
+) {
+    let others: Vec<usize> = cluster
+        .running()
+        .into_iter()
+        .filter(|node| *node != victim)
+        .collect();
     match fault {
         Fault::Partition => network.partition(&[victim], &others),
         Fault::Kill => cluster.kill(victim),
         Fault::Pause => cluster.signal(victim, "STOP"),
         Fault::Drain => {
             // Redis has no such parameter.
-            cluster.connect(victim).line("CONFIG SET cluster-restart-grace 0");
+            cluster
+                .connect(victim)
+                .line("CONFIG SET cluster-restart-grace 0");
             assert_eq!(cluster.stop(victim), Some(0));
         }
         Fault::Restart => assert_eq!(cluster.stop(victim), Some(0)),
@@ -77,8 +90,20 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let mut victim = 0;
     let mut length_ms = FAULT_MAX_MS;
     while faults == 0 || Instant::now() < deadline {
-        for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain, Fault::Restart] {
-            inject(&network, &mut cluster, fault, victim, Duration::from_millis(length_ms));
+        for fault in [
+            Fault::Partition,
+            Fault::Kill,
+            Fault::Pause,
+            Fault::Drain,
+            Fault::Restart,
+        ] {
+            inject(
+                &network,
+                &mut cluster,
+                fault,
+                victim,
+                Duration::from_millis(length_ms),
+            );
             victim = rng.below(cluster.len() as u64) as usize;
             length_ms = rng.below(FAULT_MAX_MS);
             faults += 1;
@@ -95,18 +120,32 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
         seen.len(),
         grants.len()
     ));
-    Some(Findings { violations, double_grants, output: cluster.output() })
+    Some(Findings {
+        violations,
+        double_grants,
+        output: cluster.output(),
+    })
 }
 
 fn soak_larder(flag: &str, value: &str) -> Option<Findings> {
-    // The clients ignore MOVED. With the default linger, each stopping node would wait 20 s for them.
+    // The clients ignore MOVED. With the default linger, each stopping node would wait 20 s for
+    // them.
     let flags = flags(&["--dir", "{dir}", "--cluster-linger", "1", flag, value]);
-    soak(&format!("{flag} {value}"), |network| Cluster::start_on(network, 0, 5, &flags))
+    soak(&format!("{flag} {value}"), |network| {
+        Cluster::start_on(network, 0, 5, &flags)
+    })
 }
 
 #[track_caller]
 fn assert_caught(findings: Option<Findings>) {
-    let Some(Findings { violations, double_grants, .. }) = findings else { return };
+    let Some(Findings {
+        violations,
+        double_grants,
+        ..
+    }) = findings
+    else {
+        return;
+    };
     assert!(
         !violations.is_empty() && double_grants > 0,
         "{} violations, {double_grants} locks",
@@ -117,14 +156,23 @@ fn assert_caught(findings: Option<Findings>) {
 #[test]
 #[ignore = "nightly"]
 fn all_keys_are_linearizable_if_all_replies_wait() {
-    let Some(found) = soak_larder("--cluster-write-acks", "all") else { return };
-    assert_eq!((found.violations.first(), found.double_grants), (None, 0), "{}", found.output);
+    let Some(found) = soak_larder("--cluster-write-acks", "all") else {
+        return;
+    };
+    assert_eq!(
+        (found.violations.first(), found.double_grants),
+        (None, 0),
+        "{}",
+        found.output
+    );
 }
 
 #[test]
 #[ignore = "nightly"]
 fn locks_have_one_holder_by_default() {
-    let Some(found) = soak_larder("--cluster-write-acks", "auto") else { return };
+    let Some(found) = soak_larder("--cluster-write-acks", "auto") else {
+        return;
+    };
     assert_eq!(found.double_grants, 0, "{}", found.output);
 }
 
@@ -144,6 +192,8 @@ fn a_cluster_without_replicas_is_caught() {
 #[ignore = "nightly: passes only if a lock happens to be granted twice"]
 fn redis_cluster_is_caught() {
     if tool::is_installed("redis-server", &["--version"]) {
-        assert_caught(soak("Redis Cluster", |network| Cluster::start_redis(Some(network))));
+        assert_caught(soak("Redis Cluster", |network| {
+            Cluster::start_redis(Some(network))
+        }));
     }
 }

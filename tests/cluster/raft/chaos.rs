@@ -1,10 +1,10 @@
-//! Random faults, restarts and changes of voters. Committed changes persist, and each version stands for one
-//! table.
+//! Random faults, restarts and changes of voters. Committed changes persist, and each version
+//! stands for one table.
 //!
-//! `LARDER_CHAOS_SEEDS=1000` sets the number of seeds, and `LARDER_TEST_SEED` the first one. A failure names
-//! its seed, which determines the faults and the election timeouts. It does not determine the order in which
-//! tokio wakes tasks, so that a failure may need several runs to reappear. A build with `tokio_unstable` and a
-//! seeded runtime would repeat it exactly.
+//! `LARDER_CHAOS_SEEDS=1000` sets the number of seeds, and `LARDER_TEST_SEED` the first one. A
+//! failure names its seed, which determines the faults and the election timeouts. It does not
+//! determine the order in which tokio wakes tasks, so that a failure may need several runs to
+//! reappear. A build with `tokio_unstable` and a seeded runtime would repeat it exactly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,8 +42,9 @@ struct Chaos {
 
 impl Chaos {
     async fn new(seed: u64) -> Self {
-        let storages: Vec<RaftStorage> =
-            (0..NODES).map(|number| RaftStorage::in_memory(id(number))).collect();
+        let storages: Vec<RaftStorage> = (0..NODES)
+            .map(|number| RaftStorage::in_memory(id(number)))
+            .collect();
         let net = Net::new(seed);
         for storage in &storages {
             net.open(storage.clone()).await;
@@ -68,7 +69,10 @@ impl Chaos {
     }
 
     fn living(&self, number: u8) -> Option<Consensus> {
-        self.net.nodes().into_iter().find(|node| node.id() == id(number))
+        self.net
+            .nodes()
+            .into_iter()
+            .find(|node| node.id() == id(number))
     }
 
     async fn step(&mut self) {
@@ -108,21 +112,28 @@ impl Chaos {
     }
 
     async fn join(&mut self) {
-        let Some(leader) = self.claimant() else { return };
+        let Some(leader) = self.claimant() else {
+            return;
+        };
         if self.next == u8::MAX {
             return;
         }
         let number = self.next;
         self.next += 1;
         if let Ok(Ok(version)) = leader.propose(TableChange::Join(member(number))).await {
-            assert!(version > self.acknowledged, "a version is acknowledged once");
+            assert!(
+                version > self.acknowledged,
+                "a version is acknowledged once"
+            );
             self.acknowledged = version;
             self.joined.push(number);
         }
     }
 
     async fn confirm(&mut self) {
-        let Some(leader) = self.claimant() else { return };
+        let Some(leader) = self.claimant() else {
+            return;
+        };
         let before = self.acknowledged;
         if leader.confirm().await.is_ok() {
             let version = table(&leader).version;
@@ -134,11 +145,13 @@ impl Chaos {
     }
 
     async fn adjust(&mut self) {
-        let Some(leader) = self.claimant() else { return };
+        let Some(leader) = self.claimant() else {
+            return;
+        };
         let first = self.any();
         let wanted: Vec<NodeId> = (0..3).map(|at| id((first + at) % NODES)).collect();
-        // The change may fail, depending on which nodes run. The state afterwards must be consistent in
-        // either case.
+        // The change may fail, depending on which nodes run. The state afterwards must be
+        // consistent in either case.
         let _ = leader.reconfigure_voters(&wanted).await;
     }
 
@@ -146,7 +159,13 @@ impl Chaos {
         for node in self.net.nodes() {
             let shown = table(&node);
             let digest = *self.digests.entry(shown.version).or_insert(shown.digest());
-            assert_eq!(digest, shown.digest(), "version {} of {}", shown.version, node.id());
+            assert_eq!(
+                digest,
+                shown.digest(),
+                "version {} of {}",
+                shown.version,
+                node.id()
+            );
             let status = node.status().borrow().clone();
             let leaders = self.leaders.entry(status.term).or_default();
             if status.is_leader && !leaders.contains(&node.id()) {
@@ -168,22 +187,26 @@ impl Chaos {
         let settle = async {
             loop {
                 let leader = self.net.leader().await;
-                let is_settled =
-                    leader.reconfigure_voters(&wanted).await.is_ok() && wanted.contains(&leader.id());
+                let is_settled = leader.reconfigure_voters(&wanted).await.is_ok()
+                    && wanted.contains(&leader.id());
                 if is_settled && leader.confirm().await.is_ok() {
                     return leader;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let leader =
-            tokio::time::timeout(10 * TIMEOUT, settle).await.expect("one leader after all faults have ended");
+        let leader = tokio::time::timeout(10 * TIMEOUT, settle)
+            .await
+            .expect("one leader after all faults have ended");
         let voters: Vec<Consensus> = (0..3).map(|number| self.net.node(number)).collect();
         converge(&voters, &leader).await;
         self.look();
         let table = table(&leader);
         for number in &self.joined {
-            assert!(table.member(id(*number)).is_some(), "the acknowledged member {number} is missing");
+            assert!(
+                table.member(id(*number)).is_some(),
+                "the acknowledged member {number} is missing"
+            );
         }
         healed.elapsed()
     }
@@ -200,7 +223,10 @@ fn play(seed: u64) -> Duration {
 }
 
 fn asked(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+    std::env::var(name).ok().map(|text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is a number"))
+    })
 }
 
 #[test]

@@ -14,13 +14,15 @@ const SEEDS: u64 = 12;
 /// Virtual time in which all messages on their way arrive.
 const DELIVERY: Duration = Duration::from_millis(10);
 
-/// Moves the clock on, so that the next contacts differ from all earlier ones. Returns the new time.
+/// Moves the clock on, so that the next contacts differ from all earlier ones. Returns the new
+/// time.
 fn advance(net: &Net) -> u64 {
     net.clock.advance_ms(100);
     net.clock.boot_ns()
 }
 
-/// Confirms the leader of three voters with only one of the others. Returns the leader, that voter and the third one.
+/// Confirms the leader of three voters with only one of the others. Returns the leader, that voter
+/// and the third one.
 async fn confirm_with_one_voter(net: &Net) -> [NodeId; 3] {
     let leader = net.leader().await;
     converge(&net.nodes(), &leader).await;
@@ -52,7 +54,11 @@ fn a_new_leader_learns_of_a_confirmation_that_it_has_missed() {
             advance(&net);
             net.heal();
             let leader = net.leader_among(&[witness, third]).await;
-            assert_eq!(counted_from_ns(&net, &leader).await, confirmed_ns, "seed {seed}");
+            assert_eq!(
+                counted_from_ns(&net, &leader).await,
+                confirmed_ns,
+                "seed {seed}"
+            );
         });
     }
 }
@@ -75,7 +81,11 @@ fn a_restarted_voter_assumes_a_confirmation_at_its_start() {
             net.open(storages[usize::from(witness.0[0])].clone()).await;
             net.heal();
             let leader = net.leader_among(&[witness, third]).await;
-            assert_eq!(counted_from_ns(&net, &leader).await, started_ns, "seed {seed}");
+            assert_eq!(
+                counted_from_ns(&net, &leader).await,
+                started_ns,
+                "seed {seed}"
+            );
         });
     }
 }

@@ -22,7 +22,11 @@ const FOLLOWER_LOG_BYTES: usize = 2 * SETTINGS_LOG_BYTES;
 /// Replaces the only setting by `bytes` times `byte`.
 fn replace(bytes: usize, byte: u8, known: u64) -> TableChange {
     let entries = vec![("a".to_owned(), Some(vec![byte; bytes].into()))];
-    TableChange::SetSettings(SettingChanges { kind: "large".to_owned(), entries, known })
+    TableChange::SetSettings(SettingChanges {
+        kind: "large".to_owned(),
+        entries,
+        known,
+    })
 }
 
 /// Starts a node on each directory.
@@ -30,8 +34,13 @@ async fn open(net: &Net, dirs: &[TempDir]) -> Vec<RaftStorage> {
     let mut storages = Vec::new();
     for (dir, seed) in dirs.iter().zip(1..) {
         let known = FormatLevels::default();
-        let storage =
-            node_identity::open(Some(dir.path()), WriteMode::Blocking, known, 0, &mut Rng::seeded(seed));
+        let storage = node_identity::open(
+            Some(dir.path()),
+            WriteMode::Blocking,
+            known,
+            0,
+            &mut Rng::seeded(seed),
+        );
         let storage = storage.expect("a file");
         net.open(storage.clone()).await;
         storages.push(storage);
@@ -40,31 +49,59 @@ async fn open(net: &Net, dirs: &[TempDir]) -> Vec<RaftStorage> {
 }
 
 fn ids(storages: &[RaftStorage]) -> Vec<NodeId> {
-    storages.iter().map(|storage| storage.identity().0).collect()
+    storages
+        .iter()
+        .map(|storage| storage.identity().0)
+        .collect()
 }
 
 /// Commits changes of several sizes, and checks each log and file after each of them.
 async fn change_often(net: &Net, storages: &[RaftStorage], dirs: &[TempDir]) {
     let mut known = table(&net.leader().await).settings_of("large").version;
-    let sizes = [SETTINGS_MAX_BYTES - 1, SETTINGS_MAX_BYTES - 1, 100_000, 100_000, 10, 380_000];
+    let sizes = [
+        SETTINGS_MAX_BYTES - 1,
+        SETTINGS_MAX_BYTES - 1,
+        100_000,
+        100_000,
+        10,
+        380_000,
+    ];
     for (bytes, byte) in sizes.into_iter().cycle().zip(0..18) {
-        known = net.propose(&replace(bytes, byte, known)).await.expect("fits");
+        known = net
+            .propose(&replace(bytes, byte, known))
+            .await
+            .expect("fits");
         for (storage, dir) in storages.iter().zip(dirs) {
-            assert!(storage.log_bytes() <= FOLLOWER_LOG_BYTES, "a log of {} bytes", storage.log_bytes());
-            let file_bytes = fs::metadata(dir.path().join(STATE_FILE)).expect("a file").len() as usize;
-            assert!(file_bytes <= SETTINGS_MAX_BYTES + FOLLOWER_LOG_BYTES, "a file of {file_bytes} bytes");
+            assert!(
+                storage.log_bytes() <= FOLLOWER_LOG_BYTES,
+                "a log of {} bytes",
+                storage.log_bytes()
+            );
+            let file_bytes = fs::metadata(dir.path().join(STATE_FILE))
+                .expect("a file")
+                .len() as usize;
+            assert!(
+                file_bytes <= SETTINGS_MAX_BYTES + FOLLOWER_LOG_BYTES,
+                "a file of {file_bytes} bytes"
+            );
         }
     }
 }
 
 async fn wait_for_short_logs(storages: &[RaftStorage]) {
-    let are_short = || storages.iter().all(|storage| storage.log_bytes() < RAFT_SNAPSHOT_BYTES);
+    let are_short = || {
+        storages
+            .iter()
+            .all(|storage| storage.log_bytes() < RAFT_SNAPSHOT_BYTES)
+    };
     until(TIMEOUT, "short logs", are_short).await;
 }
 
 #[test]
 fn large_entries_leave_the_log_also_with_a_late_follower_and_after_a_restart() {
-    let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
+    let dirs: Vec<_> = (0..3)
+        .map(|_| tempfile::tempdir().expect("a directory"))
+        .collect();
     let settings = run(async {
         let net = Net::new(1);
         let storages = open(&net, &dirs).await;
@@ -72,7 +109,10 @@ fn large_entries_leave_the_log_also_with_a_late_follower_and_after_a_restart() {
         change_often(&net, &storages, &dirs).await;
 
         let leader = net.leader().await;
-        let late = ids(&storages).into_iter().find(|id| *id != leader.id()).expect("a follower");
+        let late = ids(&storages)
+            .into_iter()
+            .find(|id| *id != leader.id())
+            .expect("a follower");
         net.partition(&[late]);
         change_often(&net, &storages, &dirs).await;
         net.heal();
@@ -88,7 +128,10 @@ fn large_entries_leave_the_log_also_with_a_late_follower_and_after_a_restart() {
         let storages = open(&net, &dirs).await;
         let leader = net.leader().await;
         leader.confirm().await.expect("the node leads");
-        assert!(table(&leader).settings == settings, "the settings have changed");
+        assert!(
+            table(&leader).settings == settings,
+            "the settings have changed"
+        );
         wait_for_short_logs(&storages).await;
         change_often(&net, &storages, &dirs).await;
         converge(&net.nodes(), &leader).await;
@@ -98,13 +141,21 @@ fn large_entries_leave_the_log_also_with_a_late_follower_and_after_a_restart() {
 /// Starts a cluster of three voters. Returns its network and the storage of its leader.
 async fn leader_storage(seed: u64) -> (Net, RaftStorage) {
     let net = Net::new(seed);
-    let storages: Vec<_> = (0..3).map(|number| RaftStorage::in_memory(member(number).id)).collect();
+    let storages: Vec<_> = (0..3)
+        .map(|number| RaftStorage::in_memory(member(number).id))
+        .collect();
     for storage in &storages {
         net.open(storage.clone()).await;
     }
     net.bootstrap(&ids(&storages), vec![member(1)]).await;
     let leader = net.leader().await.id();
-    (net, storages.into_iter().find(|storage| storage.identity().0 == leader).expect("the leader"))
+    (
+        net,
+        storages
+            .into_iter()
+            .find(|storage| storage.identity().0 == leader)
+            .expect("the leader"),
+    )
 }
 
 #[test]
@@ -119,10 +170,20 @@ fn concurrent_changes_of_settings_wait_for_room() {
         }
         let mut outcomes = Vec::new();
         while let Some(outcome) = proposals.join_next().await {
-            assert!(storage.log_bytes() <= SETTINGS_LOG_BYTES, "a log of {} bytes", storage.log_bytes());
+            assert!(
+                storage.log_bytes() <= SETTINGS_LOG_BYTES,
+                "a log of {} bytes",
+                storage.log_bytes()
+            );
             outcomes.push(outcome.expect("no panic").expect("committed"));
         }
-        assert_eq!(outcomes.iter().filter(|outcome| **outcome == Err(ChangeError::Outdated)).count(), 15);
+        assert_eq!(
+            outcomes
+                .iter()
+                .filter(|outcome| **outcome == Err(ChangeError::Outdated))
+                .count(),
+            15
+        );
         let too_large = leader.propose(replace(RAFT_ENTRY_MAX_BYTES, 0, 0)).await;
         assert_eq!(too_large, Ok(Err(ChangeError::SettingsTooLarge)));
     });
@@ -150,14 +211,24 @@ fn a_leader_that_cannot_commit_stops_its_log_and_keeps_room_for_a_failover() {
             "{settings_bytes} bytes"
         );
         for _ in 0..16 {
-            propose(TableChange::Join(Member { name: "x".repeat(JOIN_BYTES), ..member(2) })).await;
+            propose(TableChange::Join(Member {
+                name: "x".repeat(JOIN_BYTES),
+                ..member(2)
+            }))
+            .await;
         }
         assert!(proposals.join_all().await.iter().all(Result::is_err));
         let full = RAFT_LOG_FULL_BYTES..RAFT_LOG_FULL_BYTES + 2 * JOIN_BYTES;
-        assert!(full.contains(&storage.log_bytes()), "{} bytes", storage.log_bytes());
+        assert!(
+            full.contains(&storage.log_bytes()),
+            "{} bytes",
+            storage.log_bytes()
+        );
 
         net.heal();
-        net.propose(&TableChange::Join(member(3))).await.expect("fits");
+        net.propose(&TableChange::Join(member(3)))
+            .await
+            .expect("fits");
         converge(&net.nodes(), &net.leader().await).await;
         wait_for_short_logs(&[storage]).await;
     });

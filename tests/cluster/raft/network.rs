@@ -13,7 +13,10 @@ use larder::cluster::slot_table::{ChangeError, ChangeResult, Member, SlotTable, 
 use larder::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
 
 /// The node timeout of all tests, which is the server's default.
-pub const TIMING: Timing = Timing { node_timeout_ms: 2000, align_pause: Duration::from_millis };
+pub const TIMING: Timing = Timing {
+    node_timeout_ms: 2000,
+    align_pause: Duration::from_millis,
+};
 /// The node timeout as a duration.
 pub const TIMEOUT: Duration = Duration::from_millis(TIMING.node_timeout_ms);
 
@@ -29,7 +32,13 @@ pub fn id(number: u8) -> NodeId {
 }
 
 pub fn member(number: u8) -> Member {
-    Member::new(NodeProcess { id: id(number), incarnation: 1 }, ([127, 0, 0, 1], 17000).into())
+    Member::new(
+        NodeProcess {
+            id: id(number),
+            incarnation: 1,
+        },
+        ([127, 0, 0, 1], 17000).into(),
+    )
 }
 
 /// The current faults of the network.
@@ -38,7 +47,8 @@ struct Faults {
     nodes: BTreeMap<NodeId, Consensus>,
     /// Pairs (from, to) whose messages are dropped.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// The node id of each process, in the order of their starts. A node may have several processes.
+    /// The node id of each process, in the order of their starts. A node may have several
+    /// processes.
     processes: Vec<NodeId>,
     /// The process whose requests all fail, as an index into `processes`.
     muted: Option<usize>,
@@ -72,7 +82,13 @@ impl RaftTransport for Line {
                 return Err("muted".into());
             }
             net.pass(from, to, timeout).await?;
-            let target = net.faults.lock().nodes.get(&to).cloned().ok_or("unreachable")?;
+            let target = net
+                .faults
+                .lock()
+                .nodes
+                .get(&to)
+                .cloned()
+                .ok_or("unreachable")?;
             let handled = tokio::spawn(async move { target.handle(&body).await });
             let answer = handled.await.map_err(|error| error.to_string())?;
             net.pass(to, from, timeout).await?;
@@ -92,7 +108,11 @@ impl Net {
             loss_percent: 0,
             delay_ms: 2,
         };
-        Self { faults: Arc::new(Mutex::new(faults)), timing: TIMING, clock: Clock::manual(0) }
+        Self {
+            faults: Arc::new(Mutex::new(faults)),
+            timing: TIMING,
+            clock: Clock::manual(0),
+        }
     }
 
     /// A network of `count` nodes in one cluster, the first `voters` of which vote.
@@ -109,12 +129,23 @@ impl Net {
 
     /// Creates cluster 7 with these voters. The first one initializes it.
     pub async fn bootstrap(&self, voters: &[NodeId], members: Vec<Member>) {
-        let first =
-            self.nodes().into_iter().find(|node| node.id() == voters[0]).expect("the node is running");
+        let first = self
+            .nodes()
+            .into_iter()
+            .find(|node| node.id() == voters[0])
+            .expect("the node is running");
         first.initialize(voters).await.expect("begun");
-        let bootstrapped =
-            self.propose(&TableChange::Bootstrap { cluster: ClusterId(7), members, replicas: 0 }).await;
-        assert!(matches!(bootstrapped, Ok(_) | Err(ChangeError::AlreadyBootstrapped)), "{bootstrapped:?}");
+        let bootstrapped = self
+            .propose(&TableChange::Bootstrap {
+                cluster: ClusterId(7),
+                members,
+                replicas: 0,
+            })
+            .await;
+        assert!(
+            matches!(bootstrapped, Ok(_) | Err(ChangeError::AlreadyBootstrapped)),
+            "{bootstrapped:?}"
+        );
     }
 
     /// Starts a node on its storage and connects it to the network.
@@ -123,10 +154,20 @@ impl Net {
         let seed = self.faults.lock().rng.next_u64();
         let process = self.faults.lock().processes.len();
         self.faults.lock().processes.push(from);
-        let line = Arc::new(Line { net: self.clone(), from, process });
-        let agreement = Consensus::open(storage, line, self.timing, self.clock.clone(), Rng::seeded(seed))
-            .await
-            .expect("it opens");
+        let line = Arc::new(Line {
+            net: self.clone(),
+            from,
+            process,
+        });
+        let agreement = Consensus::open(
+            storage,
+            line,
+            self.timing,
+            self.clock.clone(),
+            Rng::seeded(seed),
+        )
+        .await
+        .expect("it opens");
         self.faults.lock().nodes.insert(from, agreement.clone());
         agreement
     }
@@ -138,7 +179,12 @@ impl Net {
     }
 
     pub fn node(&self, number: u8) -> Consensus {
-        self.faults.lock().nodes.get(&id(number)).cloned().expect("a running node")
+        self.faults
+            .lock()
+            .nodes
+            .get(&id(number))
+            .cloned()
+            .expect("a running node")
     }
 
     pub fn nodes(&self) -> Vec<Consensus> {
@@ -181,7 +227,8 @@ impl Net {
         let (lost, delay) = {
             let mut guard = self.faults.lock();
             let faults = &mut *guard;
-            let lost = faults.rng.below(100) < faults.loss_percent || faults.cut.contains(&(from, to));
+            let lost =
+                faults.rng.below(100) < faults.loss_percent || faults.cut.contains(&(from, to));
             (lost, faults.rng.below(faults.delay_ms + 1))
         };
         if lost {
@@ -224,13 +271,17 @@ impl Net {
             loop {
                 match self.leader().await.propose(change.clone()).await {
                     Ok(outcome) => return outcome,
-                    Err(ProposeError::NotLeader { .. } | ProposeError::Lost | ProposeError::Timeout) => {
+                    Err(
+                        ProposeError::NotLeader { .. } | ProposeError::Lost | ProposeError::Timeout,
+                    ) => {
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 }
             }
         };
-        tokio::time::timeout(30 * TIMEOUT, propose).await.expect("committed in time")
+        tokio::time::timeout(30 * TIMEOUT, propose)
+            .await
+            .expect("committed in time")
     }
 }
 
@@ -240,7 +291,11 @@ pub fn table(node: &Consensus) -> Arc<SlotTable> {
 
 /// Waits until a condition holds.
 #[track_caller]
-pub fn until(limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) -> impl Future<Output = ()> {
+pub fn until(
+    limit: Duration,
+    what: &str,
+    mut is_so: impl FnMut() -> bool,
+) -> impl Future<Output = ()> {
     let place = std::panic::Location::caller();
     async move {
         let wait = async {
@@ -257,10 +312,19 @@ pub fn until(limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) -> im
 /// Waits until all nodes show the same version as `like`, and compares their digests.
 pub async fn converge(nodes: &[Consensus], like: &Consensus) {
     // The target is not fixed, as a change whose proposal timed out may still be committed.
-    let agree = || nodes.iter().all(|node| table(node).full_version() == table(like).full_version());
+    let agree = || {
+        nodes
+            .iter()
+            .all(|node| table(node).full_version() == table(like).full_version())
+    };
     until(10 * TIMEOUT, "one table", agree).await;
     let goal = table(like);
     for node in nodes {
-        assert_eq!(table(node).digest(), goal.digest(), "one version, one table: {}", node.id());
+        assert_eq!(
+            table(node).digest(),
+            goal.digest(),
+            "one version, one table: {}",
+            node.id()
+        );
     }
 }

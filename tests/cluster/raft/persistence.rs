@@ -1,4 +1,5 @@
-//! The state file: its content after a restart, and the reaction to files that cannot be used or written.
+//! The state file: its content after a restart, and the reaction to files that cannot be used or
+//! written.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +8,9 @@ use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::slot_table::{ChangeError, TableChange};
-use larder::raft::{RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity};
+use larder::raft::{
+    RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
+};
 
 use crate::raft::network::{Net, TIMEOUT, converge, member, run, table, until};
 
@@ -17,7 +20,13 @@ fn open(dir: &Path, seed: u64) -> Result<RaftStorage, String> {
 
 /// Opens a directory as a release that reads these levels.
 fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, String> {
-    let storage = node_identity::open(Some(dir), WriteMode::Background, known, 0, &mut Rng::seeded(seed));
+    let storage = node_identity::open(
+        Some(dir),
+        WriteMode::Background,
+        known,
+        0,
+        &mut Rng::seeded(seed),
+    );
     storage.map_err(|error| error.to_string())
 }
 
@@ -25,7 +34,10 @@ async fn bootstrapped(net: &Net, storages: &[RaftStorage]) -> Vec<NodeId> {
     for storage in storages {
         net.open(storage.clone()).await;
     }
-    let ids: Vec<NodeId> = storages.iter().map(|storage| storage.identity().0).collect();
+    let ids: Vec<NodeId> = storages
+        .iter()
+        .map(|storage| storage.identity().0)
+        .collect();
     net.bootstrap(&ids, vec![member(1)]).await;
     ids
 }
@@ -40,7 +52,10 @@ fn a_node_keeps_its_id_and_counts_its_restarts() {
     assert_eq!(open(&inner, 3).expect("the same").identity(), (node, 3));
     fs::remove_file(inner.join(STATE_FILE)).expect("removed");
     let (other, incarnation) = open(&inner, 4).expect("a new one").identity();
-    assert!(other != node && incarnation == 1, "a node without its votes has a new id");
+    assert!(
+        other != node && incarnation == 1,
+        "a node without its votes has a new id"
+    );
 }
 
 #[test]
@@ -48,22 +63,32 @@ fn two_processes_do_not_share_a_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = open(dir.path(), 1).expect("free");
     let error = open(dir.path(), 2).map(|_| ()).expect_err("in use");
-    assert!(error.contains("another Larder process uses this directory"), "{error}");
+    assert!(
+        error.contains("another Larder process uses this directory"),
+        "{error}"
+    );
     drop(first);
     open(dir.path(), 3).expect("free again");
 }
 
 #[test]
 fn voters_restart_from_their_files() {
-    let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
+    let dirs: Vec<_> = (0..3)
+        .map(|_| tempfile::tempdir().expect("a directory"))
+        .collect();
     let storages = |seed| -> Vec<RaftStorage> {
-        dirs.iter().zip(seed..).map(|(dir, seed)| open(dir.path(), seed).expect("a file")).collect()
+        dirs.iter()
+            .zip(seed..)
+            .map(|(dir, seed)| open(dir.path(), seed).expect("a file"))
+            .collect()
     };
     let (ids, term) = run(async {
         let net = Net::new(1);
         let ids = bootstrapped(&net, &storages(1)).await;
         for number in 10..110 {
-            net.propose(&TableChange::Join(member(number))).await.expect("fits");
+            net.propose(&TableChange::Join(member(number)))
+                .await
+                .expect("fits");
         }
         let term = net.leader().await.status().borrow().term;
         for id in &ids {
@@ -73,7 +98,11 @@ fn voters_restart_from_their_files() {
     });
     for dir in &dirs {
         let bytes = fs::read(dir.path().join(STATE_FILE)).expect("a file");
-        assert!(bytes.len() < 64 * 1024, "{} bytes: the log is kept short", bytes.len());
+        assert!(
+            bytes.len() < 64 * 1024,
+            "{} bytes: the log is kept short",
+            bytes.len()
+        );
         check_state_file(&bytes).expect("a sound file");
     }
     run(async {
@@ -84,9 +113,15 @@ fn voters_restart_from_their_files() {
             net.open(storage).await;
         }
         let leader = net.leader().await;
-        assert!(leader.status().borrow().term > term, "the votes of earlier terms are kept");
+        assert!(
+            leader.status().borrow().term > term,
+            "the votes of earlier terms are kept"
+        );
         leader.confirm().await.expect("the node leads");
-        assert_eq!((table(&leader).cluster, table(&leader).members.len()), (ClusterId(7), 101));
+        assert_eq!(
+            (table(&leader).cluster, table(&leader).members.len()),
+            (ClusterId(7), 101)
+        );
         converge(&net.nodes(), &leader).await;
     });
 }
@@ -112,7 +147,10 @@ fn a_damaged_or_foreign_file_prevents_the_start() {
     ] {
         fs::write(&path, bytes).expect("written");
         let error = open(dir.path(), 2).map(|_| ()).expect_err("not usable");
-        assert!(error.contains(expected) && error.contains(STATE_FILE), "{error}");
+        assert!(
+            error.contains(expected) && error.contains(STATE_FILE),
+            "{error}"
+        );
         assert_eq!(fs::read(&path).expect("a file"), bytes);
     }
     fs::write(&path, &sound).expect("written");
@@ -135,9 +173,17 @@ fn the_previous_release_reads_the_file_until_the_level_rises() {
         net.kill(node.id()).await;
     });
     let bytes = fs::read(&path).expect("a file");
-    let error = open_as(old, dir.path(), 1).map(|_| ()).expect_err("an unknown level");
-    let levels = format!("format level {}, but this release reads levels {old}", new.newest);
-    assert!(error.contains(&levels) && !error.contains("remove"), "{error}");
+    let error = open_as(old, dir.path(), 1)
+        .map(|_| ())
+        .expect_err("an unknown level");
+    let levels = format!(
+        "format level {}, but this release reads levels {old}",
+        new.newest
+    );
+    assert!(
+        error.contains(&levels) && !error.contains("remove"),
+        "{error}"
+    );
     assert_eq!(fs::read(&path).expect("a file"), bytes);
     open_as(new, dir.path(), 1).expect("its own level");
 }
@@ -145,10 +191,12 @@ fn the_previous_release_reads_the_file_until_the_level_rises() {
 #[test]
 fn an_unwritable_directory_prevents_the_start() {
     let dir = tempfile::tempdir().expect("a directory");
-    // A folder in the place of the new file makes the write fail, like a full disk. Permissions would not
-    // stop root.
+    // A folder in the place of the new file makes the write fail, like a full disk. Permissions
+    // would not stop root.
     fs::create_dir(dir.path().join("cluster.state.new")).expect("made");
-    let error = open(dir.path(), 1).map(|_| ()).expect_err("cannot be written");
+    let error = open(dir.path(), 1)
+        .map(|_| ())
+        .expect_err("cannot be written");
     assert!(error.contains(STATE_FILE), "{error}");
     let file = dir.path().join("file");
     fs::write(&file, b"").expect("written");
@@ -158,34 +206,62 @@ fn an_unwritable_directory_prevents_the_start() {
 
 #[test]
 fn a_voter_counts_only_while_it_can_write_its_file() {
-    let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
+    let dirs: Vec<_> = (0..3)
+        .map(|_| tempfile::tempdir().expect("a directory"))
+        .collect();
     run(async {
         let net = Net::new(3);
-        let storages: Vec<RaftStorage> =
-            dirs.iter().zip(1..).map(|(dir, seed)| open(dir.path(), seed).expect("a file")).collect();
+        let storages: Vec<RaftStorage> = dirs
+            .iter()
+            .zip(1..)
+            .map(|(dir, seed)| open(dir.path(), seed).expect("a file"))
+            .collect();
         let ids = bootstrapped(&net, &storages).await;
         let failing = net.leader().await;
-        let at = ids.iter().position(|id| *id == failing.id()).expect("one of them");
+        let at = ids
+            .iter()
+            .position(|id| *id == failing.id())
+            .expect("one of them");
         fs::create_dir(dirs[at].path().join("cluster.state.new")).expect("made");
         // The two other voters are a majority. The changes are enough for some snapshots.
         for number in 20..220 {
             let outcome = net.propose(&TableChange::Join(member(number))).await;
-            assert!(matches!(outcome, Ok(_) | Err(ChangeError::NoChange)), "{outcome:?}");
+            assert!(
+                matches!(outcome, Ok(_) | Err(ChangeError::NoChange)),
+                "{outcome:?}"
+            );
         }
-        assert!(failing.status().borrow().failure.as_ref().expect("a reason").contains(STATE_FILE));
+        assert!(
+            failing
+                .status()
+                .borrow()
+                .failure
+                .as_ref()
+                .expect("a reason")
+                .contains(STATE_FILE)
+        );
 
         net.kill(ids[(at + 1) % 3]).await;
         let change = TableChange::Join(member(220));
         for _ in 0..5 {
             for node in net.nodes() {
-                assert!(node.propose(change.clone()).await.is_err(), "only one voter has stored it");
+                assert!(
+                    node.propose(change.clone()).await.is_err(),
+                    "only one voter has stored it"
+                );
             }
             tokio::time::sleep(TIMEOUT).await;
         }
         fs::remove_dir(dirs[at].path().join("cluster.state.new")).expect("removed");
-        until(5 * TIMEOUT, "it writes again", || failing.status().borrow().failure.is_none()).await;
+        until(5 * TIMEOUT, "it writes again", || {
+            failing.status().borrow().failure.is_none()
+        })
+        .await;
         let outcome = net.propose(&change).await;
-        assert!(matches!(outcome, Ok(_) | Err(ChangeError::NoChange)), "{outcome:?}");
+        assert!(
+            matches!(outcome, Ok(_) | Err(ChangeError::NoChange)),
+            "{outcome:?}"
+        );
     });
 }
 
@@ -196,28 +272,54 @@ fn a_recovery_survives_a_restart() {
         let net = Net::bootstrapped(4, 3, 3).await;
         let newest = (*table(&net.leader().await)).clone();
         let survivor = net.open(open(dir.path(), 1).expect("a file")).await;
-        survivor.recover(newest).await.expect("the cluster has no leader");
+        survivor
+            .recover(newest)
+            .await
+            .expect("the cluster has no leader");
         net.kill(survivor.id()).await;
         table(&survivor).digest()
     });
     run(async {
         let again = Net::new(5).open(open(dir.path(), 2).expect("a file")).await;
-        again.status().wait_for(|status| status.is_leader).await.expect("the survivor leads");
+        again
+            .status()
+            .wait_for(|status| status.is_leader)
+            .await
+            .expect("the survivor leads");
         again.confirm().await.expect("the node leads");
         assert_eq!(table(&again).digest(), reformed);
         assert_eq!(table(&again).recoveries(), 1);
         assert_eq!(again.status().borrow().generation, table(&again).generation);
-        again.propose(TableChange::Join(member(9))).await.expect("agreed").expect("fits");
+        again
+            .propose(TableChange::Join(member(9)))
+            .await
+            .expect("agreed")
+            .expect("fits");
     });
 }
 
 #[test]
 fn a_log_index_at_the_integer_limit_is_rejected() {
-    // Node, incarnation, generation, no vote, nothing committed. Purged up to term 1 of node 2.., index 2^64
+    // Node, incarnation, generation, no vote, nothing committed. Purged up to term 1 of node 2..,
+    // index 2^64
     // - 1.
-    let mut body = [[1; 20].as_slice(), &[1, 0, 0, 0, 1, 1], &[2; 20], &[0xff; 9], &[1, 0, 0]].concat();
-    let error = check_state_body(&body).expect_err("nothing can follow it").to_string();
+    let mut body = [
+        [1; 20].as_slice(),
+        &[1, 0, 0, 0, 1, 1],
+        &[2; 20],
+        &[0xff; 9],
+        &[1, 0, 0],
+    ]
+    .concat();
+    let error = check_state_body(&body)
+        .expect_err("nothing can follow it")
+        .to_string();
     assert!(error.contains("out of range"), "{error}");
     body.splice(46..56, [5]);
-    assert!(check_state_body(&body).expect_err("no table").to_string().contains("are missing"));
+    assert!(
+        check_state_body(&body)
+            .expect_err("no table")
+            .to_string()
+            .contains("are missing")
+    );
 }

@@ -1,8 +1,8 @@
-//! The creation of a cluster: without faults, during a partition, and with voters that crash and lose their
-//! state before the cluster exists.
+//! The creation of a cluster: without faults, during a partition, and with voters that crash and
+//! lose their state before the cluster exists.
 //!
-//! The founder must not wait forever for voters that return as new nodes, nor block the nodes that promised
-//! to follow it.
+//! The founder must not wait forever for voters that return as new nodes, nor block the nodes that
+//! promised to follow it.
 
 use crate::faults::heal;
 use crate::host::Host;
@@ -18,7 +18,8 @@ const UNITE_MS: u64 = 5_000;
 const GONE_MS: u64 = 1_000;
 
 impl World {
-    /// Runs until a node has started to create a cluster that no other node knows of. Returns its machine.
+    /// Runs until a node has started to create a cluster that no other node knows of. Returns its
+    /// machine.
     fn founder(&mut self) -> usize {
         for _ in 0..FORM_MS / STEP_MS {
             self.step();
@@ -50,15 +51,18 @@ enum Scenario {
     AllCrash,
 }
 
-/// Runs a scenario. Returns the time until all nodes formed one cluster, in ms, or `None` if the seed does
-/// not lead to the scenario.
+/// Runs a scenario. Returns the time until all nodes formed one cluster, in ms, or `None` if the
+/// seed does not lead to the scenario.
 fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     let mut world = World::of(seed, durable);
     let founder = world.founder();
     if durable.contains(&true) && !durable[founder] {
         return None;
     }
-    assert!(!world.is_founded(), "the cluster was created within one step");
+    assert!(
+        !world.is_founded(),
+        "the cluster was created within one step"
+    );
     let others = (0..world.hosts.len()).filter(|number| *number != founder);
     let dead: Vec<usize> = match scenario {
         Scenario::VotersCrash => others.collect(),
@@ -92,7 +96,9 @@ pub fn bootstrap_succeeds_although_voters_crash(seed: u64) {
 
 pub fn three_nodes_form_a_cluster_in_time(seed: u64) {
     let mut world = World::timed(seed, &[!seed.is_multiple_of(2); 3], 1);
-    let took_ms = world.wait(PROMISED_FORM_MS, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
+    let took_ms = world.wait(PROMISED_FORM_MS, "all slots are served", |world| {
+        world.serve_all(&[0, 1, 2])
+    });
     println!("all slots are served after {took_ms} ms");
 }
 
@@ -102,7 +108,12 @@ pub fn two_halves_create_no_cluster_while_separated(seed: u64) {
     world.partition(&[0, 1, 2], &[3, 4, 5]);
     world.watch(APART_MS, "there is no cluster", |world| !world.is_founded());
     for host in &world.hosts {
-        assert_eq!(host.live_peers(), 2, "{} knows the other nodes of its half", host.name);
+        assert_eq!(
+            host.live_peers(),
+            2,
+            "{} knows the other nodes of its half",
+            host.name
+        );
     }
     heal(&mut world);
     let took_ms = world.settle(UNITE_MS);

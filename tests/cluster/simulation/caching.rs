@@ -1,8 +1,10 @@
-//! Applications that cache the rows of a database, and invalidate a row's key after each change (S11).
+//! Applications that cache the rows of a database, and invalidate a row's key after each change
+//! (S11).
 //!
-//! A row is a version number. A load reads it at the miss, and writes it to the cache up to some seconds later. In that
-//! time the row may change, and the key's slot may move or fail over. An invalidation is repeated until it is
-//! acknowledged. From then on, a read of an earlier version is stale.
+//! A row is a version number. A load reads it at the miss, and writes it to the cache up to some
+//! seconds later. In that time the row may change, and the key's slot may move or fail over. An
+//! invalidation is repeated until it is acknowledged. From then on, a read of an earlier version is
+//! stale.
 
 use larder::base::rng::Rng;
 use larder::base::slot::slot_of;
@@ -18,7 +20,8 @@ const ROWS: usize = 60;
 const CHANGE_ODDS: u64 = 4;
 /// Longest load. It outlasts a failover.
 const LOAD_MAX_MS: u64 = 6_000;
-/// Length of a fill lease. It outlasts every load, so only a revocation or a lost token stops a fill.
+/// Length of a fill lease. It outlasts every load, so only a revocation or a lost token stops a
+/// fill.
 const FILL_LEASE_MS: &str = "60000";
 
 /// The commands with which an application reads and fills.
@@ -65,8 +68,15 @@ fn key(row: usize) -> String {
 
 /// The command that invalidates a row. Its tag is the name of its key.
 fn invalidation(row: usize) -> Vec<String> {
-    let command: &[&str] = case_of(row as u64, &[&["DEL"], &["PURGE", "PREFIX"], &["PURGE", "TAG"]]);
-    command.iter().map(|word| (*word).to_owned()).chain([key(row)]).collect()
+    let command: &[&str] = case_of(
+        row as u64,
+        &[&["DEL"], &["PURGE", "PREFIX"], &["PURGE", "TAG"]],
+    );
+    command
+        .iter()
+        .map(|word| (*word).to_owned())
+        .chain([key(row)])
+        .collect()
 }
 
 /// The bulk strings of a reply, which have no line breaks.
@@ -100,7 +110,10 @@ impl Applications {
         for number in 0..ROWS {
             self.invalidate(hosts, first, number);
         }
-        let ended: Vec<Load> = self.loads.extract_if(.., |load| load.end_ms <= now_ms).collect();
+        let ended: Vec<Load> = self
+            .loads
+            .extract_if(.., |load| load.end_ms <= now_ms)
+            .collect();
         for load in ended {
             self.fill(hosts, first, &load);
         }
@@ -118,8 +131,9 @@ impl Applications {
         if row.invalidated != row.version && row.request.is_none() {
             let key = key(number);
             let host = primary(hosts, first, &key);
-            row.request = host
-                .and_then(|host| CoveredRequest::new(host, slot_of(key.as_bytes()), &invalidation(number)));
+            row.request = host.and_then(|host| {
+                CoveredRequest::new(host, slot_of(key.as_bytes()), &invalidation(number))
+            });
         }
         match row.request.as_mut().map(|request| request.poll(hosts)) {
             None | Some(Outcome::Pending) => return,
@@ -135,7 +149,9 @@ impl Applications {
             Pattern::CacheAside => &["GET", &key],
             Pattern::FillLeases => &["GETLEASE", &key, "LEASE", FILL_LEASE_MS],
         };
-        let Some((reply, node)) = ask(hosts, first, words) else { return };
+        let Some((reply, node)) = ask(hosts, first, words) else {
+            return;
+        };
         let (value, token) = match strings(&reply)[..] {
             [value] => (value, None),
             [_, value, token] => (value, token),
@@ -146,8 +162,9 @@ impl Applications {
             self.hits += 1;
             if version < row.invalidated {
                 let invalidated = row.invalidated;
-                self.stale_reads
-                    .push(format!("{now_ms} ms: {key} is {version} on {node}, not {invalidated}"));
+                self.stale_reads.push(format!(
+                    "{now_ms} ms: {key} is {version} on {node}, not {invalidated}"
+                ));
             }
         }
         if token.is_some() || self.pattern == Pattern::CacheAside && value.is_none() {
@@ -171,13 +188,17 @@ impl Applications {
         if let Some(token) = &load.token {
             words.extend(["LEASE", token]);
         }
-        // A purge cannot find a key that has expired on the primary a moment before it does so on a replica.
+        // A purge cannot find a key that has expired on the primary a moment before it does so on a
+        // replica.
         if invalidation(load.row)[0] == "DEL" {
             words.extend(["PX", "500", "STALE", "1"]);
         }
         match ask(hosts, first, &words) {
             Some((reply, _)) => self.refused_fills += u64::from(reply == "$-1\r\n"),
-            None => self.loads.push(Load { token: load.token.clone(), ..*load }),
+            None => self.loads.push(Load {
+                token: load.token.clone(),
+                ..*load
+            }),
         }
     }
 }
@@ -203,17 +224,31 @@ pub fn fill_leases_keep_stale_values_out_under_random_faults(seed: u64) {
     faults.end(&mut world);
     world.settle(SETTLE_MS);
     world.pass(LOAD_MAX_MS);
-    let Applications { rows, hits, refused_fills, stale_reads, .. } =
-        world.applications.take().expect("there are applications");
+    let Applications {
+        rows,
+        hits,
+        refused_fills,
+        stale_reads,
+        ..
+    } = world.applications.take().expect("there are applications");
     assert!(stale_reads.is_empty(), "S11: {stale_reads:#?}");
-    assert!(hits > 0 && refused_fills > 0, "{hits} hits, {refused_fills} refused fills");
-    assert!(rows.iter().all(|row| row.invalidated > 0), "a row was never invalidated");
+    assert!(
+        hits > 0 && refused_fills > 0,
+        "{hits} hits, {refused_fills} refused fills"
+    );
+    assert!(
+        rows.iter().all(|row| row.invalidated > 0),
+        "a row was never invalidated"
+    );
 }
 
 /// The check finds the race of basic cache-aside, which needs no fault.
 pub fn basic_cache_aside_serves_stale_values(seed: u64) {
     let mut world = world_with(seed, Pattern::CacheAside);
     world.wait(TROUBLE_MS, "a read is stale", |world| {
-        world.applications.as_ref().is_some_and(|applications| !applications.stale_reads.is_empty())
+        world
+            .applications
+            .as_ref()
+            .is_some_and(|applications| !applications.stale_reads.is_empty())
     });
 }

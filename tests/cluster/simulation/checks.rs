@@ -46,7 +46,12 @@ impl Seen {
         let mut served: Vec<(&Host, SlotSet)> = Vec::new();
         for host in hosts {
             let Some(node) = host.node() else { continue };
-            let diverged = node.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
+            let diverged = node
+                .hub()
+                .cluster
+                .counters
+                .diverged_slots
+                .load(Ordering::Relaxed);
             assert_eq!(diverged, 0, "S2: a replica of {} has diverged", host.name);
             if node.local().has_left() && !node.hub().cluster.router.is_stopped() {
                 self.left.insert(node.process());
@@ -58,7 +63,12 @@ impl Seen {
             }
             let Some(own) = host.served() else { continue };
             for (other, slots) in &served {
-                assert!(!own.intersects(slots), "S1: {} and {} serve the same slots", host.name, other.name);
+                assert!(
+                    !own.intersects(slots),
+                    "S1: {} and {} serve the same slots",
+                    host.name,
+                    other.name
+                );
             }
             served.push((host, own));
         }
@@ -70,28 +80,49 @@ impl Seen {
         }
         let digest = table.digest();
         let known = *self.digests.entry(table.full_version()).or_insert(digest);
-        assert_eq!(known, digest, "S5: two tables of version {:?}", table.full_version());
+        assert_eq!(
+            known,
+            digest,
+            "S5: two tables of version {:?}",
+            table.full_version()
+        );
         if !self.clusters.contains(&table.cluster) {
             self.clusters.push(table.cluster);
         }
-        assert!(self.clusters.len() < 2, "S8: two clusters: {:?}", self.clusters);
+        assert!(
+            self.clusters.len() < 2,
+            "S8: two clusters: {:?}",
+            self.clusters
+        );
         if table.full_version() > self.newest.full_version() {
             let before = std::mem::replace(&mut self.newest, Arc::clone(table));
             let gone = before.present().map(|member| member.process());
-            let gone = gone.filter(|process| table.current_member(process.id, process.incarnation).is_none());
+            let gone = gone.filter(|process| {
+                table
+                    .current_member(process.id, process.incarnation)
+                    .is_none()
+            });
             self.deaths += gone.filter(|process| !self.left.contains(process)).count() as u64;
             let is_recovery = table.generation != before.generation;
             if let Some(copies) = &mut self.copies {
                 copies.follow(&before, table, hosts);
             }
-            let is_new =
-                |range: &&SlotRange| range.continues == 0 && (range.epoch > before.version || is_recovery);
+            let is_new = |range: &&SlotRange| {
+                range.continues == 0 && (range.epoch > before.version || is_recovery)
+            };
             for range in table.ranges.iter().filter(is_new) {
-                let earlier =
-                    before.ranges.iter().filter(|old| old.start <= range.end && range.start <= old.end);
+                let earlier = before
+                    .ranges
+                    .iter()
+                    .filter(|old| old.start <= range.end && range.start <= old.end);
                 for old in earlier.filter(|old| old.epoch != 0 && old.epoch != range.epoch) {
-                    assert!(is_recovery || !may_return(&before, old, hosts), "S7: {old:?} has started empty");
-                    for slot in (old.start.max(range.start)..=old.end.min(range.end)).filter_map(Slot::new) {
+                    assert!(
+                        is_recovery || !may_return(&before, old, hosts),
+                        "S7: {old:?} has started empty"
+                    );
+                    for slot in
+                        (old.start.max(range.start)..=old.end.min(range.end)).filter_map(Slot::new)
+                    {
                         *self.empty_starts.entry(slot).or_default() += 1;
                     }
                 }
@@ -104,22 +135,33 @@ impl Seen {
         self.empty_starts.get(&slot).copied().unwrap_or(0)
     }
 
-    /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have that write.
-    /// Returns the machine of its primary then.
+    /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have
+    /// that write. Returns the machine of its primary then.
     pub fn replicated_primary<'a>(&self, hosts: &'a [Host], key: &str) -> Option<&'a Host> {
         let slot = slot_of(key.as_bytes());
-        let host = hosts.iter().find(|host| host.served().is_some_and(|served| served.contains(slot)))?;
+        let host = hosts
+            .iter()
+            .find(|host| host.served().is_some_and(|served| served.contains(slot)))?;
         let primary = host.node()?;
         let hub = primary.hub();
         let shard_map = primary.hub().keyspace.shard_map();
         let shard = shard_map.shard_of(slot);
-        let changeset = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
-        let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, changeset }];
+        let changeset = hub
+            .keyspace
+            .lock(shard)
+            .last_change(shard_map.slot_in_shard(slot))
+            .unwrap_or(0);
+        let mut writes = vec![WritePosition {
+            slot: Some(slot),
+            shard: shard as u8,
+            changeset,
+        }];
         hub.replication.drop_applied(&mut writes);
         if hub.replication.is_active() && !writes.is_empty() {
             return None;
         }
-        // A detached copy stays in sync although it misses evictions. It must still have each key that its primary has.
+        // A detached copy stays in sync although it misses evictions. It must still have each key
+        // that its primary has.
         let misses_evictions = self.are_nodes_full && hub.replication.is_detached(slot);
         let has_writes = |replica: &Node| {
             if misses_evictions {
@@ -129,17 +171,28 @@ impl Seen {
             }
         };
         let is_in_sync = |node: &Arc<Node>| {
-            self.newest.in_sync(slot.number()).any(|member| member.process() == node.process())
+            self.newest
+                .in_sync(slot.number())
+                .any(|member| member.process() == node.process())
         };
         let describe = |node: &Node| {
             let view = node.hub().cluster.router.view();
-            let range = view.table.ranges.iter().find(|range| slot.number() <= range.end);
+            let range = view
+                .table
+                .ranges
+                .iter()
+                .find(|range| slot.number() <= range.end);
             let keys = node.hub().keyspace.slot_len(slot);
-            format!("{} ({keys} keys in {range:?} of version {})", node.id().short(), view.table.version)
+            format!(
+                "{} ({keys} keys in {range:?} of version {})",
+                node.id().short(),
+                view.table.version
+            )
         };
         for replica in hosts.iter().filter_map(Host::node).filter(is_in_sync) {
             assert!(
-                has_writes(&replica) || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
+                has_writes(&replica)
+                    || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
                 "S2: {key} of {} differs on {} at version {}",
                 describe(&primary),
                 describe(&replica),
@@ -156,7 +209,11 @@ impl Seen {
 
     /// The first condition that a healthy cluster would meet and this one does not.
     pub fn missing(&self, hosts: &[Host]) -> Option<String> {
-        let nodes: Vec<_> = hosts.iter().filter(|host| host.is_up()).map(Host::node).collect();
+        let nodes: Vec<_> = hosts
+            .iter()
+            .filter(|host| host.is_up())
+            .map(Host::node)
+            .collect();
         let Some(nodes) = nodes.into_iter().collect::<Option<Vec<_>>>() else {
             return Some("a node has not started".to_owned());
         };
@@ -173,15 +230,22 @@ impl Seen {
             ));
         }
         if !table.is_placed() || !table.misplaced_slots().is_empty() {
-            return Some(format!("slots are misplaced; migrations {:?} in {table:?}", table.migrations()));
+            return Some(format!(
+                "slots are misplaced; migrations {:?} in {table:?}",
+                table.migrations()
+            ));
         }
         if table.under_replicated() > 0 && !self.are_nodes_full {
             return Some(format!("{} slots lack replicas", table.under_replicated()));
         }
-        let statuses = nodes.iter().map(|node| node.consensus().status().borrow().clone());
+        let statuses = nodes
+            .iter()
+            .map(|node| node.consensus().status().borrow().clone());
         let leading: Vec<RaftStatus> = statuses.filter(|status| status.is_leader).collect();
         if leading.len() != 1 || leading[0].is_joint {
-            return Some(format!("there is no single leader with stable voters: {leading:?}"));
+            return Some(format!(
+                "there is no single leader with stable voters: {leading:?}"
+            ));
         }
         let mut served = 0;
         for node in &nodes {
@@ -195,18 +259,28 @@ impl Seen {
             }
             let routes = &node.hub().cluster.router;
             if !routes.is_leased(node.clock().boot_ns()) {
-                return Some(format!("{} has no lease: {}", node.id().short(), node.local().status_reason()));
+                return Some(format!(
+                    "{} has no lease: {}",
+                    node.id().short(),
+                    node.local().status_reason()
+                ));
             }
             served += routes.served().len();
         }
-        (served != SLOT_COUNT + table.database_ranges().len()).then(|| format!("{served} slots are served"))
+        (served != SLOT_COUNT + table.database_ranges().len())
+            .then(|| format!("{served} slots are served"))
     }
 }
 
-/// Whether the owner or an in-sync replica of a range still has its keys, and has not been silent for too long (S7).
+/// Whether the owner or an in-sync replica of a range still has its keys, and has not been silent
+/// for too long (S7).
 fn may_return(table: &SlotTable, range: &SlotRange, hosts: &[Host]) -> bool {
     let mut holders = table.in_sync_members(range).chain(table.owner(range.start));
-    holders.any(|holder| hosts.iter().any(|host| host.must_be_awaited(holder.process())))
+    holders.any(|holder| {
+        hosts
+            .iter()
+            .any(|host| host.must_be_awaited(holder.process()))
+    })
 }
 
 /// The state of a node that is not a member.
@@ -235,9 +309,9 @@ fn finish_checksum(mut checksum: SlotChecksum, db: &Db, now_ms: u64) -> u64 {
 /// The checksum of all keys that a node has in a slot.
 fn slot_checksum(node: &Node, slot: Slot) -> u64 {
     let now_ms = node.clock().wall_ms();
-    node.hub()
-        .keyspace
-        .with_slot(slot, |db, number| finish_checksum(SlotChecksum::new(number, 0), db, now_ms))
+    node.hub().keyspace.with_slot(slot, |db, number| {
+        finish_checksum(SlotChecksum::new(number, 0), db, now_ms)
+    })
 }
 
 /// The name and the checksum of each key that a node has in a slot.

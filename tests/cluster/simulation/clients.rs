@@ -1,6 +1,8 @@
-//! Clients that read and change keys of several [kinds](crate::values), flush nodes, and follow redirections.
+//! Clients that read and change keys of several [kinds](crate::values), flush nodes, and follow
+//! redirections.
 //!
-//! A command takes effect at once or not at all, so the expected value is always known. There are three exceptions (S6):
+//! A command takes effect at once or not at all, so the expected value is always known. There are
+//! three exceptions (S6):
 //! - A key is missing after its slot has started empty, and its earlier values never return.
 //! - The death of a process may undo the writes that the replicas did not have yet, and no others.
 //! - Full nodes may evict a key at any time.
@@ -35,7 +37,8 @@ struct Expected {
 
 impl Expected {
     fn set(&mut self, value: Value) {
-        self.replaced.push(std::mem::replace(&mut self.value, value));
+        self.replaced
+            .push(std::mem::replace(&mut self.value, value));
     }
 }
 
@@ -97,7 +100,8 @@ impl Clients {
             return self.flush(&hosts[first], seen);
         }
         let key = key(number);
-        let Some(host) = primary(hosts, first, &key).filter(|host| self.read(host, seen, number)) else {
+        let Some(host) = primary(hosts, first, &key).filter(|host| self.read(host, seen, number))
+        else {
             return;
         };
         self.answered += 1;
@@ -109,22 +113,45 @@ impl Clients {
         let words: Vec<&str> = write.words.iter().map(String::as_str).collect();
         let Some(reply) = host.ask(&words) else {
             let node = host.node().expect("the node has just answered");
-            let awaits_replica = node.hub().replication.is_unresponsive(slot_of(key.as_bytes()));
-            assert!(awaits_replica, "{words:?} waits on {}, whose replicas respond", host.name);
+            let awaits_replica = node
+                .hub()
+                .replication
+                .is_unresponsive(slot_of(key.as_bytes()));
+            assert!(
+                awaits_replica,
+                "{words:?} waits on {}, whose replicas respond",
+                host.name
+            );
             // The client gives the write up, which must have changed nothing.
             self.read(host, seen, number);
             return;
         };
-        // A node that is full of copies has no key to evict. One that evicts may choose this key just before the write.
+        // A node that is full of copies has no key to evict. One that evicts may choose this key
+        // just before the write.
         if self.fills_nodes {
-            let shown = kind.read(&key, |words| host.ask(words)).expect("the node has just answered");
-            let is_possible =
-                [&write.result, &expected.value, &after_eviction.result, &Value::new()].contains(&&shown);
-            assert!(is_possible, "S6: {key} shows {shown:?} on {} after {words:?}", host.name);
+            let shown = kind
+                .read(&key, |words| host.ask(words))
+                .expect("the node has just answered");
+            let is_possible = [
+                &write.result,
+                &expected.value,
+                &after_eviction.result,
+                &Value::new(),
+            ]
+            .contains(&&shown);
+            assert!(
+                is_possible,
+                "S6: {key} shows {shown:?} on {} after {words:?}",
+                host.name
+            );
             expected.set(Value::new());
             return expected.set(shown);
         }
-        assert!(!reply.starts_with('-'), "{words:?} on {}: {reply:?}", host.name);
+        assert!(
+            !reply.starts_with('-'),
+            "{words:?} on {}: {reply:?}",
+            host.name
+        );
         expected.set(write.result);
         self.read(host, seen, number);
     }
@@ -137,12 +164,16 @@ impl Clients {
 
     fn flush(&mut self, host: &Host, seen: &Seen) {
         let Some(served) = host.served() else { return };
-        let own: Vec<usize> =
-            (0..KEYS).filter(|number| served.contains(slot_of(key(*number).as_bytes()))).collect();
+        let own: Vec<usize> = (0..KEYS)
+            .filter(|number| served.contains(slot_of(key(*number).as_bytes())))
+            .collect();
         for number in &own {
             self.read(host, seen, *number);
         }
-        if host.ask(&["FLUSHALL"]).is_some_and(|reply| reply == "+OK\r\n") {
+        if host
+            .ask(&["FLUSHALL"])
+            .is_some_and(|reply| reply == "+OK\r\n")
+        {
             for number in own {
                 self.keys[number].set(Value::new());
             }
@@ -151,10 +182,13 @@ impl Clients {
 
     /// Reads all keys, for which nodes must answer.
     pub fn read_all(&mut self, hosts: &[Host], seen: &Seen) {
-        let first = hosts.iter().position(Host::is_leased).expect("a node serves");
+        let first = hosts
+            .iter()
+            .position(Host::is_leased)
+            .expect("a node serves");
         for number in 0..KEYS {
-            let is_read =
-                primary(hosts, first, &key(number)).is_some_and(|host| self.read(host, seen, number));
+            let is_read = primary(hosts, first, &key(number))
+                .is_some_and(|host| self.read(host, seen, number));
             assert!(is_read, "{} is not served", key(number));
         }
     }
@@ -162,12 +196,14 @@ impl Clients {
     /// Reads a key at its primary, and checks its value. Returns whether the node has answered.
     fn read(&mut self, host: &Host, seen: &Seen, number: usize) -> bool {
         let key = key(number);
-        let Some(shown) = case_of(number as u64, &Kind::ALL).read(&key, |words| host.ask(words)) else {
+        let Some(shown) = case_of(number as u64, &Kind::ALL).read(&key, |words| host.ask(words))
+        else {
             return false;
         };
         let expected = &mut self.keys[number];
         let empty_starts = seen.empty_starts(slot_of(key.as_bytes()));
-        let has_started_empty = std::mem::replace(&mut expected.empty_starts, empty_starts) != empty_starts;
+        let has_started_empty =
+            std::mem::replace(&mut expected.empty_starts, empty_starts) != empty_starts;
         let has_death = std::mem::replace(&mut expected.deaths, seen.deaths) != seen.deaths;
         let is_valid = match shown.is_empty() {
             true if has_started_empty || self.fills_nodes => true,
@@ -205,7 +241,10 @@ pub fn ask<'a>(hosts: &'a [Host], first: usize, words: &[&str]) -> Option<(Strin
         match reply.strip_prefix("-MOVED ") {
             Some(rest) => {
                 let address = rest.split_whitespace().nth(1).expect("an address");
-                host = hosts.iter().find(|host| host.address == address).expect("a node's address");
+                host = hosts
+                    .iter()
+                    .find(|host| host.address == address)
+                    .expect("a node's address");
             }
             None if reply.starts_with("-CLUSTERDOWN ") => return None,
             None => return Some((reply, &host.name)),

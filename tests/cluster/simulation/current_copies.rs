@@ -1,7 +1,8 @@
-//! The copies that are current, for S13. This account trusts the slot table when it adds a copy, but not when it removes one.
+//! The copies that are current, for S13. This account trusts the slot table when it adds a copy,
+//! but not when it removes one.
 //!
-//! A copy ends with a write that it misses, a failure of its node or its link, or a failover of its slot. It is also
-//! surplus once the slot has all its replicas without it.
+//! A copy ends with a write that it misses, a failure of its node or its link, or a failover of its
+//! slot. It is also surplus once the slot has all its replicas without it.
 
 use std::collections::BTreeMap;
 
@@ -23,20 +24,32 @@ pub struct CurrentCopies {
 impl CurrentCopies {
     /// Checks S13 for the next table, and notes its copies.
     pub fn follow(&mut self, before: &SlotTable, table: &SlotTable, hosts: &[Host]) {
-        let emptied = table.slots_where(|range| range.epoch > before.version && range.continues == 0);
+        let emptied =
+            table.slots_where(|range| range.epoch > before.version && range.continues == 0);
         let failed_over = table.slots_where(|range| {
-            let owner = before.owner(range.start).and_then(|owner| table.member(owner.id));
-            let was_present =
-                owner.is_some_and(|owner| owner.absence.is_none_or(|absence| absence.version > range.epoch));
+            let owner = before
+                .owner(range.start)
+                .and_then(|owner| table.member(owner.id));
+            let was_present = owner.is_some_and(|owner| {
+                owner
+                    .absence
+                    .is_none_or(|absence| absence.version > range.epoch)
+            });
             range.epoch > before.version && !was_present
         });
-        let replicated =
-            table.slots_where(|range| table.in_sync(range.start).count() >= usize::from(table.replicas));
+        let replicated = table
+            .slots_where(|range| table.in_sync(range.start).count() >= usize::from(table.replicas));
         for member in &table.members {
-            let is_running =
-                hosts.iter().filter_map(Host::node).any(|node| node.process() == member.process());
+            let is_running = hosts
+                .iter()
+                .filter_map(Host::node)
+                .any(|node| node.process() == member.process());
             let current = self.slots.entry(member.id).or_default();
-            if is_running && before.current_member(member.id, member.incarnation).is_some() {
+            if is_running
+                && before
+                    .current_member(member.id, member.incarnation)
+                    .is_some()
+            {
                 let lost = current.intersection(&emptied).to_ranges();
                 assert!(
                     lost.is_empty(),
@@ -45,13 +58,19 @@ impl CurrentCopies {
                 );
             }
             let ended = match self.cut {
-                _ if !member.is_present() && !member.is_restarting() && member.is_awaited() => SlotSet::all(),
+                _ if !member.is_present() && !member.is_restarting() && member.is_awaited() => {
+                    SlotSet::all()
+                }
                 Some([one, other]) if member.id == one => table.owned_slots(other),
                 Some([one, other]) if member.id == other => table.owned_slots(one),
                 _ => SlotSet::default(),
             };
             let listed = listed_slots(table, member.id);
-            let ended = ended.union(&emptied).union(&failed_over).union(&replicated).without(&listed);
+            let ended = ended
+                .union(&emptied)
+                .union(&failed_over)
+                .union(&replicated)
+                .without(&listed);
             *current = current.without(&ended);
             if is_running {
                 *current = current.union(&listed);

@@ -1,6 +1,6 @@
-//! Transactions in the databases 1 to 15, sent as a gateway sends them. Each one adds 1 to a counter, a list and a hash
-//! whose keys have different hash slots. The three must always be equal, and no acknowledged transaction may be lost,
-//! unless the database has started empty (S12).
+//! Transactions in the databases 1 to 15, sent as a gateway sends them. Each one adds 1 to a
+//! counter, a list and a hash whose keys have different hash slots. The three must always be equal,
+//! and no acknowledged transaction may be lost, unless the database has started empty (S12).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,11 +51,14 @@ impl DatabaseClient {
     /// Sends the next transaction, or waits for the last one.
     pub fn act(&mut self, hosts: &[Host], seen: &Seen) {
         if self.pending.is_none() {
-            // A node that believes to be the owner gets requests, too. Any node may place an unused database.
+            // A node that believes to be the owner gets requests, too. Any node may place an unused
+            // database.
             let host = &hosts[self.rng.below(hosts.len() as u64) as usize];
             self.pending = self.run(host, seen);
         }
-        let Some((reply, count)) = &mut self.pending else { return };
+        let Some((reply, count)) = &mut self.pending else {
+            return;
+        };
         match reply.poll(hosts) {
             Outcome::Pending => return,
             Outcome::Acknowledged => {
@@ -73,7 +76,10 @@ impl DatabaseClient {
         let mut session = host.link_session()?;
         let database = self.slot.database().to_string();
         let mut reply = String::new();
-        for words in [&["SELECT", database.as_str()][..]].into_iter().chain(TRANSACTION) {
+        for words in [&["SELECT", database.as_str()][..]]
+            .into_iter()
+            .chain(TRANSACTION)
+        {
             reply = host.ask_in(&mut session, &OwnedArgs::from_slices(words))?;
         }
         let results: Vec<&str> = reply.strip_prefix("*3\r\n")?.lines().collect();
@@ -81,12 +87,21 @@ impl DatabaseClient {
             results.iter().all(|result| *result == results[0]),
             "S12: database {database} has {results:?}"
         );
-        let value = results[0].trim_start_matches(':').parse().expect("a number");
-        let count = Count { value, empty_starts: seen.empty_starts(self.slot) };
+        let value = results[0]
+            .trim_start_matches(':')
+            .parse()
+            .expect("a number");
+        let count = Count {
+            value,
+            empty_starts: seen.empty_starts(self.slot),
+        };
         self.executed += 1;
         let last = self.last_acknowledged;
         let is_kept = value > last.value || count.empty_starts > last.empty_starts;
-        assert!(is_kept && value <= self.executed, "S12: database {database} has {count:?} after {last:?}");
+        assert!(
+            is_kept && value <= self.executed,
+            "S12: database {database} has {count:?} after {last:?}"
+        );
         Some((HeldReply::new(hub, &mut session), count))
     }
 }
@@ -110,32 +125,62 @@ impl World {
     /// Runs until each database has acknowledged another transaction.
     #[track_caller]
     fn wait_for_transactions(&mut self, longest_ms: u64) {
-        let before: Vec<u64> = self.database_clients.iter().map(|client| client.acknowledged).collect();
-        self.wait(longest_ms, "each database acknowledges a transaction", |world| {
-            world.database_clients.iter().zip(&before).all(|(client, before)| client.acknowledged > *before)
-        });
+        let before: Vec<u64> = self
+            .database_clients
+            .iter()
+            .map(|client| client.acknowledged)
+            .collect();
+        self.wait(
+            longest_ms,
+            "each database acknowledges a transaction",
+            |world| {
+                world
+                    .database_clients
+                    .iter()
+                    .zip(&before)
+                    .all(|(client, before)| client.acknowledged > *before)
+            },
+        );
     }
 
     /// The machine of a database's owner.
     fn home_of(&self, database: usize) -> usize {
-        let owner = self.seen.newest().owner(slot(database).number()).expect("an owner").id;
-        self.hosts.iter().position(|host| host.known_as == Some(owner)).expect("a machine")
+        let owner = self
+            .seen
+            .newest()
+            .owner(slot(database).number())
+            .expect("an owner")
+            .id;
+        self.hosts
+            .iter()
+            .position(|host| host.known_as == Some(owner))
+            .expect("a machine")
     }
 
-    /// Asks a node to move a database. The move fails if the node has no quorum, or the target is down.
+    /// Asks a node to move a database. The move fails if the node has no quorum, or the target is
+    /// down.
     fn move_database(&self, asked: usize, database: usize, to: NodeId) {
         if let Some(node) = self.hosts[asked].node() {
-            drop(node.hub().cluster.request(AdminRequest::MoveDatabase { slot: slot(database), to }));
+            drop(node.hub().cluster.request(AdminRequest::MoveDatabase {
+                slot: slot(database),
+                to,
+            }));
         }
     }
 
-    /// Waits until the cluster is healthy, and checks that the databases have all their transactions.
+    /// Waits until the cluster is healthy, and checks that the databases have all their
+    /// transactions.
     #[track_caller]
     fn assert_databases_kept(&mut self) {
         self.settle(SETTLE_MS);
         self.wait_for_transactions(REPLY_MS);
         for client in &self.database_clients {
-            assert_eq!(self.seen.empty_starts(client.slot), 0, "{:?} has started empty", client.slot);
+            assert_eq!(
+                self.seen.empty_starts(client.slot),
+                0,
+                "{:?} has started empty",
+                client.slot
+            );
         }
         assert_eq!(self.reported_losses(), 0);
     }
@@ -143,7 +188,15 @@ impl World {
     /// Number of databases whose loss the running nodes have reported.
     fn reported_losses(&self) -> u64 {
         let nodes = self.hosts.iter().filter_map(Host::node);
-        nodes.map(|node| node.hub().cluster.counters.databases_lost.load(Ordering::Relaxed)).sum()
+        nodes
+            .map(|node| {
+                node.hub()
+                    .cluster
+                    .counters
+                    .databases_lost
+                    .load(Ordering::Relaxed)
+            })
+            .sum()
     }
 }
 
@@ -198,10 +251,17 @@ pub fn the_loss_of_a_database_is_reported(seed: u64) {
     world.hosts[owner].crash(&mut world.sim);
     start_all(&mut world);
     world.wait_for_transactions(SETTLE_MS);
-    assert_eq!((world.database_clients[0].last_acknowledged.value, world.reported_losses()), (1, 1));
+    assert_eq!(
+        (
+            world.database_clients[0].last_acknowledged.value,
+            world.reported_losses()
+        ),
+        (1, 1)
+    );
 }
 
-/// Three databases are first used at the same time. They stay at a join and a restart, and move for a drain and a command.
+/// Three databases are first used at the same time. They stay at a join and a restart, and move for
+/// a drain and a command.
 pub fn databases_live_apart_and_move_only_when_they_must(seed: u64) {
     let mut world = World::replicated(seed, &[true; 3], case_of(seed, &[1, 0]));
     world.settle(FORM_MS);
@@ -211,12 +271,31 @@ pub fn databases_live_apart_and_move_only_when_they_must(seed: u64) {
     world.wait_for_transactions(REPLY_MS);
     let homes = |world: &World| [1, 2, 3].map(|database| world.home_of(database));
     let [first, second, third] = homes(&world);
-    assert!(first != second && second != third && first != third, "{:?}", homes(&world));
+    assert!(
+        first != second && second != third && first != third,
+        "{:?}",
+        homes(&world)
+    );
 
-    let before = world.seen.newest().database_ranges().iter().map(|range| range.epoch).max();
+    let before = world
+        .seen
+        .newest()
+        .database_ranges()
+        .iter()
+        .map(|range| range.epoch)
+        .max();
     world.add_host_with(true);
     world.assert_databases_kept();
-    assert_eq!(world.seen.newest().database_ranges().iter().map(|range| range.epoch).max(), before);
+    assert_eq!(
+        world
+            .seen
+            .newest()
+            .database_ranges()
+            .iter()
+            .map(|range| range.epoch)
+            .max(),
+        before
+    );
 
     world.drain(first);
     world.wait_until_left(first);
@@ -226,7 +305,9 @@ pub fn databases_live_apart_and_move_only_when_they_must(seed: u64) {
     assert_eq!(homes(&world), [3, second, third]);
 
     world.move_database(3, 2, world.hosts[third].known_as.expect("a node"));
-    world.wait(SETTLE_MS, "the database has moved", |world| world.home_of(2) == third);
+    world.wait(SETTLE_MS, "the database has moved", |world| {
+        world.home_of(2) == third
+    });
     for restarting in [&[third][..], &[second, third, 3]] {
         world.assert_databases_kept();
         world.shut_down(restarting);

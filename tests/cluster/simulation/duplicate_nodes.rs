@@ -29,10 +29,20 @@ impl World {
     /// Waits until a process has failed. Its reason must name the machine of its duplicate.
     #[track_caller]
     pub fn wait_for_exit(&mut self, number: usize, duplicate: usize) {
-        self.wait(EXIT_MS, "the process exits", |world| world.hosts[number].failure.is_some());
-        let address = format!("at {}:", self.sim.lookup(self.hosts[duplicate].name.as_str()));
+        self.wait(EXIT_MS, "the process exits", |world| {
+            world.hosts[number].failure.is_some()
+        });
+        let address = format!(
+            "at {}:",
+            self.sim.lookup(self.hosts[duplicate].name.as_str())
+        );
         let failure = &self.hosts[number].failure;
-        assert!(failure.as_ref().is_some_and(|reason| reason.contains(&address)), "{failure:?}");
+        assert!(
+            failure
+                .as_ref()
+                .is_some_and(|reason| reason.contains(&address)),
+            "{failure:?}"
+        );
     }
 }
 
@@ -40,16 +50,29 @@ impl World {
 pub fn copied_directories_harm_nothing(seed: u64) {
     let mut world = World::with_directories(seed, 4);
     let roles = world.roles();
-    let cases = [vec![roles.followers[0]], vec![roles.leader], roles.non_voters, vec![0, 1, 2, 3]];
+    let cases = [
+        vec![roles.followers[0]],
+        vec![roles.leader],
+        roles.non_voters,
+        vec![0, 1, 2, 3],
+    ];
     let originals = case_of(seed, &cases.each_ref());
     let members = world.seen.newest().members.clone();
-    let copies: Vec<usize> = originals.iter().map(|original| world.add_copy(*original)).collect();
+    let copies: Vec<usize> = originals
+        .iter()
+        .map(|original| world.add_copy(*original))
+        .collect();
     for (copy, original) in copies.into_iter().zip(originals) {
         world.wait_for_exit(copy, *original);
     }
-    world.watch(WRITING_MS, "the nodes serve under the same leader", |world| {
-        world.leader() == Some(roles.leader) && world.hosts[..4].iter().all(|host| host.is_leased())
-    });
+    world.watch(
+        WRITING_MS,
+        "the nodes serve under the same leader",
+        |world| {
+            world.leader() == Some(roles.leader)
+                && world.hosts[..4].iter().all(|host| host.is_leased())
+        },
+    );
     assert_eq!(world.seen.newest().members, members);
     world.settle(SETTLE_MS);
     world.clients.read_all(&world.hosts, &world.seen);
@@ -63,13 +86,22 @@ pub fn a_copy_replaces_an_isolated_node_after_its_lease(seed: u64) {
     let copy = world.add_copy(original);
     world.hosts[original].has_duplicate = true;
     let others = world.all_except(&[original]);
-    // A partition of the simulation refuses connections, as the port of a process that has ended does.
+    // A partition of the simulation refuses connections, as the port of a process that has ended
+    // does.
     for other in &others {
-        world.sim.hold(world.hosts[original].name.as_str(), world.hosts[*other].name.as_str());
+        world.sim.hold(
+            world.hosts[original].name.as_str(),
+            world.hosts[*other].name.as_str(),
+        );
     }
-    world.wait(SETTLE_MS, "the copy has a lease", |world| world.hosts[copy].is_leased());
+    world.wait(SETTLE_MS, "the copy has a lease", |world| {
+        world.hosts[copy].is_leased()
+    });
     for other in others {
-        world.sim.release(world.hosts[original].name.as_str(), world.hosts[other].name.as_str());
+        world.sim.release(
+            world.hosts[original].name.as_str(),
+            world.hosts[other].name.as_str(),
+        );
     }
     world.wait_for_exit(original, copy);
     world.settle(SETTLE_MS);

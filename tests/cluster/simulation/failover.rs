@@ -4,13 +4,13 @@ use crate::clients::ask;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{FORM_MS, World, case_of};
 
-/// Longest time until the other nodes serve the slots of a lost node. The promise of "about 2.3 s" is the wait of
-/// R4. The leader's last confirmation and its messages add to it.
+/// Longest time until the other nodes serve the slots of a lost node. The promise of "about 2.3 s"
+/// is the wait of R4. The leader's last confirmation and its messages add to it.
 pub const PROMISED_MS: u64 = 2_500;
 /// Longest time until all slots are served again if the process of a follower is restarted at once.
 const PROMISED_RESTART_MS: u64 = 1_000;
-/// As [`PROMISED_MS`], if the new leader waits a whole timeout: after a recovery, or if further members miss their renewal.
-/// The longest election timeout is 4/5 of the node timeout.
+/// As [`PROMISED_MS`], if the new leader waits a whole timeout: after a recovery, or if further
+/// members miss their renewal. The longest election timeout is 4/5 of the node timeout.
 pub const NEW_LEADER_MS: u64 = NODE_TIMEOUT_MS * 4 / 5 + PROMISED_MS;
 /// Longest time until a node that was cut off stops answering.
 pub const PROMISED_SILENCE_MS: u64 = NODE_TIMEOUT_MS;
@@ -18,7 +18,8 @@ pub const PROMISED_SILENCE_MS: u64 = NODE_TIMEOUT_MS;
 const KEYS: usize = 100;
 
 impl World {
-    /// A healthy cluster of `count` nodes without disks, with replicas of each slot, for a fault to follow.
+    /// A healthy cluster of `count` nodes without disks, with replicas of each slot, for a fault to
+    /// follow.
     pub fn before_fault(seed: u64, count: usize, replicas: u8) -> Self {
         let mut world = Self::timed(seed, &vec![false; count], replicas);
         world.settle(FORM_MS);
@@ -43,7 +44,9 @@ fn crash(mut world: World, victim: usize) {
     // No reply waits for the replicas here.
     world.pass(100);
     world.hosts[victim].crash(&mut world.sim);
-    let took_ms = world.wait(PROMISED_MS, "the others serve all slots", |world| world.serve_all(&others));
+    let took_ms = world.wait(PROMISED_MS, "the others serve all slots", |world| {
+        world.serve_all(&others)
+    });
     println!("the others serve all slots after {took_ms} ms");
     assert_eq!(world.seen.deaths, 1);
     expect_replies(&world, "GET", &[], "$3\r\nold\r\n");
@@ -61,27 +64,33 @@ pub fn a_crashed_leader_is_replaced_in_time(seed: u64) {
     crash(world, victim);
 }
 
-/// No connection is reset, and the leader serves to the end of its lease. Of four nodes, one has no vote.
+/// No connection is reset, and the leader serves to the end of its lease. Of four nodes, one has no
+/// vote.
 ///
-/// Five voters have no such bound: rarely, two of them win in a row, and the second waits for the leases of the first.
+/// Five voters have no such bound: rarely, two of them win in a row, and the second waits for the
+/// leases of the first.
 pub fn an_isolated_leader_is_replaced_in_time(seed: u64) {
     let mut world = World::before_fault(seed, case_of(seed, &[3, 4]), 1);
     let leader = world.roles().leader;
     let others = world.all_except(&[leader]);
     world.partition(&[leader], &others);
-    let took_ms = world.wait(PROMISED_MS, "the others serve all slots", |world| world.serve_all(&others));
+    let took_ms = world.wait(PROMISED_MS, "the others serve all slots", |world| {
+        world.serve_all(&others)
+    });
     println!("the others serve all slots after {took_ms} ms");
     assert_eq!(world.seen.deaths, 1);
 }
 
-/// The node needs its directory for this. Without one it returns as another node, and the old lease must run out.
+/// The node needs its directory for this. Without one it returns as another node, and the old lease
+/// must run out.
 pub fn a_restarted_follower_is_replaced_in_time(seed: u64) {
     let mut world = World::timed(seed, &[true; 3], 1);
     world.settle(FORM_MS);
     let victim = world.roles().followers[0];
     world.hosts[victim].crash(&mut world.sim);
     world.hosts[victim].restart(&mut world.sim);
-    let took_ms =
-        world.wait(PROMISED_RESTART_MS, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
+    let took_ms = world.wait(PROMISED_RESTART_MS, "all slots are served", |world| {
+        world.serve_all(&[0, 1, 2])
+    });
     println!("all slots are served after {took_ms} ms");
 }

@@ -1,7 +1,7 @@
 //! Random faults, determined by a seed.
 //!
-//! The faults never require an operator. A process without a data directory loses its vote in a crash. It is
-//! killed only while a majority of the voters keeps its state.
+//! The faults never require an operator. A process without a data directory loses its vote in a
+//! crash. It is killed only while a majority of the voters keeps its state.
 
 use std::time::Duration;
 
@@ -31,7 +31,9 @@ pub struct Faults {
 
 impl Faults {
     pub fn new(seed: u64) -> Self {
-        Self { rng: Rng::seeded(seed ^ 0xFA17) }
+        Self {
+            rng: Rng::seeded(seed ^ 0xFA17),
+        }
     }
 
     fn any(&mut self, world: &World) -> usize {
@@ -82,7 +84,9 @@ impl Faults {
         let from = self.any(world);
         let to = self.any(world);
         let to_all = self.rng.below(2) == 0;
-        for other in (0..world.hosts.len()).filter(|other| *other != from && (to_all || *other == to)) {
+        for other in
+            (0..world.hosts.len()).filter(|other| *other != from && (to_all || *other == to))
+        {
             let from = &world.hosts[from].name;
             let to = &world.hosts[other].name;
             world.log(&format!("{from} no longer reaches {to}"));
@@ -96,13 +100,17 @@ impl Faults {
         let name = world.hosts[held].name.clone();
         world.log(&format!("messages of {name} are delayed"));
         for other in (0..world.hosts.len()).filter(|other| *other != held) {
-            world.sim.hold(name.as_str(), world.hosts[other].name.as_str());
+            world
+                .sim
+                .hold(name.as_str(), world.hosts[other].name.as_str());
         }
         let held_ms = self.rng.below(6_000);
         world.pass(held_ms);
         world.log(&format!("{name} is released"));
         for other in (0..world.hosts.len()).filter(|other| *other != held) {
-            world.sim.release(name.as_str(), world.hosts[other].name.as_str());
+            world
+                .sim
+                .release(name.as_str(), world.hosts[other].name.as_str());
         }
     }
 
@@ -115,13 +123,15 @@ impl Faults {
         world.hosts[victim].crash(&mut world.sim);
     }
 
-    /// Shuts some nodes down at about the same time. Those with a disk save their keys, and the others drain.
+    /// Shuts some nodes down at about the same time. Those with a disk save their keys, and the
+    /// others drain.
     fn stop(&mut self, world: &mut World) {
         let chosen = self.any(world);
         let odds = 1 + self.rng.below(3);
         let gap_max_ms = self.rng.below(2) * SIGNAL_GAP_MS;
         for number in 0..world.hosts.len() {
-            let is_meant = number == chosen || world.hosts[number].is_durable && self.rng.below(odds) == 0;
+            let is_meant =
+                number == chosen || world.hosts[number].is_durable && self.rng.below(odds) == 0;
             if is_meant && world.hosts[number].is_up() && may_die(world, number) {
                 world.log(&format!("{} gets SIGTERM", world.hosts[number].name));
                 world.hosts[number].stop();
@@ -133,7 +143,10 @@ impl Faults {
     fn freeze(&mut self, world: &mut World) {
         let number = self.any(world);
         let for_ms = self.rng.below(FROZEN_MAX_MS);
-        world.log(&format!("{} is frozen for {for_ms} ms", world.hosts[number].name));
+        world.log(&format!(
+            "{} is frozen for {for_ms} ms",
+            world.hosts[number].name
+        ));
         world.freeze(number, for_ms);
     }
 
@@ -145,7 +158,10 @@ impl Faults {
     fn join(&mut self, world: &mut World) {
         if world.hosts.iter().filter(|host| !host.has_left).count() < HOSTS_MAX {
             world.add_host();
-            world.log(&format!("{} is new", world.hosts[world.hosts.len() - 1].name));
+            world.log(&format!(
+                "{} is new",
+                world.hosts[world.hosts.len() - 1].name
+            ));
         }
     }
 
@@ -153,12 +169,13 @@ impl Faults {
     fn drain(&mut self, world: &mut World) {
         let leaver = self.any(world);
         let staying = world.hosts.iter().filter(|host| host.is_up()).count();
-        let is_calm = world.seen.missing(&world.hosts).is_none() && world.hosts.iter().all(Host::is_steady);
+        let is_calm =
+            world.seen.missing(&world.hosts).is_none() && world.hosts.iter().all(Host::is_steady);
         if !is_calm || staying <= STAY_MIN || !world.hosts[leaver].is_up() {
             return;
         }
-        // Even a healthy cluster may have broken connections. A node that only one voter can reach gets
-        // leases through that voter, but no slots.
+        // Even a healthy cluster may have broken connections. A node that only one voter can reach
+        // gets leases through that voter, but no slots.
         heal(world);
         world.log(&format!("{} is drained", world.hosts[leaver].name));
         world.drain(leaver);
@@ -171,21 +188,30 @@ impl Faults {
     fn set_clock(&mut self, world: &mut World) {
         let number = self.any(world);
         let ahead_ms = self.rng.below(2 * CLOCK_SET_MAX_MS) as i64 - CLOCK_SET_MAX_MS as i64;
-        world.log(&format!("the clock of {} is set by {ahead_ms} ms", world.hosts[number].name));
+        world.log(&format!(
+            "the clock of {} is set by {ahead_ms} ms",
+            world.hosts[number].name
+        ));
         world.hosts[number].wall_ahead_ms = ahead_ms;
     }
 
     fn slow_down(&mut self, world: &mut World) {
         let latency_ms = 1 + self.rng.below(150);
         world.log(&format!("messages take up to {latency_ms} ms"));
-        world.sim.set_max_message_latency(Duration::from_millis(latency_ms));
+        world
+            .sim
+            .set_max_message_latency(Duration::from_millis(latency_ms));
     }
 
     /// Ends all faults: all nodes run and all connections work.
     pub fn end(&mut self, world: &mut World) {
         heal(world);
         world.sim.set_max_message_latency(Duration::from_millis(10));
-        while !world.hosts.iter().all(|host| host.has_left || host.is_up() && host.is_steady()) {
+        while !world
+            .hosts
+            .iter()
+            .all(|host| host.has_left || host.is_up() && host.is_steady())
+        {
             start_all(world);
             world.pass(100);
         }
@@ -230,12 +256,19 @@ fn may_die(world: &World, victim: usize) -> bool {
     }
     let statuses = world.hosts.iter().filter_map(|host| host.node());
     let statuses = statuses.map(|node| node.consensus().status().borrow().clone());
-    let leading = statuses.filter(|status: &RaftStatus| status.is_leader).max_by_key(|status| status.term);
-    let Some(leading) = leading.filter(|status| status.learners.is_empty() && !status.is_joint) else {
+    let leading = statuses
+        .filter(|status: &RaftStatus| status.is_leader)
+        .max_by_key(|status| status.term);
+    let Some(leading) = leading.filter(|status| status.learners.is_empty() && !status.is_joint)
+    else {
         return false;
     };
     let keeps = |voter| {
-        let mut others = world.hosts.iter().enumerate().filter(|(number, _)| *number != victim);
+        let mut others = world
+            .hosts
+            .iter()
+            .enumerate()
+            .filter(|(number, _)| *number != victim);
         others.any(|(_, host)| !host.has_left && !host.is_leaving() && host.known_as == Some(voter))
     };
     let kept = leading.voters.iter().filter(|voter| keeps(**voter)).count();

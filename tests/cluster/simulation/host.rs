@@ -1,7 +1,8 @@
 //! A simulated machine with one node process at a time. Its clock has its own rate and offset.
 //!
-//! The node runs inside the simulation, under virtual time. Its commands run from outside, between two steps,
-//! as a worker would run them. A process starts and stops as a real one does, with its snapshot.
+//! The node runs inside the simulation, under virtual time. Its commands run from outside, between
+//! two steps, as a worker would run them. A process starts and stops as a real one does, with its
+//! snapshot.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -85,7 +86,8 @@ pub struct Host {
     pub has_left: bool,
     /// The node's id, also while the process is down.
     pub known_as: Option<NodeId>,
-    /// Whether another machine has a directory with the same node id. Only then may this process exit with an error.
+    /// Whether another machine has a directory with the same node id. Only then may this process
+    /// exit with an error.
     pub has_duplicate: bool,
     /// The reason with which its last process has failed.
     pub failure: Option<String>,
@@ -95,7 +97,8 @@ pub struct Host {
     pub wall_ahead_ms: i64,
     /// Virtual time until which the process is frozen, in ms.
     pub frozen_until_ms: Option<u64>,
-    /// Whether the worker of the gateway stands still, as in a slow command, while the node goes on.
+    /// Whether the worker of the gateway stands still, as in a slow command, while the node goes
+    /// on.
     pub is_busy: bool,
     /// The process whose keys are in memory or in a valid snapshot.
     holder: Option<NodeProcess>,
@@ -141,14 +144,20 @@ impl Host {
         let name = format!("node-{}", plan.number);
         let dir = plan.is_durable.then(|| {
             let memory = std::path::Path::new("/dev/shm");
-            let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-            // All simulations draw the same random names. After collisions, tempfile would read the seeded generator.
-            TempDir::with_prefix_in(format!("larder-{}-", std::process::id()), parent).expect("a directory")
+            let parent = if memory.is_dir() {
+                memory.to_owned()
+            } else {
+                std::env::temp_dir()
+            };
+            // All simulations draw the same random names. After collisions, tempfile would read the
+            // seeded generator.
+            TempDir::with_prefix_in(format!("larder-{}-", std::process::id()), parent)
+                .expect("a directory")
         });
         let process: Cell = Rc::default();
         let ip = sim.lookup(name.as_str());
-        let seeds =
-            (0..plan.expect).map(|number| format!("{}:{PEER_PORT}", sim.lookup(format!("node-{number}"))));
+        let seeds = (0..plan.expect)
+            .map(|number| format!("{}:{PEER_PORT}", sim.lookup(format!("node-{number}"))));
         let settings = NodeConfig {
             saved: None,
             name: name.clone(),
@@ -167,7 +176,10 @@ impl Host {
                 gateway_port: if plan.has_gateway { GATEWAY_PORT } else { 0 },
                 ..Default::default()
             },
-            zone: plan.zone.map(|zone| format!("zone-{zone}")).unwrap_or_default(),
+            zone: plan
+                .zone
+                .map(|zone| format!("zone-{zone}"))
+                .unwrap_or_default(),
             weight: 1,
             dir: dir.as_ref().map(|dir| dir.path().to_owned()),
             write_mode: WriteMode::Blocking,
@@ -201,16 +213,19 @@ impl Host {
 
     /// Fills the directory of a new machine from that of another one.
     pub fn copy_directory(&self, original: &Host) {
-        let [from, to] = [original, self].map(|host| host.dir.as_ref().expect("a directory").path());
+        let [from, to] =
+            [original, self].map(|host| host.dir.as_ref().expect("a directory").path());
         for file in std::fs::read_dir(from).expect("the directory") {
             let name = file.expect("a file").file_name();
             std::fs::copy(from.join(&name), to.join(&name)).expect("a copy");
         }
     }
 
-    /// Empties the directory of a machine whose process has ended, so that the next one is a new node.
+    /// Empties the directory of a machine whose process has ended, so that the next one is a new
+    /// node.
     pub fn replace_disk(&mut self) {
-        for file in std::fs::read_dir(self.dir.as_ref().expect("a directory").path()).expect("the directory")
+        for file in std::fs::read_dir(self.dir.as_ref().expect("a directory").path())
+            .expect("the directory")
         {
             std::fs::remove_file(file.expect("a file").path()).expect("a removal");
         }
@@ -218,31 +233,47 @@ impl Host {
         self.holder = None;
     }
 
-    /// Sets the clock to the time when `elapsed` has passed, one step later than before. A frozen process sees that
-    /// only when it continues.
+    /// Sets the clock to the time when `elapsed` has passed, one step later than before. A frozen
+    /// process sees that only when it continues.
     pub fn set_clock(&mut self, elapsed: Duration) {
         let process = self.process.borrow();
         if let Some(process) = process.as_ref().filter(|_| self.frozen_until_ms.is_none()) {
             let now_ms = shown_ms(elapsed, self.rate, self.offset_ms);
-            process.hub.clock.advance_ms(now_ms.saturating_sub(process.hub.clock.boot_ns() / 1_000_000));
+            process
+                .hub
+                .clock
+                .advance_ms(now_ms.saturating_sub(process.hub.clock.boot_ns() / 1_000_000));
             process.hub.clock.set_wall_offset_ms(self.wall_ahead_ms);
             if let Some(node) = &process.node {
                 self.known_as = Some(node.id());
                 let incarnation = node.ownership().predecessor().unwrap_or(node.incarnation());
-                self.holder = Some(NodeProcess { id: node.id(), incarnation });
+                self.holder = Some(NodeProcess {
+                    id: node.id(),
+                    incarnation,
+                });
             }
         }
-        if let Some(gateway) = process.as_ref().and_then(|process| process.gateway.as_ref()) {
+        if let Some(gateway) = process
+            .as_ref()
+            .and_then(|process| process.gateway.as_ref())
+        {
             gateway.set_suspended(self.is_busy || self.frozen_until_ms.is_some());
         }
         // The clock of a frozen process stands still, so its lease seems to last.
         let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
-        self.silent_ms = if is_heard { 0 } else { self.silent_ms + STEP_MS };
+        self.silent_ms = if is_heard {
+            0
+        } else {
+            self.silent_ms + STEP_MS
+        };
     }
 
-    /// Does the periodic work of the timer. Only resident memory is left out, which all nodes of the simulation share.
+    /// Does the periodic work of the timer. Only resident memory is left out, which all nodes of
+    /// the simulation share.
     pub fn maintain(&self) {
-        let Some(node) = self.node().filter(|_| self.frozen_until_ms.is_none()) else { return };
+        let Some(node) = self.node().filter(|_| self.frozen_until_ms.is_none()) else {
+            return;
+        };
         let keyspace = &node.hub().keyspace;
         node.hub().check_memory();
         for shard in 0..keyspace.shards() {
@@ -254,30 +285,42 @@ impl Host {
     /// Whether this machine has the keys of a process, and the cluster must still wait for them.
     pub fn must_be_awaited(&self, process: NodeProcess) -> bool {
         // Clocks run up to 5 % fast.
-        self.holder == Some(process) && self.silent_ms < self.failure_grace_s * 950 && !self.is_leaving()
+        self.holder == Some(process)
+            && self.silent_ms < self.failure_grace_s * 950
+            && !self.is_leaving()
     }
 
     /// Whether the process is shutting down, and will not return.
     pub fn is_leaving(&self) -> bool {
-        !self.is_durable && self.node().is_some_and(|node| node.hub().shutdown_signal.requested().is_some())
+        !self.is_durable
+            && self
+                .node()
+                .is_some_and(|node| node.hub().shutdown_signal.requested().is_some())
     }
 
     /// Whether the process is neither frozen nor shutting down.
     pub fn is_steady(&self) -> bool {
         self.frozen_until_ms.is_none()
-            && self.node().is_none_or(|node| node.hub().shutdown_signal.requested().is_none())
+            && self
+                .node()
+                .is_none_or(|node| node.hub().shutdown_signal.requested().is_none())
     }
 
     /// Starts a graceful shutdown, as SIGTERM does.
     pub fn stop(&self) {
         if let Some(node) = self.node() {
-            node.hub().shutdown_signal.request(ShutdownMode::Graceful, "the simulation");
+            node.hub()
+                .shutdown_signal
+                .request(ShutdownMode::Graceful, "the simulation");
         }
     }
 
     /// Whether the process has finished its shutdown.
     pub fn has_ended(&self) -> bool {
-        self.process.borrow().as_ref().is_some_and(|process| process.has_ended)
+        self.process
+            .borrow()
+            .as_ref()
+            .is_some_and(|process| process.has_ended)
     }
 
     /// Whether a process runs.
@@ -287,35 +330,57 @@ impl Host {
 
     /// The node, if it runs.
     pub fn node(&self) -> Option<Arc<Node>> {
-        self.process.borrow().as_ref().and_then(|process| process.node.clone())
+        self.process
+            .borrow()
+            .as_ref()
+            .and_then(|process| process.node.clone())
     }
 
     /// Whether its node leads, and a quorum answers it.
     pub fn is_leader(&self) -> bool {
-        self.node().is_some_and(|node| node.consensus().status().borrow().is_leader)
+        self.node()
+            .is_some_and(|node| node.consensus().status().borrow().is_leader)
     }
 
     /// Whether its node has a valid lease, and can use it.
     pub fn is_leased(&self) -> bool {
         self.frozen_until_ms.is_none()
-            && self.node().is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
+            && self
+                .node()
+                .is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
     }
 
     /// The slots for which its node answers. `None` without a valid lease.
     pub fn served(&self) -> Option<SlotSet> {
-        self.node().filter(|_| self.is_leased()).map(|node| node.hub().cluster.router.served())
+        self.node()
+            .filter(|_| self.is_leased())
+            .map(|node| node.hub().cluster.router.served())
     }
 
     /// Number of other nodes that its node knows to be alive.
     pub fn live_peers(&self) -> usize {
         let status = self.node().map(|node| node.hub().cluster.status());
-        status.map_or(0, |status| status.peers.iter().filter(|peer| peer.alive).count())
+        status.map_or(0, |status| {
+            status.peers.iter().filter(|peer| peer.alive).count()
+        })
     }
 
     pub fn crash(&mut self, sim: &mut Sim<'_>) {
-        self.failure = self.node().and_then(|node| node.hub().shutdown_signal.failure());
-        assert!(self.has_duplicate || self.failure.is_none(), "{} has failed: {:?}", self.name, self.failure);
-        if self.process.borrow_mut().take().is_some_and(|process| !process.has_saved) {
+        self.failure = self
+            .node()
+            .and_then(|node| node.hub().shutdown_signal.failure());
+        assert!(
+            self.has_duplicate || self.failure.is_none(),
+            "{} has failed: {:?}",
+            self.name,
+            self.failure
+        );
+        if self
+            .process
+            .borrow_mut()
+            .take()
+            .is_some_and(|process| !process.has_saved)
+        {
             self.holder = None;
         }
         sim.crash(self.name.as_str());
@@ -331,25 +396,37 @@ impl Host {
     /// The reply to a command. `None` if the command is paused or blocked, or no process answers.
     pub fn ask(&self, words: &[&str]) -> Option<String> {
         let mut process = self.process.borrow_mut();
-        let process = process.as_mut().filter(|_| self.frozen_until_ms.is_none())?;
-        run(&mut process.worker, &mut process.session, &OwnedArgs::from_slices(words))
+        let process = process
+            .as_mut()
+            .filter(|_| self.frozen_until_ms.is_none())?;
+        run(
+            &mut process.worker,
+            &mut process.session,
+            &OwnedArgs::from_slices(words),
+        )
     }
 
     /// As [`Host::ask`], on another connection.
     pub fn ask_in(&self, session: &mut Session, request: &OwnedArgs) -> Option<String> {
         let mut process = self.process.borrow_mut();
-        let process = process.as_mut().filter(|_| self.frozen_until_ms.is_none())?;
+        let process = process
+            .as_mut()
+            .filter(|_| self.frozen_until_ms.is_none())?;
         run(&mut process.worker, session, request)
     }
 
-    /// Connects to the gateway; `None` if none runs. The kernel also accepts connections for a frozen process.
+    /// Connects to the gateway; `None` if none runs. The kernel also accepts connections for a
+    /// frozen process.
     pub fn connect(&self) -> Option<Connection> {
         self.process.borrow().as_ref()?.gateway.as_ref()?.connect()
     }
 
     /// The session of a new link from a gateway, if a process runs.
     pub fn link_session(&self) -> Option<Session> {
-        self.process.borrow().as_ref().map(|process| Session::for_link(Arc::clone(&process.session.client)))
+        self.process
+            .borrow()
+            .as_ref()
+            .map(|process| Session::for_link(Arc::clone(&process.session.client)))
     }
 }
 
@@ -359,7 +436,10 @@ fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> 
     let progress = execute(worker, session, &mut reply, request.as_args());
     let mut slices = [std::io::IoSlice::new(&[]); 8];
     let filled = reply.slices(&mut slices);
-    let text: String = slices[..filled].iter().map(|slice| String::from_utf8_lossy(slice)).collect();
+    let text: String = slices[..filled]
+        .iter()
+        .map(|slice| String::from_utf8_lossy(slice))
+        .collect();
     match progress {
         CommandOutcome::Done => Some(text),
         CommandOutcome::Retry
@@ -373,7 +453,8 @@ fn shown_ms(elapsed: Duration, rate: f64, offset_ms: u64) -> u64 {
     EPOCH_MS + offset_ms + (elapsed.as_millis() as f64 * rate) as u64
 }
 
-/// The life of a process: it is built, starts its node, and runs until it is killed or has shut down.
+/// The life of a process: it is built, starts its node, and runs until it is killed or has shut
+/// down.
 async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoil::Result {
     let mut rng = Rng::seeded(seed);
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
@@ -387,22 +468,41 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         cluster_failure_grace: plan.failure_grace_s,
         cluster_restart_grace: 3 * plan.failure_grace_s,
         cluster_linger: 1,
-        dir: settings.dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default(),
+        dir: settings
+            .dir
+            .as_ref()
+            .map(|dir| dir.display().to_string())
+            .unwrap_or_default(),
         ..Config::default()
     };
     if plan.is_small {
         let maxmemory = param::find("maxmemory").ok_or("there is such a parameter")?;
-        maxmemory.assign(&mut config, FULL_MAXMEMORY).map_err(|error| error.0)?;
+        maxmemory
+            .assign(&mut config, FULL_MAXMEMORY)
+            .map_err(|error| error.0)?;
         // A full node would train a dictionary in another thread, and a seed could not repeat that.
         config = compression::with(config, compression::NEVER);
     } else if plan.compresses {
         config = compression::with(config, compression::ALWAYS);
     }
-    let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
+    let hub = app::build_with(
+        Arc::new(ConfigStore::new(config, None)),
+        clock,
+        Rng::seeded(rng.next_u64()),
+    );
     // As in production, the gateway holds requests until the node knows the users of the cluster.
-    hub.persistence.set(Restriction::Joining, settings.client_address.gateway_port != 0);
-    let new = NewClient { now_ms: hub.clock.wall_ms(), ..NewClient::default() };
-    let client = hub.clients.register(new, 1).ok_or("the limit allows one client")?;
+    hub.persistence.set(
+        Restriction::Joining,
+        settings.client_address.gateway_port != 0,
+    );
+    let new = NewClient {
+        now_ms: hub.clock.wall_ms(),
+        ..NewClient::default()
+    };
+    let client = hub
+        .clients
+        .register(new, 1)
+        .ok_or("the limit allows one client")?;
     let worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let session = Session::new(client, true);
     *cell.borrow_mut() = Some(Process {
@@ -414,16 +514,22 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         has_saved: false,
         gateway: plan.has_gateway.then(|| Gateway::start(&hub)),
     });
-    // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
+    // Unlike a real process, this one leaves the file in place. The next one must notice that it is
+    // outdated.
     let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load())?)?;
-    let settings = NodeConfig { saved: restored.map(|restored| restored.node), ..settings };
+    let settings = NodeConfig {
+        saved: restored.map(|restored| restored.node),
+        ..settings
+    };
     // All threads are the simulation's one, but the nodes divide their work for one to four.
     let threads = NodeThreads::new(vec![Handle::current(); 1 + plan.number % 4]);
     let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), threads, rng).await?;
     restart::end_load(&hub);
     let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
     update(&|process| process.node = Some(Arc::clone(&node)));
-    hub.shutdown_signal.wait_requested(ShutdownMode::Graceful).await;
+    hub.shutdown_signal
+        .wait_requested(ShutdownMode::Graceful)
+        .await;
     if hub.shutdown_signal.failure().is_some() {
         update(&|process| process.has_ended = true);
         return std::future::pending().await;
@@ -438,7 +544,11 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let save = async {
         let stopped = node.ownership().stopped().await;
         if !hub.config.load().dir.is_empty() {
-            let options = SaveOptions { pace: SavePace::Full, node: stopped.as_ref(), progress: &|_| Ok(()) };
+            let options = SaveOptions {
+                pace: SavePace::Full,
+                node: stopped.as_ref(),
+                progress: &|_| Ok(()),
+            };
             file::save(&hub, Recipient::Successor, options).expect("the disk has room");
             update(&|process| process.has_saved = true);
         }

@@ -1,8 +1,9 @@
 //! Nodes that are isolated for a while, and keep running.
 //!
-//! If no node can reach any other, for example because all machines are suspended together, no node can renew
-//! its lease. So no node may be declared dead for an expired one. A single node is declared dead. Its slots without
-//! a replica wait for it for some time, and then start empty for good.
+//! If no node can reach any other, for example because all machines are suspended together, no node
+//! can renew its lease. So no node may be declared dead for an expired one. A single node is
+//! declared dead. Its slots without a replica wait for it for some time, and then start empty for
+//! good.
 
 use larder::base::slot::slot_of;
 
@@ -33,7 +34,11 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
         assert_eq!(done.as_deref(), Some("+OK\r\n"));
     }
     let names = |world: &World| {
-        world.hosts.iter().map(|host| (host.name.clone(), host.is_leader())).collect::<Vec<_>>()
+        world
+            .hosts
+            .iter()
+            .map(|host| (host.name.clone(), host.is_leader()))
+            .collect::<Vec<_>>()
     };
     let names = names(&world);
     let pairs = || {
@@ -52,10 +57,17 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
     }
     world.settle(SETTLE_MS);
     if matches!(among, Among::All) {
-        assert_eq!(world.seen.deaths, 0, "a node was declared dead after {silent_ms} ms");
+        assert_eq!(
+            world.seen.deaths, 0,
+            "a node was declared dead after {silent_ms} ms"
+        );
         for number in 0..KEYS {
             let found = ask(&world.hosts, 0, &["GET", &key(number)]).map(|(reply, _)| reply);
-            assert_eq!(found.as_deref(), Some("$5\r\nvalue\r\n"), "after {silent_ms} ms without messages");
+            assert_eq!(
+                found.as_deref(),
+                Some("$5\r\nvalue\r\n"),
+                "after {silent_ms} ms without messages"
+            );
         }
     } else {
         // The two followers may elect a new leader, which declares only the old one dead.
@@ -69,8 +81,15 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
 
 pub fn a_total_partition_causes_no_failover(seed: u64) {
     let among = case_of(seed, &[Among::All, Among::Followers]);
-    let silent_ms = case_of(seed / 2, &[2_300, 4_500, 2_000, 2_600, 1_000, 1_700, 3_000, 9_000]);
-    play(seed, among, silent_ms + case_of(seed / 16, &[0, 70, 140, 210]));
+    let silent_ms = case_of(
+        seed / 2,
+        &[2_300, 4_500, 2_000, 2_600, 1_000, 1_700, 3_000, 9_000],
+    );
+    play(
+        seed,
+        among,
+        silent_ms + case_of(seed / 16, &[0, 70, 140, 210]),
+    );
 }
 
 /// A healthy cluster with keys, and its leader or another node.
@@ -78,12 +97,22 @@ fn with_keys(seed: u64, replicas: u8) -> (World, usize) {
     let mut world = World::replicated(seed, &[false; 3], replicas);
     world.settle(FORM_MS);
     for number in 0..KEYS {
-        assert_eq!(ask_until_answered(&mut world, 0, &["SET", &key(number), "old"]), "+OK\r\n");
+        assert_eq!(
+            ask_until_answered(&mut world, 0, &["SET", &key(number), "old"]),
+            "+OK\r\n"
+        );
     }
     // No reply waits for the replicas here.
     world.pass(500);
     let roles = world.roles();
-    (world, if seed.is_multiple_of(2) { roles.leader } else { roles.followers[0] })
+    (
+        world,
+        if seed.is_multiple_of(2) {
+            roles.leader
+        } else {
+            roles.followers[0]
+        },
+    )
 }
 
 /// Pauses of 1 to 8 s cost no key, with and without replicas, while clients go on.
@@ -106,8 +135,12 @@ pub fn old_keys_never_return_after_the_wait(seed: u64) {
     let slots = world.hosts[victim].served().expect("the node has a lease");
     let others = world.all_except(&[victim]);
     world.freeze(victim, 2 * GRACE_S * 1_000);
-    world.watch(GRACE_S * 1_000, "the slots wait", |world| !world.serve_all(&others));
-    world.wait(GRACE_S * 1_000, "the slots start empty", |world| world.serve_all(&others));
+    world.watch(GRACE_S * 1_000, "the slots wait", |world| {
+        !world.serve_all(&others)
+    });
+    world.wait(GRACE_S * 1_000, "the slots start empty", |world| {
+        world.serve_all(&others)
+    });
     for number in (0..KEYS).step_by(2) {
         ask_until_answered(&mut world, others[0], &["APPEND", &key(number), "new"]);
     }

@@ -1,5 +1,5 @@
-//! A node that joins a running cluster. It owns a single slot until clients that poll the slot table can know
-//! it, also if another node becomes the leader in that time.
+//! A node that joins a running cluster. It owns a single slot until clients that poll the slot
+//! table can know it, also if another node becomes the leader in that time.
 
 use crate::host::Host;
 use crate::{FORM_MS, SETTLE_MS, STEP_MS, World};
@@ -29,7 +29,10 @@ fn replace_leader(world: &mut World) {
         }
         world.step();
     }
-    assert!(leader_except(world, Some(old)).is_some(), "no other node leads");
+    assert!(
+        leader_except(world, Some(old)).is_some(),
+        "no other node leads"
+    );
     for other in others() {
         world.sim.release(names[old].as_str(), other.as_str());
     }
@@ -40,14 +43,18 @@ pub fn a_new_node_has_one_slot_until_clients_can_know_it(seed: u64) {
     world.settle(FORM_MS);
     for node in world.hosts.iter().filter_map(Host::node) {
         let delay = DELAY_S.to_string();
-        node.hub().config.set(&[(b"cluster-join-delay", delay.as_bytes())]).expect("a valid value");
+        node.hub()
+            .config
+            .set(&[(b"cluster-join-delay", delay.as_bytes())])
+            .expect("a valid value");
     }
     world.pass(DELAY_MAX_MS);
     world.add_host_with(false);
     let owned = |world: &World| {
         let table = world.seen.newest();
         let id = world.hosts[3].known_as;
-        id.and_then(|id| table.index_of(id)).map_or(0, |at| table.slot_counts()[at])
+        id.and_then(|id| table.index_of(id))
+            .map_or(0, |at| table.slot_counts()[at])
     };
     for _ in 0..SETTLE_MS / STEP_MS {
         if owned(&world) > 0 {

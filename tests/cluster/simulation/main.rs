@@ -1,35 +1,39 @@
-//! Deterministic simulation of whole nodes, with a simulated network, virtual time and random faults.
+//! Deterministic simulation of whole nodes, with a simulated network, virtual time and random
+//! faults.
 //!
-//! Three to six nodes form a cluster, join and leave. The network splits, delays and drops messages.
-//! Processes freeze, crash and restart, with and without their disks, and several of them shut down together and return
-//! with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
-//! In one of four other seeds, they compress every string. Each machine's clock has its own offset and a
-//! rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write throughout. After
-//! every step of 5 ms the simulation checks these guarantees:
+//! Three to six nodes form a cluster, join and leave. The network splits, delays and drops
+//! messages. Processes freeze, crash and restart, with and without their disks, and several of them
+//! shut down together and return with their snapshots. Faults overlap, and in a quarter of the
+//! seeds the nodes are full. In one of four other seeds, they compress every string. Each machine's
+//! clock has its own offset and a rate of 0.95 to 1.05, and is sometimes changed by up to an hour.
+//! Clients read and write throughout. After every step of 5 ms the simulation checks these
+//! guarantees:
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
 //! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
 //! - S5: Each version stands for one slot table.
-//! - S6: A string, counter, list, hash or lock has exactly the value that its commands have given it. The
-//!   [clients](clients) name the exceptions.
+//! - S6: A string, counter, list, hash or lock has exactly the value that its commands have given
+//!   it. The [clients](clients) name the exceptions.
 //! - S7: No slot starts empty while a node with its keys may still return (R13).
 //! - S8: There is one cluster.
-//! - S9: After all faults have ended, each slot is served by the node that the placement chose, and has all its
-//!   replicas. There is one leader, and published messages reach all nodes.
+//! - S9: After all faults have ended, each slot is served by the node that the placement chose, and
+//!   has all its replicas. There is one leader, and published messages reach all nodes.
 //! - S10: Published messages arrive at most once, in the order of their publisher.
-//! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has invalidated. A
-//!   [script](caching) checks this.
-//! - S12: In the [databases](databases) 1 to 15, no transaction is kept in part, and no acknowledged one is lost.
-//! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks the copies that the slot
-//!   table lists, and the [operator](operator) those that it should list.
+//! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has
+//!   invalidated. A [script](caching) checks this.
+//! - S12: In the [databases](databases) 1 to 15, no transaction is kept in part, and no
+//!   acknowledged one is lost.
+//! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks
+//!   the copies that the slot table lists, and the [operator](operator) those that it should list.
 //!
-//! Two tests inject random faults. The others follow a script, and some of them assert the promised times. In
-//! those of the [gateway], clients use the production code of connections.
+//! Two tests inject random faults. The others follow a script, and some of them assert the promised
+//! times. In those of the [gateway], clients use the production code of connections.
 //!
-//! `cargo test` plays each test with one seed. `LARDER_TEST_FULL=1` plays 30 seeds with random faults, and `LARDER_SIM_SEEDS`
-//! sets any other number. The scripts scale their numbers by the same factor.
-//! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed, and
-//! `LARDER_SIM_SEED=n` repeats it with all events and the logs of the nodes. The same build prints the same lines for it.
+//! `cargo test` plays each test with one seed. `LARDER_TEST_FULL=1` plays 30 seeds with random
+//! faults, and `LARDER_SIM_SEEDS` sets any other number. The scripts scale their numbers by the
+//! same factor. `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A
+//! failure names its seed, and `LARDER_SIM_SEED=n` repeats it with all events and the logs of the
+//! nodes. The same build prints the same lines for it.
 
 mod bootstrap;
 mod caching;
@@ -185,7 +189,8 @@ impl World {
         Self::empty(seed, false).with_hosts(durable, replicas)
     }
 
-    /// As [`World::replicated`], in the conditions for which times are promised: exact clocks and a local network.
+    /// As [`World::replicated`], in the conditions for which times are promised: exact clocks and a
+    /// local network.
     fn timed(seed: u64, durable: &[bool], replicas: u8) -> Self {
         let mut world = Self::empty(seed, false);
         world.has_exact_clocks = true;
@@ -240,7 +245,8 @@ impl World {
         }
     }
 
-    /// Gives the nodes so little memory that the clients keep them full. Call it before the first machine is added.
+    /// Gives the nodes so little memory that the clients keep them full. Call it before the first
+    /// machine is added.
     fn limit_memory(&mut self) {
         self.clients.fills_nodes = true;
         self.seen.are_nodes_full = true;
@@ -256,12 +262,15 @@ impl World {
         }
     }
 
-    /// Freezes a process. It answers no command, its clock stands still, and messages to and from it wait. Its timers
-    /// still end, because the simulation cannot stop them.
+    /// Freezes a process. It answers no command, its clock stands still, and messages to and from
+    /// it wait. Its timers still end, because the simulation cannot stop them.
     fn freeze(&mut self, number: usize, for_ms: u64) {
         self.hosts[number].frozen_until_ms = Some(self.now_ms() + for_ms);
         for other in self.all_except(&[number]) {
-            self.sim.hold(self.hosts[number].name.as_str(), self.hosts[other].name.as_str());
+            self.sim.hold(
+                self.hosts[number].name.as_str(),
+                self.hosts[other].name.as_str(),
+            );
         }
     }
 
@@ -269,13 +278,20 @@ impl World {
     fn update_processes(&mut self) {
         let now_ms = self.now_ms();
         for number in 0..self.hosts.len() {
-            if self.hosts[number].frozen_until_ms.take_if(|until_ms| now_ms >= *until_ms).is_some() {
+            if self.hosts[number]
+                .frozen_until_ms
+                .take_if(|until_ms| now_ms >= *until_ms)
+                .is_some()
+            {
                 for other in self
                     .all_except(&[number])
                     .into_iter()
                     .filter(|other| self.hosts[*other].frozen_until_ms.is_none())
                 {
-                    self.sim.release(self.hosts[number].name.as_str(), self.hosts[other].name.as_str());
+                    self.sim.release(
+                        self.hosts[number].name.as_str(),
+                        self.hosts[other].name.as_str(),
+                    );
                 }
             }
             if self.hosts[number].has_ended() {
@@ -296,7 +312,11 @@ impl World {
             number: self.hosts.len(),
             expect: self.expect,
             is_durable,
-            rate: if self.has_exact_clocks { 1.0 } else { 0.95 + self.rng.below(101) as f64 / 1000.0 },
+            rate: if self.has_exact_clocks {
+                1.0
+            } else {
+                0.95 + self.rng.below(101) as f64 / 1000.0
+            },
             offset_ms: self.rng.below(7_200_000),
             seed: self.rng.next_u64(),
             replicas: self.replicas,
@@ -347,15 +367,18 @@ impl World {
         }
     }
 
-    /// Checks S2. A check of all keys after each command would take much of the time. So it covers the keys with
-    /// recent writes, one other key in turn, and all keys after a change of the slot table.
+    /// Checks S2. A check of all keys after each command would take much of the time. So it covers
+    /// the keys with recent writes, one other key in turn, and all keys after a change of the slot
+    /// table.
     fn check_replicas(&mut self) {
         let version = self.seen.newest().full_version();
         let is_new_table = self.checked_version.replace(version) != Some(version);
         let in_turn = (self.steps / STEPS_A_COMMAND) as usize % clients::KEYS;
         for number in 0..clients::KEYS {
             if (is_new_table || number == in_turn || self.clients.has_unreplicated_write(number))
-                && let Some(primary) = self.seen.replicated_primary(&self.hosts, &clients::key(number))
+                && let Some(primary) = self
+                    .seen
+                    .replicated_primary(&self.hosts, &clients::key(number))
             {
                 self.clients.note_replicated(primary, &self.seen, number);
             }
@@ -373,12 +396,21 @@ impl World {
         self.steps * STEP_MS
     }
 
-    /// Runs until a condition holds, which must take at most `longest_ms`. Returns the virtual time this took, in ms.
+    /// Runs until a condition holds, which must take at most `longest_ms`. Returns the virtual time
+    /// this took, in ms.
     #[track_caller]
-    fn wait(&mut self, longest_ms: u64, what: &str, mut condition: impl FnMut(&Self) -> bool) -> u64 {
+    fn wait(
+        &mut self,
+        longest_ms: u64,
+        what: &str,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> u64 {
         let began_ms = self.now_ms();
         while !condition(self) {
-            assert!(self.now_ms() - began_ms < longest_ms, "not within {longest_ms} ms: {what}");
+            assert!(
+                self.now_ms() - began_ms < longest_ms,
+                "not within {longest_ms} ms: {what}"
+            );
             self.step();
         }
         self.now_ms() - began_ms
@@ -389,7 +421,11 @@ impl World {
     fn watch(&mut self, ms: u64, what: &str, condition: impl Fn(&Self) -> bool) {
         for step in 1..=ms / STEP_MS {
             self.step();
-            assert!(condition(self), "no longer true after {} ms: {what}", step * STEP_MS);
+            assert!(
+                condition(self),
+                "no longer true after {} ms: {what}",
+                step * STEP_MS
+            );
         }
     }
 
@@ -402,19 +438,31 @@ impl World {
         let leader = self.leader().expect("there is a leader");
         let node = self.hosts[leader].node().expect("the process runs");
         let voters = node.consensus().status().borrow().voters.clone();
-        let votes = |number: &usize| self.hosts[*number].known_as.is_some_and(|id| voters.contains(&id));
+        let votes = |number: &usize| {
+            self.hosts[*number]
+                .known_as
+                .is_some_and(|id| voters.contains(&id))
+        };
         let (followers, non_voters) = self.all_except(&[leader]).into_iter().partition(votes);
-        Roles { leader, followers, non_voters }
+        Roles {
+            leader,
+            followers,
+            non_voters,
+        }
     }
 
     /// All machines except these.
     fn all_except(&self, numbers: &[usize]) -> Vec<usize> {
-        (0..self.hosts.len()).filter(|number| !numbers.contains(number)).collect()
+        (0..self.hosts.len())
+            .filter(|number| !numbers.contains(number))
+            .collect()
     }
 
     /// Whether these machines together serve all hash slots.
     fn serve_all(&self, numbers: &[usize]) -> bool {
-        let served = numbers.iter().filter_map(|number| self.hosts[*number].served());
+        let served = numbers
+            .iter()
+            .filter_map(|number| self.hosts[*number].served());
         served.map(|slots| slots.hash_part().len()).sum::<usize>() == SLOT_COUNT
     }
 
@@ -422,7 +470,10 @@ impl World {
     fn drop_messages(&mut self, senders: &[usize], receivers: &[usize]) {
         for from in senders {
             for to in receivers {
-                self.sim.partition_oneway(self.hosts[*from].name.as_str(), self.hosts[*to].name.as_str());
+                self.sim.partition_oneway(
+                    self.hosts[*from].name.as_str(),
+                    self.hosts[*to].name.as_str(),
+                );
             }
         }
     }
@@ -438,7 +489,10 @@ impl World {
         let began = self.steps;
         let since = self.publishers.published();
         while !self.publishers.reach_all_nodes(&self.hosts, since) {
-            assert!((self.steps - began) * STEP_MS < HEAR_MS, "S9: messages do not reach all nodes");
+            assert!(
+                (self.steps - began) * STEP_MS < HEAR_MS,
+                "S9: messages do not reach all nodes"
+            );
             self.pass(100);
         }
     }
@@ -452,7 +506,10 @@ impl World {
             match self.seen.missing(&self.hosts) {
                 None => return took_ms,
                 Some(missing) => {
-                    assert!(took_ms < longest_ms, "S9: {took_ms} ms after the last fault: {missing}");
+                    assert!(
+                        took_ms < longest_ms,
+                        "S9: {took_ms} ms after the last fault: {missing}"
+                    );
                 }
             }
         }
@@ -470,8 +527,8 @@ impl Drop for World {
     }
 }
 
-/// The result of a seed: time until the cluster was healthy in ms, commands answered, keys lost, messages
-/// delivered, and the last version of the slot table.
+/// The result of a seed: time until the cluster was healthy in ms, commands answered, keys lost,
+/// messages delivered, and the last version of the slot table.
 type Summary = [u64; 5];
 
 fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
@@ -489,17 +546,35 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     }
     faults.end(&mut world);
     // A full node refuses slots for a while, before it evicts keys for them.
-    let refusal_ms = if world.seen.are_nodes_full { COPY_WAIT_MS } else { 0 };
+    let refusal_ms = if world.seen.are_nodes_full {
+        COPY_WAIT_MS
+    } else {
+        0
+    };
     let settled_ms = world.settle(refusal_ms + SETTLE_MS);
     world.clients.read_all(&world.hosts, &world.seen);
     world.wait_for_delivery();
     world.log(&format!("settled after {settled_ms} ms"));
-    let World { clients, publishers, seen, .. } = &world;
-    [settled_ms, clients.answered, clients.lost, publishers.delivered, seen.newest().version]
+    let World {
+        clients,
+        publishers,
+        seen,
+        ..
+    } = &world;
+    [
+        settled_ms,
+        clients.answered,
+        clients.lost,
+        publishers.delivered,
+        seen.newest().version,
+    ]
 }
 
 fn asked(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+    std::env::var(name).ok().map(|text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is a number"))
+    })
 }
 
 /// The seeds of a test that has `in_full_run` of them with `LARDER_TEST_FULL=1`.
@@ -518,16 +593,22 @@ fn case_of<T: Copy>(seed: u64, cases: &[T]) -> T {
     cases[(seed % cases.len() as u64) as usize]
 }
 
-/// Plays a script in worlds derived from `seed`, until one leads to the situation that the script is about. The
-/// script returns `None` for the other worlds. It panics if it finds a fault.
+/// Plays a script in worlds derived from `seed`, until one leads to the situation that the script
+/// is about. The script returns `None` for the other worlds. It panics if it finds a fault.
 #[track_caller]
 fn find_world<T>(seed: u64, script: impl FnMut(u64) -> Option<T>) -> T {
     let mut rng = Rng::seeded(seed);
-    (0..WORLDS_MAX).map(|_| rng.next_u64()).find_map(script).expect("no world leads to the situation")
+    (0..WORLDS_MAX)
+        .map(|_| rng.next_u64())
+        .find_map(script)
+        .expect("no world leads to the situation")
 }
 
 /// The tests with random faults, without and with replicas. Each has a verbose form.
-const SEEDED: [&str; 2] = ["guarantees_hold_under_random_faults", "guarantees_hold_with_replicas"];
+const SEEDED: [&str; 2] = [
+    "guarantees_hold_under_random_faults",
+    "guarantees_hold_with_replicas",
+];
 const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
 
 /// Runs a test for one seed, in this process.
@@ -535,14 +616,20 @@ fn play_alone(seed: u64, name: &str) {
     let is_verbose = VERBOSE.contains(&name) || asked("LARDER_SIM_SEED").is_some();
     if is_verbose {
         let own = Targets::new().with_target("larder", tracing::Level::DEBUG);
-        let told = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
+        let told = tracing_subscriber::fmt::layer()
+            .without_time()
+            .with_ansi(false);
         tracing_subscriber::registry().with(told).with(own).init();
     }
     if let Some(script) = SCRIPTS.iter().find(|script| script.name == name) {
         return (script.play)(seed);
     }
     let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
-    let replicas = if has_replicas { 1 + (seed / 2 % 2) as u8 } else { 0 };
+    let replicas = if has_replicas {
+        1 + (seed / 2 % 2) as u8
+    } else {
+        0
+    };
     let summary = play(seed, is_verbose, replicas).map(|number| number.to_string());
     println!("{}", summary.join(" "));
 }
@@ -561,7 +648,9 @@ fn play_seeds(name: &str, seeds: Range<u64>) -> Result<Vec<String>, String> {
                 Ok(said) => outputs.push(said),
                 Err(said) => {
                     next.store(seeds.end, Ordering::Relaxed);
-                    return Err(format!("{said}\nseed {seed} failed: LARDER_SIM_SEED={seed} replays it"));
+                    return Err(format!(
+                        "{said}\nseed {seed} failed: LARDER_SIM_SEED={seed} replays it"
+                    ));
                 }
             }
         }
@@ -569,13 +658,21 @@ fn play_seeds(name: &str, seeds: Range<u64>) -> Result<Vec<String>, String> {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let played: Result<Vec<_>, String> = thread::scope(|scope| {
         let players: Vec<_> = (0..threads).map(|_| scope.spawn(play_some)).collect();
-        players.into_iter().map(|player| player.join().expect("it does not panic")).collect()
+        players
+            .into_iter()
+            .map(|player| player.join().expect("it does not panic"))
+            .collect()
     });
     Ok(played?.concat())
 }
 
-/// A test that plays its seeds and passes their outputs to `report`, or replays the seed in `LARDER_SIM_SEED`.
-fn trial(name: &'static str, in_full_run: u64, report: fn(&[String]) -> Result<(), Failed>) -> Trial {
+/// A test that plays its seeds and passes their outputs to `report`, or replays the seed in
+/// `LARDER_SIM_SEED`.
+fn trial(
+    name: &'static str,
+    in_full_run: u64,
+    report: fn(&[String]) -> Result<(), Failed>,
+) -> Trial {
     Trial::test(name, move || match asked("LARDER_SIM_SEED") {
         Some(seed) if process::show(name, seed) => Ok(()),
         Some(seed) => Err(format!("seed {seed} failed").into()),
@@ -587,12 +684,19 @@ fn trial(name: &'static str, in_full_run: u64, report: fn(&[String]) -> Result<(
 fn summarize(outputs: &[String]) -> Result<(), Failed> {
     let mut summaries: Vec<Summary> = Vec::new();
     for said in outputs {
-        let numbers: Vec<u64> = said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let numbers: Vec<u64> = said
+            .split_whitespace()
+            .filter_map(|word| word.parse().ok())
+            .collect();
         summaries.push(numbers.try_into().map_err(|_| said)?);
     }
     let count = summaries.len() as u64;
     let sum = |at: usize| summaries.iter().map(|summary| summary[at]).sum::<u64>();
-    let slowest_ms = summaries.iter().map(|summary| summary[0]).max().unwrap_or(0);
+    let slowest_ms = summaries
+        .iter()
+        .map(|summary| summary[0])
+        .max()
+        .unwrap_or(0);
     println!(
         "{count} seeds: {} tables, {} commands answered, {} keys lost or evicted, {} messages delivered, \
         healthy within {slowest_ms} ms of virtual time",
@@ -603,7 +707,11 @@ fn summarize(outputs: &[String]) -> Result<(), Failed> {
     );
     // The floor of 500 is one for the mean. A single seed with many faults may have fewer replies.
     let floor = if count == 1 { 300 } else { 500 * count };
-    if sum(1) > floor { Ok(()) } else { Err("clients got hardly any replies".into()) }
+    if sum(1) > floor {
+        Ok(())
+    } else {
+        Err("clients got hardly any replies".into())
+    }
 }
 
 /// A failure must be reproducible from its seed.
@@ -613,9 +721,13 @@ fn a_seed_is_reproducible() -> Result<(), Failed> {
         let one = one?;
         let other = other?;
         // The name of a data directory contains the id of the process.
-        let differ = |one: &str, other: &str| one.split("/larder-").next() != other.split("/larder-").next();
-        if let Some((line, (one, other))) =
-            one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| differ(one, other))
+        let differ =
+            |one: &str, other: &str| one.split("/larder-").next() != other.split("/larder-").next();
+        if let Some((line, (one, other))) = one
+            .lines()
+            .zip(other.lines())
+            .enumerate()
+            .find(|(_, (one, other))| differ(one, other))
         {
             return Err(format!("seed {seed}, line {line}:\n{one}\nand not\n{other}").into());
         }
@@ -632,7 +744,10 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut trials = Vec::from(SEEDED.map(|name| trial(name, FULL_SEEDS / 2, summarize)));
-    trials.push(Trial::test("a_seed_is_reproducible", a_seed_is_reproducible));
+    trials.push(Trial::test(
+        "a_seed_is_reproducible",
+        a_seed_is_reproducible,
+    ));
     let trial_of = |script: &Script| {
         trial(script.name, script.seeds, |outputs| {
             print!("{}", outputs.concat());

@@ -1,7 +1,9 @@
-//! Crashes at each step of a slot migration: of its source, its target, or the leader if it is neither.
+//! Crashes at each step of a slot migration: of its source, its target, or the leader if it is
+//! neither.
 //!
-//! Slots migrate because a fourth node joins. All invariants hold here, too. In addition, no slot is unserved
-//! for longer than [`UNSERVED_MAX_MS`] unless it waits for the dead process, and only keys of the dead process may be lost.
+//! Slots migrate because a fourth node joins. All invariants hold here, too. In addition, no slot
+//! is unserved for longer than [`UNSERVED_MAX_MS`] unless it waits for the dead process, and only
+//! keys of the dead process may be lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,29 +111,49 @@ impl Absences {
 }
 
 fn newest(world: &World) -> Arc<SlotTable> {
-    let tables = world.hosts.iter().filter_map(Host::node).map(|node| node.ownership().table());
-    tables.max_by_key(|table| table.full_version()).expect("a node")
+    let tables = world
+        .hosts
+        .iter()
+        .filter_map(Host::node)
+        .map(|node| node.ownership().table());
+    tables
+        .max_by_key(|table| table.full_version())
+        .expect("a node")
 }
 
 fn host_of(world: &World, id: NodeId) -> Option<&Host> {
-    world.hosts.iter().find(|host| host.node().is_some_and(|node| node.id() == id))
+    world
+        .hosts
+        .iter()
+        .find(|host| host.node().is_some_and(|node| node.id() == id))
 }
 
 /// Whether a migration has reached exactly this step.
 fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step) -> bool {
     let node = |id| host_of(world, id).and_then(Host::node);
-    let Some(source) = node(movement.source) else { return false };
-    let Some(target) = node(movement.target) else { return false };
+    let Some(source) = node(movement.source) else {
+        return false;
+    };
+    let Some(target) = node(movement.target) else {
+        return false;
+    };
     let first = Slot::new(movement.start).expect("a slot");
     let is_paused = |routes: &larder::cluster::routing::SlotRouter| {
         routes.locate(&routes.view(), first) == SlotLocation::Paused
     };
     let is_held = is_paused(&source.hub().cluster.router);
     let is_whole = is_paused(&target.hub().cluster.router);
-    let is_source =
-        |table: &SlotTable| table.owner(movement.start).is_some_and(|owner| owner.id == movement.source);
+    let is_source = |table: &SlotTable| {
+        table
+            .owner(movement.start)
+            .is_some_and(|owner| owner.id == movement.source)
+    };
     let is_under_way = is_source(table);
-    let is_open = target.ownership().copies_of(movement.source).replica_slots.contains(first);
+    let is_open = target
+        .ownership()
+        .copies_of(movement.source)
+        .replica_slots
+        .contains(first);
     let is_in_sync = table.in_sync_slots(movement.target).contains(first);
     match step {
         Step::Begun => is_under_way && !is_open,
@@ -144,19 +166,27 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
 }
 
 impl World {
-    /// Runs until a migration without the leader reaches a step. Returns its source and target. `None` if no
-    /// migration was ever seen there: a step may be shorter than the interval between two checks.
+    /// Runs until a migration without the leader reaches a step. Returns its source and target.
+    /// `None` if no migration was ever seen there: a step may be shorter than the interval between
+    /// two checks.
     fn reach(&mut self, step: Step) -> Option<(NodeId, NodeId)> {
         let mut seen: Vec<SlotMigration> = Vec::new();
         for _ in 0..FORM_MS / STEP_MS {
             self.step();
             let table = newest(self);
             let leader = self.leader_id();
-            let new: Vec<SlotMigration> =
-                table.migrations().into_iter().filter(|one| !seen.contains(one)).collect();
+            let new: Vec<SlotMigration> = table
+                .migrations()
+                .into_iter()
+                .filter(|one| !seen.contains(one))
+                .collect();
             seen.extend(new);
-            let has_part = |one: &&SlotMigration| Some(one.source) == leader || Some(one.target) == leader;
-            let found = seen.iter().filter(|one| !has_part(one)).find(|one| is_at(self, &table, one, step));
+            let has_part =
+                |one: &&SlotMigration| Some(one.source) == leader || Some(one.target) == leader;
+            let found = seen
+                .iter()
+                .filter(|one| !has_part(one))
+                .find(|one| is_at(self, &table, one, step));
             if let Some(found) = found {
                 return Some((found.source, found.target));
             }
@@ -194,7 +224,10 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
     world.is_quiet = false;
     world.settle(FORM_MS);
     for number in 0..KEYS {
-        assert_eq!(ask_until_answered(&mut world, 0, &["SET", &key(number), "here"]), "+OK\r\n");
+        assert_eq!(
+            ask_until_answered(&mut world, 0, &["SET", &key(number), "here"]),
+            "+OK\r\n"
+        );
     }
     world.add_host_with(false);
     let (source, target) = world.reach(step)?;
@@ -204,15 +237,26 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
         Role::Leader => world.leader_id().expect("there is a leader"),
     };
     let victim = world.number_of(id);
-    let incarnation = world.hosts[victim].node().expect("the process runs").incarnation();
-    let mut dead = Dead { id, incarnation, owned: SlotSet::default() };
+    let incarnation = world.hosts[victim]
+        .node()
+        .expect("the process runs")
+        .incarnation();
+    let mut dead = Dead {
+        id,
+        incarnation,
+        owned: SlotSet::default(),
+    };
     dead.look(&newest(&world));
     world.hosts[victim].crash(&mut world.sim);
 
     let mut absences = Absences::default();
     let until = world.steps + SETTLE_MS / STEP_MS;
     while world.seen.missing(&world.hosts).is_some() {
-        assert!(world.steps < until, "S9: without the dead node: {:?}", world.seen.missing(&world.hosts));
+        assert!(
+            world.steps < until,
+            "S9: without the dead node: {:?}",
+            world.seen.missing(&world.hosts)
+        );
         world.step();
         dead.look(&newest(&world));
         absences.look(&world);
@@ -234,18 +278,27 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
             }
         }
     }
-    Some(Outcome { unserved_ms: absences.longest * STEP_MS, lost })
+    Some(Outcome {
+        unserved_ms: absences.longest * STEP_MS,
+        lost,
+    })
 }
 
 fn crash_at_a_step(seed: u64, role: Role) {
     let (step, replicas) = case_of(seed, &CASES);
     // Ten seeds in a row have each case, and twenty have each with and without disks.
     let has_disks = case_of(seed / 2, &[false, true]);
-    let Outcome { unserved_ms, lost } = find_world(seed, |seed| play(seed, role, step, replicas, has_disks));
-    println!("{role:?} crashes, {step:?}, {replicas} replicas: {unserved_ms} ms unserved, {lost} keys lost");
+    let Outcome { unserved_ms, lost } =
+        find_world(seed, |seed| play(seed, role, step, replicas, has_disks));
+    println!(
+        "{role:?} crashes, {step:?}, {replicas} replicas: {unserved_ms} ms unserved, {lost} keys lost"
+    );
     // The slowest clock measures the wait.
     let wait_ms = if replicas == 0 { GRACE_S * 1_060 } else { 0 };
-    assert!(unserved_ms <= UNSERVED_MAX_MS + wait_ms, "a slot was not served for {unserved_ms} ms");
+    assert!(
+        unserved_ms <= UNSERVED_MAX_MS + wait_ms,
+        "a slot was not served for {unserved_ms} ms"
+    );
 }
 
 pub fn a_source_crashes_at_each_step_of_a_migration(seed: u64) {

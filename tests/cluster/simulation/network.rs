@@ -1,5 +1,5 @@
-//! The simulated network: turmoil's TCP behind the `Net` trait of the node. Connection attempts time out, as
-//! on a real network.
+//! The simulated network: turmoil's TCP behind the `Net` trait of the node. Connection attempts
+//! time out, as on a real network.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +37,11 @@ impl AsyncRead for Counted {
 }
 
 impl AsyncWrite for Counted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.0).poll_write(cx, bytes);
         if let Poll::Ready(Ok(length)) = result {
             SENT_BYTES.fetch_add(length, Ordering::Relaxed);
@@ -59,8 +63,13 @@ struct Accept(TcpListener);
 impl Net for SimNet {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
-            let connecting = timeout(Duration::from_millis(PEER_CONNECT_MS), TcpStream::connect(to));
-            let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+            let connecting = timeout(
+                Duration::from_millis(PEER_CONNECT_MS),
+                TcpStream::connect(to),
+            );
+            let stream = connecting
+                .await
+                .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
             Ok(counted(stream))
         })
     }

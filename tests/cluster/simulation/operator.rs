@@ -1,5 +1,6 @@
-//! An operator takes random steps: stops and starts in any order and with any gap, replacements in a row, copied
-//! directories, and links that stay cut. The [current copies](crate::current_copies) check S13 at each slot table.
+//! An operator takes random steps: stops and starts in any order and with any gap, replacements in
+//! a row, copied directories, and links that stay cut. The [current copies](crate::current_copies)
+//! check S13 at each slot table.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use crate::{FORM_MS, SETTLE_MS, World, case_of, clients};
 const STEPS: usize = 2;
 /// Pauses between two signals, and between two starts.
 const GAPS_MS: [u64; 5] = [0, 0, 30, 300, 2_000];
-/// Longest time from the return of a node until the next one stops. Its copies are being compared for most of it.
+/// Longest time from the return of a node until the next one stops. Its copies are being compared
+/// for most of it.
 const AFTER_RETURN_MS: u64 = 500;
 /// Longest time from a signal until the process has ended.
 const STOP_MS: u64 = 20_000;
@@ -33,7 +35,8 @@ enum Writes {
     None,
     /// Some keys change after a node has stopped.
     Few,
-    /// Clients write in all pauses. They may miss any copy, so S13 covers only those in the slot table (S7).
+    /// Clients write in all pauses. They may miss any copy, so S13 covers only those in the slot
+    /// table (S7).
     Many,
 }
 
@@ -56,21 +59,36 @@ impl Operator {
     fn new(seed: u64) -> Self {
         let mut world = World::empty(seed, false);
         world.failure_grace_s = GRACE_S;
-        let writes = case_of(seed, &[Writes::None, Writes::Few, Writes::None, Writes::Few, Writes::Many]);
+        let writes = case_of(
+            seed,
+            &[
+                Writes::None,
+                Writes::Few,
+                Writes::None,
+                Writes::Few,
+                Writes::Many,
+            ],
+        );
         world.seen.copies = (writes != Writes::Many).then(CurrentCopies::default);
         let count = if world.rng.below(8) == 0 { 5 } else { 3 };
         let replicas = case_of(world.rng.next_u64(), &[1, 1, 1, 2]);
         let mut world = world.with_hosts(&vec![true; count], replicas);
         world.settle(FORM_MS);
-        let mut operator = Self { world, count, writes, written: BTreeMap::new() };
+        let mut operator = Self {
+            world,
+            count,
+            writes,
+            written: BTreeMap::new(),
+        };
         operator.write(KEYS);
         operator
     }
 
     /// The nodes that run, or those that do not, in a random order.
     fn shuffled(&mut self, is_up: bool) -> Vec<usize> {
-        let mut numbers: Vec<usize> =
-            (0..self.count).filter(|number| self.world.hosts[*number].is_up() == is_up).collect();
+        let mut numbers: Vec<usize> = (0..self.count)
+            .filter(|number| self.world.hosts[*number].is_up() == is_up)
+            .collect();
         numbers.sort_by_cached_key(|_| self.world.rng.next_u64());
         numbers
     }
@@ -89,30 +107,44 @@ impl Operator {
     /// Sets this many keys, and waits until their replies could leave.
     fn write(&mut self, count: u64) {
         let value = self.world.now_ms().to_string();
-        let keys: Vec<String> = (0..count).map(|number| format!("written:{number}")).collect();
+        let keys: Vec<String> = (0..count)
+            .map(|number| format!("written:{number}"))
+            .collect();
         for key in &keys {
             self.world.wait(SETTLE_MS, "the key is written", |world| {
                 let first = world.hosts.iter().position(Host::is_leased);
-                first.and_then(|first| clients::ask(&world.hosts, first, &["SET", key, &value])).is_some()
+                first
+                    .and_then(|first| clients::ask(&world.hosts, first, &["SET", key, &value]))
+                    .is_some()
             });
         }
         for key in keys {
-            self.world.wait(SETTLE_MS, "the write has missed no copy that is in sync", |world| {
-                world.seen.replicated_primary(&world.hosts, &key).is_some()
-            });
+            self.world.wait(
+                SETTLE_MS,
+                "the write has missed no copy that is in sync",
+                |world| world.seen.replicated_primary(&world.hosts, &key).is_some(),
+            );
             let slot = slot_of(key.as_bytes());
             let table = self.world.seen.newest().clone();
             if let Some(copies) = &mut self.world.seen.copies {
                 copies.note_write(&table, slot);
             }
             let empty_starts = self.world.seen.empty_starts(slot);
-            self.written.insert(key, Written { value: value.clone(), empty_starts });
+            self.written.insert(
+                key,
+                Written {
+                    value: value.clone(),
+                    empty_starts,
+                },
+            );
         }
     }
 
     fn stop(&mut self, number: usize) {
         self.world.hosts[number].stop();
-        self.world.wait(STOP_MS, "the process has ended", |world| !world.hosts[number].is_up());
+        self.world.wait(STOP_MS, "the process has ended", |world| {
+            !world.hosts[number].is_up()
+        });
     }
 
     /// Stops a node of a healthy cluster, so that the others can take writes.
@@ -125,7 +157,13 @@ impl Operator {
     }
 
     fn crash(&mut self, number: usize) {
-        if let Some((copies, id)) = self.world.seen.copies.as_mut().zip(self.world.hosts[number].known_as) {
+        if let Some((copies, id)) = self
+            .world
+            .seen
+            .copies
+            .as_mut()
+            .zip(self.world.hosts[number].known_as)
+        {
             copies.note_crash(id);
         }
         self.world.hosts[number].crash(&mut self.world.sim);
@@ -144,11 +182,15 @@ impl Operator {
 
     fn wait_for_all_slots(&mut self) {
         let running = self.shuffled(true);
-        self.world
-            .wait(2 * SETTLE_MS, "the running nodes serve all slots", |world| world.serve_all(&running));
+        self.world.wait(
+            2 * SETTLE_MS,
+            "the running nodes serve all slots",
+            |world| world.serve_all(&running),
+        );
     }
 
-    /// Stops the running nodes, and starts only a quorum. In a cluster of three, one may have been away before.
+    /// Stops the running nodes, and starts only a quorum. In a cluster of three, one may have been
+    /// away before.
     fn restart_a_quorum(&mut self) {
         if self.count > 3 {
             self.complete();
@@ -172,7 +214,9 @@ impl Operator {
             self.start(number);
         }
         self.world.wait(SETTLE_MS, "the processes run", |world| {
-            started[..=self.count / 2].iter().all(|number| world.hosts[*number].node().is_some())
+            started[..=self.count / 2]
+                .iter()
+                .all(|number| world.hosts[*number].node().is_some())
         });
         self.wait_for_all_slots();
     }
@@ -183,7 +227,10 @@ impl Operator {
         let running = self.shuffled(true);
         self.stop_first(running[0]);
         self.start(running[0]);
-        self.world.wait(SETTLE_MS, "the node has returned", |world| world.hosts[running[0]].is_leased());
+        self.world
+            .wait(SETTLE_MS, "the node has returned", |world| {
+                world.hosts[running[0]].is_leased()
+            });
         let gap_ms = self.world.rng.below(AFTER_RETURN_MS);
         self.pass(gap_ms);
         if self.world.rng.below(2) == 0 {
@@ -200,7 +247,10 @@ impl Operator {
         let running = self.shuffled(true);
         let mut asked = running[2];
         for &number in &running[..2] {
-            self.world.wait(2 * SETTLE_MS, "the next node may stop", |world| may_go_on(world, asked, false));
+            self.world
+                .wait(2 * SETTLE_MS, "the next node may stop", |world| {
+                    may_go_on(world, asked, false)
+                });
             self.crash(number);
             self.world.hosts[number].replace_disk();
             self.start(number);
@@ -241,14 +291,32 @@ impl Operator {
 
     /// A key is missing only if its slot has started empty.
     fn check_keys(&mut self) {
-        let World { hosts, seen, clients, .. } = &mut self.world;
+        let World {
+            hosts,
+            seen,
+            clients,
+            ..
+        } = &mut self.world;
         clients.read_all(hosts, seen);
-        let first = hosts.iter().position(Host::is_leased).expect("a node serves");
-        for (key, Written { value, empty_starts }) in &self.written {
+        let first = hosts
+            .iter()
+            .position(Host::is_leased)
+            .expect("a node serves");
+        for (
+            key,
+            Written {
+                value,
+                empty_starts,
+            },
+        ) in &self.written
+        {
             let (reply, _) = clients::ask(hosts, first, &["GET", key]).expect("the key is served");
             let is_emptied = seen.empty_starts(slot_of(key.as_bytes())) > *empty_starts;
-            let expected =
-                if is_emptied { "$-1\r\n".to_owned() } else { format!("${}\r\n{value}\r\n", value.len()) };
+            let expected = if is_emptied {
+                "$-1\r\n".to_owned()
+            } else {
+                format!("${}\r\n{value}\r\n", value.len())
+            };
             assert_eq!(reply, expected, "S6: {key}");
         }
     }

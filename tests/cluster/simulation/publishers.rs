@@ -1,5 +1,5 @@
-//! One publisher and one subscriber on every node. Publishers count upwards. Messages may be lost, but arrive
-//! at most once and in order.
+//! One publisher and one subscriber on every node. Publishers count upwards. Messages may be lost,
+//! but arrive at most once and in order.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,7 +30,12 @@ pub struct Publishers {
 impl Publishers {
     /// Publishers that have sent nothing yet.
     pub fn new(seed: u64) -> Self {
-        Self { next: 0, rng: Rng::seeded(seed), heard: BTreeMap::new(), delivered: 0 }
+        Self {
+            next: 0,
+            rng: Rng::seeded(seed),
+            heard: BTreeMap::new(),
+            delivered: 0,
+        }
     }
 
     /// Publishes on one node and reads on all of them.
@@ -48,7 +53,10 @@ impl Publishers {
         let Some(node) = host.node() else { return };
         self.next += 1;
         let message = format!("{} {} {}", host.name, node.incarnation(), self.next);
-        node.hub().pubsub.forward.publish(b"channel", message.as_bytes());
+        node.hub()
+            .pubsub
+            .forward
+            .publish(b"channel", message.as_bytes());
     }
 
     fn listen(&mut self, host: &Host) {
@@ -61,11 +69,22 @@ impl Publishers {
                 let text = std::str::from_utf8(message).expect("messages are text");
                 let mut words = text.split(' ');
                 let name = words.next().expect("a name").to_owned();
-                let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).expect("a number");
+                let mut number = || {
+                    words
+                        .next()
+                        .and_then(|word| word.parse::<u64>().ok())
+                        .expect("a number")
+                };
                 let publisher = (name, number());
                 let number = number();
-                let last = self.heard.entry((listener.clone(), publisher.clone())).or_default();
-                assert!(number > *last, "S10: {listener:?} heard {number} of {publisher:?} after {last}");
+                let last = self
+                    .heard
+                    .entry((listener.clone(), publisher.clone()))
+                    .or_default();
+                assert!(
+                    number > *last,
+                    "S10: {listener:?} heard {number} of {publisher:?} after {last}"
+                );
                 *last = number;
                 self.delivered += 1;
             }
@@ -73,7 +92,8 @@ impl Publishers {
         }
     }
 
-    /// Publishes on every node and returns whether all others received it. Call it again until they have.
+    /// Publishes on every node and returns whether all others received it. Call it again until they
+    /// have.
     pub fn reach_all_nodes(&mut self, hosts: &[Host], since: u64) -> bool {
         let up = || hosts.iter().filter(|host| host.node().is_some());
         for host in up() {
@@ -83,11 +103,17 @@ impl Publishers {
             self.listen(host);
         }
         up().all(|listener| {
-            up().filter(|publisher| publisher.name != listener.name).all(|publisher| {
-                let heard =
-                    self.heard.iter().filter(|((by, of), _)| by.0 == listener.name && of.0 == publisher.name);
-                heard.map(|(_, number)| *number).max().is_some_and(|number| number > since)
-            })
+            up().filter(|publisher| publisher.name != listener.name)
+                .all(|publisher| {
+                    let heard = self
+                        .heard
+                        .iter()
+                        .filter(|((by, of), _)| by.0 == listener.name && of.0 == publisher.name);
+                    heard
+                        .map(|(_, number)| *number)
+                        .max()
+                        .is_some_and(|number| number > since)
+                })
         })
     }
 

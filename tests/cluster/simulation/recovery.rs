@@ -1,5 +1,5 @@
-//! Recovery by an operator: at the last voter, while old voters return, at two nodes at once, and in a healthy
-//! cluster. No slot has two owners at any step, and all nodes end in one cluster.
+//! Recovery by an operator: at the last voter, while old voters return, at two nodes at once, and
+//! in a healthy cluster. No slot has two owners at any step, and all nodes end in one cluster.
 
 use larder::cluster::slot_set::SlotSet;
 use larder::hub::cluster::{AdminError, AdminRequest};
@@ -43,7 +43,10 @@ impl World {
 
     fn order_reform(&self, number: usize) -> Outcome {
         let node = self.hosts[number].node().expect("the process runs");
-        node.hub().cluster.request(AdminRequest::Recover).expect("the queue has room")
+        node.hub()
+            .cluster
+            .request(AdminRequest::Recover)
+            .expect("the queue has room")
     }
 
     /// Runs until a request has succeeded or failed.
@@ -64,7 +67,10 @@ impl World {
 
     fn end(self, reforms: u32) {
         let table = self.seen.newest();
-        assert_eq!((table.members.len(), table.recoveries()), (self.hosts.len(), reforms));
+        assert_eq!(
+            (table.members.len(), table.recoveries()),
+            (self.hosts.len(), reforms)
+        );
     }
 }
 
@@ -73,7 +79,11 @@ pub fn returning_voters_join_the_recovered_cluster(seed: u64) {
     let mut world = World::rested(seed, 4);
     let (voters, others) = world.voters();
     let lost = &voters[..2];
-    let left = if seed.is_multiple_of(2) { others[0] } else { voters[2] };
+    let left = if seed.is_multiple_of(2) {
+        others[0]
+    } else {
+        voters[2]
+    };
     for number in lost {
         world.hosts[*number].crash(&mut world.sim);
     }
@@ -103,7 +113,8 @@ pub fn isolated_voters_join_the_recovered_cluster(seed: u64) {
     world.end(1);
 }
 
-/// Two isolated nodes each recover the cluster. All nodes must then agree on one of the two generations.
+/// Two isolated nodes each recover the cluster. All nodes must then agree on one of the two
+/// generations.
 pub fn two_concurrent_recoveries_end_in_one_cluster(seed: u64) {
     let mut world = World::rested(seed, 4);
     let (voters, others) = world.voters();
@@ -150,11 +161,16 @@ pub fn a_recovery_keeps_the_copies_of_the_survivor(seed: u64) {
     let mut order = world.order_reform(roles.non_voters[0]);
     assert_eq!(world.outcome(&mut order), Ok(()));
     world.settle(SETTLE_MS);
-    assert!(SlotSet::hash_slots().iter().all(|slot| world.seen.empty_starts(slot) == 0));
+    assert!(
+        SlotSet::hash_slots()
+            .iter()
+            .all(|slot| world.seen.empty_starts(slot) == 0)
+    );
     world.clients.read_all(&world.hosts, &world.seen);
 }
 
-/// Two of three voters crash and lose their state. They restart before or after the recovery, as new nodes.
+/// Two of three voters crash and lose their state. They restart before or after the recovery, as
+/// new nodes.
 pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     let restarts_first = seed.is_multiple_of(2);
     let has_disk = case_of(seed / 2, &[false, true]);
@@ -163,7 +179,8 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     let ids_before: Vec<_> = world.hosts.iter().map(|host| host.known_as).collect();
     let keys = (0..KEYS).map(|number| format!("kept:{number}"));
     let (kept, lost): (Vec<String>, Vec<String>) = keys.partition(|key| {
-        let (reply, name) = ask(&world.hosts, 0, &["SET", key, "old"]).expect("all slots are served");
+        let (reply, name) =
+            ask(&world.hosts, 0, &["SET", key, "old"]).expect("all slots are served");
         assert_eq!(reply, "+OK\r\n");
         name == world.hosts[0].name
     });
@@ -176,26 +193,40 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     for host in &mut world.hosts[1..] {
         host.crash(&mut world.sim);
     }
-    world.wait(PROMISED_SILENCE_MS, "the survivor stops serving", |world| !world.hosts[0].is_leased());
+    world.wait(PROMISED_SILENCE_MS, "the survivor stops serving", |world| {
+        !world.hosts[0].is_leased()
+    });
     if restarts_first {
         restart(&mut world);
     }
-    world.watch(WATCHED_MS, "no node serves", |world| !world.hosts.iter().any(Host::is_leased));
+    world.watch(WATCHED_MS, "no node serves", |world| {
+        !world.hosts.iter().any(Host::is_leased)
+    });
     let refused = world.hosts[0].ask(&["GET", &kept[0]]).expect("a reply");
     assert!(refused.starts_with("-CLUSTERDOWN "), "{refused}");
 
     let mut order = world.order_reform(0);
-    let recovered_ms = world.wait(PROMISED_RECOVERY_MS, "the request has ended", |_| !order.is_empty());
+    let recovered_ms = world.wait(PROMISED_RECOVERY_MS, "the request has ended", |_| {
+        !order.is_empty()
+    });
     assert_eq!(order.try_recv(), Ok(Ok(())));
-    // The survivor has to win an election, and then waits for the leases of the lost nodes, and for their return.
-    let served_ms = world
-        .wait(NEW_LEADER_MS + GRACE_S * 1_000, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
+    // The survivor has to win an election, and then waits for the leases of the lost nodes, and for
+    // their return.
+    let served_ms = world.wait(
+        NEW_LEADER_MS + GRACE_S * 1_000,
+        "all slots are served",
+        |world| world.serve_all(&[0, 1, 2]),
+    );
     println!("recovered after {recovered_ms} ms, all slots served {served_ms} ms later");
     if !restarts_first {
         restart(&mut world);
     }
     world.settle(SETTLE_MS);
-    let has_old_id: Vec<bool> = world.hosts.iter().map(|host| ids_before.contains(&host.known_as)).collect();
+    let has_old_id: Vec<bool> = world
+        .hosts
+        .iter()
+        .map(|host| ids_before.contains(&host.known_as))
+        .collect();
     assert_eq!(has_old_id, [true, false, false]);
     for (keys, expected) in [(kept, "$3\r\nold\r\n"), (lost, "$-1\r\n")] {
         for key in keys {
@@ -212,16 +243,31 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     assert_eq!((table.present().count(), table.recoveries()), (2, 1));
 }
 
-/// A leader of another generation may grant leases until the new table reaches it, which is long after the election.
+/// A leader of another generation may grant leases until the new table reaches it, which is long
+/// after the election.
 pub fn a_recovered_leader_waits_a_whole_lease_after_its_announcement(seed: u64) {
     let mut world = World::before_fault(seed, 2, 1);
     let roles = world.roles();
     let survivor = roles.non_voters[0];
     world.hosts[roles.leader].crash(&mut world.sim);
-    world.wait(SETTLE_MS, "the old lease has expired", |world| !world.hosts[survivor].is_leased());
+    world.wait(SETTLE_MS, "the old lease has expired", |world| {
+        !world.hosts[survivor].is_leased()
+    });
     let node = world.hosts[survivor].node().expect("the process runs");
-    let _outcome = node.hub().cluster.request(AdminRequest::Recover).expect("the queue has room");
-    world.wait(SETTLE_MS, "the new leader grants leases", |world| world.hosts[survivor].is_leased());
-    world.watch(PROMISED_SILENCE_MS, "the lost node keeps its slots", |world| !world.serve_all(&[survivor]));
-    world.wait(SETTLE_MS, "all slots are served", |world| world.serve_all(&[survivor]));
+    let _outcome = node
+        .hub()
+        .cluster
+        .request(AdminRequest::Recover)
+        .expect("the queue has room");
+    world.wait(SETTLE_MS, "the new leader grants leases", |world| {
+        world.hosts[survivor].is_leased()
+    });
+    world.watch(
+        PROMISED_SILENCE_MS,
+        "the lost node keeps its slots",
+        |world| !world.serve_all(&[survivor]),
+    );
+    world.wait(SETTLE_MS, "all slots are served", |world| {
+        world.serve_all(&[survivor])
+    });
 }

@@ -1,5 +1,6 @@
-//! Clusters with replicas of each slot. A node that dies costs no key, whichever node it is and whenever the
-//! replicas have recovered from the last death. With two replicas, neither do two nodes that die at once.
+//! Clusters with replicas of each slot. A node that dies costs no key, whichever node it is and
+//! whenever the replicas have recovered from the last death. With two replicas, neither do two
+//! nodes that die at once.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ const KEYS: usize = 300;
 const APPLY_MS: u64 = 1_000;
 /// Longest time until all slots have their replicas.
 const COPY_MS: u64 = 30_000;
-/// Time after which a lost replica must have left the in-sync members: half a lease, and the proposal.
+/// Time after which a lost replica must have left the in-sync members: half a lease, and the
+/// proposal.
 const SHRINK_MS: u64 = 4_000;
 
 /// Nodes with replicas of each slot, and the expected values of all keys.
@@ -32,7 +34,11 @@ impl Replicated {
     fn with_replicas(seed: u64, nodes: usize, replicas: u8) -> Self {
         let mut world = World::replicated(seed, &vec![true; nodes], replicas);
         world.settle(FORM_MS);
-        let mut replicated = Self { world, keys: BTreeMap::new(), next: 0 };
+        let mut replicated = Self {
+            world,
+            keys: BTreeMap::new(),
+            next: 0,
+        };
         replicated.write();
         replicated.wait_for_replicas();
         replicated
@@ -45,7 +51,11 @@ impl Replicated {
             let key = format!("key:{number}");
             let value = self.next.to_string();
             let is_deleted = self.next.is_multiple_of(7);
-            let words = if is_deleted { vec!["DEL", &key] } else { vec!["SET", &key, &value] };
+            let words = if is_deleted {
+                vec!["DEL", &key]
+            } else {
+                vec!["SET", &key, &value]
+            };
             if ask(&self.world.hosts, 0, &words).is_some() {
                 self.keys.insert(key, (!is_deleted).then_some(self.next));
             }
@@ -63,13 +73,17 @@ impl Replicated {
             self.world.seen.newest().under_replicated() == 0
         });
         let missing = self.world.seen.newest().under_replicated();
-        assert!(is_complete, "{missing} slots have no replica after {COPY_MS} ms");
+        assert!(
+            is_complete,
+            "{missing} slots have no replica after {COPY_MS} ms"
+        );
     }
 
     #[track_caller]
     fn check(&self) {
         for (key, value) in &self.keys {
-            let (reply, name) = ask(&self.world.hosts, 0, &["GET", key]).expect("all slots are served");
+            let (reply, name) =
+                ask(&self.world.hosts, 0, &["GET", key]).expect("all slots are served");
             let expected = match value {
                 Some(value) => format!("${}\r\n{value}\r\n", value.to_string().len()),
                 None => "$-1\r\n".to_owned(),
@@ -109,7 +123,8 @@ pub fn no_key_is_lost_with_two_nodes_at_once(seed: u64) {
     cluster.check();
 }
 
-/// Its process is a new one, and the leader may learn of it before the lease of the old one has ended.
+/// Its process is a new one, and the leader may learn of it before the lease of the old one has
+/// ended.
 pub fn no_key_is_lost_with_a_quick_restart(seed: u64) {
     let mut cluster = Replicated::new(seed, 3);
     for victim in [2, 0, 1] {

@@ -1,5 +1,6 @@
-//! A write whose acknowledgement matters, as a gateway sends it to the owner of a slot. Its reply is held as on a real
-//! connection: until the replicas have the write, and only while the node has its lease and its slots.
+//! A write whose acknowledgement matters, as a gateway sends it to the owner of a slot. Its reply
+//! is held as on a real connection: until the replicas have the write, and only while the node has
+//! its lease and its slots.
 
 use std::sync::Arc;
 
@@ -30,7 +31,13 @@ pub struct HeldReply {
 impl HeldReply {
     /// Holds the reply to the last request of a session.
     pub fn new(hub: Arc<Hub>, session: &mut Session) -> Self {
-        Self { hub, awaited: session.replicated_writes.as_mut().and_then(|writes| writes.take_awaited()) }
+        Self {
+            hub,
+            awaited: session
+                .replicated_writes
+                .as_mut()
+                .and_then(|writes| writes.take_awaited()),
+        }
     }
 
     /// Waits for the replicas.
@@ -38,12 +45,18 @@ impl HeldReply {
         if leased_host(hosts, &self.hub).is_none() {
             return Outcome::Failed;
         }
-        let Some(awaited) = &mut self.awaited else { return Outcome::Acknowledged };
+        let Some(awaited) = &mut self.awaited else {
+            return Outcome::Acknowledged;
+        };
         self.hub.replication.drop_applied(&mut awaited.writes);
         if awaited.failovers != self.hub.replication.failovers() {
             return Outcome::Failed;
         }
-        if awaited.writes.is_empty() { Outcome::Acknowledged } else { Outcome::Pending }
+        if awaited.writes.is_empty() {
+            Outcome::Acknowledged
+        } else {
+            Outcome::Pending
+        }
     }
 }
 
@@ -63,7 +76,13 @@ impl CoveredRequest {
     pub fn new(host: &Host, slot: Slot, words: &[String]) -> Option<Self> {
         let hub = Arc::clone(host.node()?.hub());
         let session = host.link_session()?;
-        Some(Self { hub, session, slot, args: OwnedArgs::from_slices(words), reply: None })
+        Some(Self {
+            hub,
+            session,
+            slot,
+            args: OwnedArgs::from_slices(words),
+            reply: None,
+        })
     }
 
     /// Runs the request, or waits for the replicas.
@@ -71,21 +90,30 @@ impl CoveredRequest {
         if let Some(reply) = &mut self.reply {
             return reply.poll(hosts);
         }
-        let Some(host) = leased_host(hosts, &self.hub) else { return Outcome::Failed };
+        let Some(host) = leased_host(hosts, &self.hub) else {
+            return Outcome::Failed;
+        };
         let mut slots = SlotSet::default();
         slots.insert(self.slot);
         self.session.link_mut().expect("a link").slots_to_cover = Some(Box::new(slots));
-        let Some(reply) = host.ask_in(&mut self.session, &self.args) else { return Outcome::Pending };
+        let Some(reply) = host.ask_in(&mut self.session, &self.args) else {
+            return Outcome::Pending;
+        };
         let covered = format!("\r\n{0}-{0}\r\n:", self.slot.number());
         if !reply.starts_with(':') && !reply.contains(&covered) {
             return Outcome::Failed;
         }
-        self.reply.insert(HeldReply::new(Arc::clone(&self.hub), &mut self.session)).poll(hosts)
+        self.reply
+            .insert(HeldReply::new(Arc::clone(&self.hub), &mut self.session))
+            .poll(hosts)
     }
 }
 
 /// The machine of a process, if that still runs and has its lease.
 fn leased_host<'a>(hosts: &'a [Host], hub: &Arc<Hub>) -> Option<&'a Host> {
     let runs_process = |host: &&Host| host.node().is_some_and(|node| Arc::ptr_eq(node.hub(), hub));
-    hosts.iter().find(runs_process).filter(|host| host.is_leased())
+    hosts
+        .iter()
+        .find(runs_process)
+        .filter(|host| host.is_leased())
 }

@@ -11,7 +11,8 @@ const WRITING_MS: u64 = 2_000;
 const STOP_MS: u64 = 10_000;
 /// Longest time from the start of the processes until the cluster is healthy.
 const READY_MS: u64 = 15_000;
-/// Time for which a full node refuses new copies while no node is missing; see docs/reference/cluster.md.
+/// Time for which a full node refuses new copies while no node is missing; see
+/// docs/reference/cluster.md.
 const EVICTION_DELAY_MS: u64 = 30_000;
 
 impl World {
@@ -42,7 +43,9 @@ impl World {
     #[track_caller]
     pub fn assert_no_slot_lost(&mut self) {
         assert!(
-            SlotSet::hash_slots().iter().all(|slot| self.seen.empty_starts(slot) == 0),
+            SlotSet::hash_slots()
+                .iter()
+                .all(|slot| self.seen.empty_starts(slot) == 0),
             "a slot has started empty"
         );
         self.clients.read_all(&self.hosts, &self.seen);
@@ -61,8 +64,13 @@ pub fn any_nodes_restart_together_with_their_keys(seed: u64) {
     world.pass(down_ms);
     start_all(&mut world);
     world.settle(READY_MS);
-    // A node that returns has no key of its own to evict at first. So a full one may drop copies, which then count as new.
-    let replicas_ms = if is_full { READY_MS + EVICTION_DELAY_MS } else { READY_MS };
+    // A node that returns has no key of its own to evict at first. So a full one may drop copies,
+    // which then count as new.
+    let replicas_ms = if is_full {
+        READY_MS + EVICTION_DELAY_MS
+    } else {
+        READY_MS
+    };
     world.wait(replicas_ms, "all slots have their replicas", |world| {
         world.seen.newest().under_replicated() == 0
     });
@@ -74,7 +82,10 @@ pub fn any_nodes_restart_together_with_their_keys(seed: u64) {
         });
     }
     world.assert_no_slot_lost();
-    assert!(world.seen.newest().owners() == owners, "the nodes have other slots than before");
+    assert!(
+        world.seen.newest().owners() == owners,
+        "the nodes have other slots than before"
+    );
 }
 
 /// The nodes start some seconds apart.
@@ -89,7 +100,10 @@ pub fn a_restart_of_all_nodes_moves_no_slot(seed: u64) {
     world.settle(READY_MS);
     world.assert_no_slot_lost();
     let table = world.seen.newest();
-    assert!(table.ranges.iter().all(|range| range.epoch <= before), "slots have moved: {table:?}");
+    assert!(
+        table.ranges.iter().all(|range| range.epoch <= before),
+        "slots have moved: {table:?}"
+    );
 }
 
 /// A node that restarts stays a voter.
@@ -104,8 +118,12 @@ pub fn two_of_three_nodes_serve_after_a_restart_and_a_crash(seed: u64) {
     world.hosts[restarted].restart(&mut world.sim);
     let running = world.all_except(&[leader]);
     world.wait(SETTLE_MS, "two nodes have leases", |world| {
-        running.iter().all(|number| world.hosts[*number].is_leased())
+        running
+            .iter()
+            .all(|number| world.hosts[*number].is_leased())
     });
-    world.wait(2 * SETTLE_MS, "two nodes serve all slots", |world| world.serve_all(&running));
+    world.wait(2 * SETTLE_MS, "two nodes serve all slots", |world| {
+        world.serve_all(&running)
+    });
     world.clients.read_all(&world.hosts, &world.seen);
 }

@@ -1,5 +1,5 @@
-//! Many nodes that start at once. They soon form one cluster, know each other, and send little traffic when
-//! idle. Clusters of the supported size survive their failures, at a bounded cost.
+//! Many nodes that start at once. They soon form one cluster, know each other, and send little
+//! traffic when idle. Clusters of the supported size survive their failures, at a bounded cost.
 //!
 //! `LARDER_SIM_NODES=100 cargo test --test simulation -- --nocapture many_nodes` uses 100
 //! nodes.
@@ -25,7 +25,10 @@ const GOSSIP_MAX: u64 = 25_000;
 
 /// Number of nodes that know all others.
 fn meet(hosts: &[Host]) -> usize {
-    hosts.iter().filter(|host| host.live_peers() == hosts.len() - 1).count()
+    hosts
+        .iter()
+        .filter(|host| host.live_peers() == hosts.len() - 1)
+        .count()
 }
 
 /// Bytes of gossip sent by each node.
@@ -44,16 +47,27 @@ pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle(seed: u64) {
     while meet(&world.hosts) < count {
         world.pass(100);
         met_ms = world.steps * STEP_MS;
-        assert!(met_ms <= MEET_MS, "{} of {count} nodes know all others", meet(&world.hosts));
+        assert!(
+            met_ms <= MEET_MS,
+            "{} of {count} nodes know all others",
+            meet(&world.hosts)
+        );
     }
     // Every step compares the tables of each version.
     let formed_ms = met_ms + world.settle(MEET_MS);
     let version = world.seen.newest().version;
     let before = sent(&world.hosts);
     world.pass(REST_MS);
-    assert_eq!(world.seen.newest().version, version, "the idle cluster does not change");
-    let rates: Vec<u64> =
-        sent(&world.hosts).iter().zip(&before).map(|(now, then)| (now - then) * 1000 / REST_MS).collect();
+    assert_eq!(
+        world.seen.newest().version,
+        version,
+        "the idle cluster does not change"
+    );
+    let rates: Vec<u64> = sent(&world.hosts)
+        .iter()
+        .zip(&before)
+        .map(|(now, then)| (now - then) * 1000 / REST_MS)
+        .collect();
     let mean = rates.iter().sum::<u64>() / count as u64;
     let most = *rates.iter().max().expect("nodes");
     println!(
@@ -73,26 +87,33 @@ impl World {
         world
     }
 
-    /// Runs until the running nodes serve all slots, and these have their replicas. Returns the time until the former, in ms.
+    /// Runs until the running nodes serve all slots, and these have their replicas. Returns the
+    /// time until the former, in ms.
     fn recover_from_crash(&mut self, victims: &[usize]) -> u64 {
         for victim in victims {
             self.hosts[*victim].crash(&mut self.sim);
         }
         let others = self.all_except(victims);
-        let failover_ms =
-            self.wait(SETTLE_MS, "the others serve all slots", |world| world.serve_all(&others));
-        self.wait(SETTLE_MS, "all slots have replicas", |world| world.seen.newest().under_replicated() == 0);
+        let failover_ms = self.wait(SETTLE_MS, "the others serve all slots", |world| {
+            world.serve_all(&others)
+        });
+        self.wait(SETTLE_MS, "all slots have replicas", |world| {
+            world.seen.newest().under_replicated() == 0
+        });
         failover_ms
     }
 
-    /// Runs until the slot table has stayed the same for longer than a node pauses between its proposals. Returns its version,
-    /// and the bytes that had been sent when it appeared.
+    /// Runs until the slot table has stayed the same for longer than a node pauses between its
+    /// proposals. Returns its version, and the bytes that had been sent when it appeared.
     fn come_to_rest(&mut self) -> (u64, usize) {
         let mut last = (0, 0);
         let mut since_ms = self.now_ms();
         self.wait(10 * SETTLE_MS, "the table rests", |world| {
             if world.seen.newest().version != last.0 {
-                last = (world.seen.newest().version, SENT_BYTES.load(Ordering::Relaxed));
+                last = (
+                    world.seen.newest().version,
+                    SENT_BYTES.load(Ordering::Relaxed),
+                );
                 since_ms = world.now_ms();
             }
             world.now_ms() > since_ms + 100 * world.hosts.len() as u64
@@ -122,7 +143,10 @@ pub fn the_supported_size_survives_its_leader_a_zone_and_a_rollout(seed: u64) {
     let mut world = World::large(seed, CLUSTER_NODES_SUPPORTED);
     world.is_quiet = false;
     world.come_to_rest();
-    for victims in [vec![world.roles().leader], (0..CLUSTER_NODES_SUPPORTED).step_by(ZONES).collect()] {
+    for victims in [
+        vec![world.roles().leader],
+        (0..CLUSTER_NODES_SUPPORTED).step_by(ZONES).collect(),
+    ] {
         world.recover_from_crash(&victims);
         start_all(&mut world);
         world.settle(2 * SETTLE_MS);

@@ -12,26 +12,54 @@ pub struct Script {
 /// A [`Script`] with the name of its function.
 macro_rules! script {
     ($module:ident::$name:ident, $seeds:expr) => {
-        Script { name: stringify!($name), seeds: $seeds, play: crate::$module::$name }
+        Script {
+            name: stringify!($name),
+            seeds: $seeds,
+            play: crate::$module::$name,
+        }
     };
 }
 
 pub const SCRIPTS: &[Script] = &[
     // The longest script starts first, so that the others run beside it.
-    script!(scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout, 1),
+    script!(
+        scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout,
+        1
+    ),
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
-    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 6),
+    script!(
+        caching::fill_leases_keep_stale_values_out_under_random_faults,
+        6
+    ),
     script!(caching::basic_cache_aside_serves_stale_values, 1),
-    script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
-    script!(databases::databases_keep_their_transactions_under_random_faults, 4),
-    script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
+    script!(
+        clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks,
+        2
+    ),
+    script!(
+        databases::databases_keep_their_transactions_under_random_faults,
+        4
+    ),
+    script!(
+        databases::the_first_write_of_a_database_survives_its_owner,
+        3
+    ),
     script!(databases::the_loss_of_a_database_is_reported, 1),
-    script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
+    script!(
+        databases::databases_live_apart_and_move_only_when_they_must,
+        2
+    ),
     script!(duplicate_nodes::copied_directories_harm_nothing, 4),
-    script!(duplicate_nodes::a_copy_replaces_an_isolated_node_after_its_lease, 2),
-    script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
+    script!(
+        duplicate_nodes::a_copy_replaces_an_isolated_node_after_its_lease,
+        2
+    ),
+    script!(
+        drain::a_drain_succeeds_although_the_first_replies_are_lost,
+        4
+    ),
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
     script!(drain::a_draining_node_keeps_its_lease, 4),
@@ -41,38 +69,107 @@ pub const SCRIPTS: &[Script] = &[
     script!(failover::a_crashed_leader_is_replaced_in_time, 15),
     script!(gateway::a_gateway_that_wakes_up_executes_no_old_input, 16),
     script!(gateway::the_workers_of_a_dead_gateway_take_no_jobs, 4),
-    script!(gateway::keyspace_events_arrive_once_while_nodes_fail_return_and_join, 4),
-    script!(gateway::keyspace_events_report_an_expiry_once_although_its_slot_moves, 2),
-    script!(gateway::keyspace_events_flow_only_from_a_subscription_to_its_end, 2),
-    script!(gateway::keyspace_events_come_from_a_node_that_missed_the_subscription, 4),
-    script!(gateway::keyspace_events_of_other_nodes_do_not_reach_the_client_port, 1),
-    script!(gateway::a_gateway_that_only_lacks_its_lease_keeps_its_clients, 4),
-    script!(gateway::a_blocked_command_blocks_again_at_the_next_owner, 16),
-    script!(gateway::no_request_waits_for_a_process_that_has_lost_power, 4),
+    script!(
+        gateway::keyspace_events_arrive_once_while_nodes_fail_return_and_join,
+        4
+    ),
+    script!(
+        gateway::keyspace_events_report_an_expiry_once_although_its_slot_moves,
+        2
+    ),
+    script!(
+        gateway::keyspace_events_flow_only_from_a_subscription_to_its_end,
+        2
+    ),
+    script!(
+        gateway::keyspace_events_come_from_a_node_that_missed_the_subscription,
+        4
+    ),
+    script!(
+        gateway::keyspace_events_of_other_nodes_do_not_reach_the_client_port,
+        1
+    ),
+    script!(
+        gateway::a_gateway_that_only_lacks_its_lease_keeps_its_clients,
+        4
+    ),
+    script!(
+        gateway::a_blocked_command_blocks_again_at_the_next_owner,
+        16
+    ),
+    script!(
+        gateway::no_request_waits_for_a_process_that_has_lost_power,
+        4
+    ),
     script!(gateway::idempotent_writes_are_repeated_in_order, 16),
-    script!(gateway::other_writes_close_the_connection_after_the_earlier_replies, 16),
+    script!(
+        gateway::other_writes_close_the_connection_after_the_earlier_replies,
+        16
+    ),
     script!(gateway::no_write_is_repeated_if_all_wait_for_replicas, 4),
-    script!(gateway::a_lost_write_closes_the_connection_when_its_hold_ends, 4),
+    script!(
+        gateway::a_lost_write_closes_the_connection_when_its_hold_ends,
+        4
+    ),
     script!(gateway::busy_cache_clients_notice_only_a_pause, 8),
-    script!(gateway::the_last_acknowledged_write_of_a_client_that_retries_stays, 8),
-    script!(gateway::the_input_behind_a_held_request_is_dropped_when_its_client_leaves, 4),
-    script!(gateway::a_client_that_leaves_can_move_a_key_to_a_new_database, 2),
+    script!(
+        gateway::the_last_acknowledged_write_of_a_client_that_retries_stays,
+        8
+    ),
+    script!(
+        gateway::the_input_behind_a_held_request_is_dropped_when_its_client_leaves,
+        4
+    ),
+    script!(
+        gateway::a_client_that_leaves_can_move_a_key_to_a_new_database,
+        2
+    ),
     script!(gateway::a_held_request_needs_the_present_permissions, 4),
-    script!(gateway::a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one, 4),
-    script!(gateway::no_write_runs_twice_or_despite_an_error_under_random_faults, 4),
-    script!(gateway::only_a_write_that_creates_its_key_is_acknowledged_without_the_replica, 4),
-    script!(gateway::a_client_that_retries_counts_once_when_a_replica_dies, 4),
-    script!(gateway::elements_that_a_suspended_gateway_has_not_taken_return, 4),
+    script!(
+        gateway::a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one,
+        4
+    ),
+    script!(
+        gateway::no_write_runs_twice_or_despite_an_error_under_random_faults,
+        4
+    ),
+    script!(
+        gateway::only_a_write_that_creates_its_key_is_acknowledged_without_the_replica,
+        4
+    ),
+    script!(
+        gateway::a_client_that_retries_counts_once_when_a_replica_dies,
+        4
+    ),
+    script!(
+        gateway::elements_that_a_suspended_gateway_has_not_taken_return,
+        4
+    ),
     script!(gateway::an_abandoned_invalidation_removes_the_old_value, 8),
     script!(gateway::an_abandoned_invalidation_waits_for_the_lease, 8),
     script!(gateway::a_held_write_does_not_undo_a_later_one, 8),
     script!(gateway::a_write_in_a_socket_does_not_undo_a_later_one, 8),
-    script!(gateway::no_write_is_skipped_for_the_old_input_of_a_stalled_gateway, 4),
-    script!(gateway::a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one, 4),
-    script!(gateway::too_many_abandoned_invalidations_cost_no_other_key, 2),
+    script!(
+        gateway::no_write_is_skipped_for_the_old_input_of_a_stalled_gateway,
+        4
+    ),
+    script!(
+        gateway::a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one,
+        4
+    ),
+    script!(
+        gateway::too_many_abandoned_invalidations_cost_no_other_key,
+        2
+    ),
     script!(gateway::requests_wait_until_their_node_has_a_lease_again, 4),
-    script!(gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold, 2),
-    script!(gateway::no_replica_answers_a_client_that_has_just_sent_ping, 4),
+    script!(
+        gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold,
+        2
+    ),
+    script!(
+        gateway::no_replica_answers_a_client_that_has_just_sent_ping,
+        4
+    ),
     script!(gateway::a_slow_link_changes_no_reply, 4),
     script!(gateway::no_late_write_evicts_a_queue_of_another_database, 2),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
@@ -84,33 +181,66 @@ pub const SCRIPTS: &[Script] = &[
     script!(links::a_crash_is_no_broken_link, 2),
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
-    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
+    script!(
+        migration::the_leader_crashes_at_each_step_of_a_migration,
+        20
+    ),
     script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
-    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
-    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
+    script!(
+        partitions::a_majority_serves_all_slots_without_the_minority,
+        2
+    ),
+    script!(
+        partitions::a_majority_serves_all_slots_without_the_leader,
+        2
+    ),
     script!(partitions::a_node_that_cannot_send_is_replaced, 2),
     script!(partitions::a_node_that_cannot_receive_is_replaced, 4),
     script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
-    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
+    script!(
+        partitions::a_node_cut_off_only_from_the_leader_keeps_serving,
+        2
+    ),
+    script!(
+        partitions::a_node_that_reaches_only_one_voter_does_not_flap,
+        2
+    ),
     script!(recovery::returning_voters_join_the_recovered_cluster, 6),
     script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
     script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
     script!(recovery::recovery_fails_while_a_leader_exists, 6),
     script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
-    script!(recovery::a_recovered_leader_waits_a_whole_lease_after_its_announcement, 2),
-    script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
-    script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
+    script!(
+        recovery::a_recovered_leader_waits_a_whole_lease_after_its_announcement,
+        2
+    ),
+    script!(
+        recovery::the_last_voter_recovers_the_cluster_with_its_keys,
+        4
+    ),
+    script!(
+        replacements::replacements_in_a_row_keep_the_quorum_and_all_keys,
+        3
+    ),
     script!(replicas::no_key_is_lost_with_a_node, 4),
     script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
     script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
-    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
+    script!(
+        replicas::an_unreachable_replica_leaves_the_in_sync_members,
+        4
+    ),
     script!(restarts::any_nodes_restart_together_with_their_keys, 14),
     script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
-    script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
+    script!(
+        restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash,
+        2
+    ),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
-    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 8),
+    script!(
+        stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member,
+        8
+    ),
 ];

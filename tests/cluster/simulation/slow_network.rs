@@ -1,7 +1,7 @@
 //! Five nodes on a network that delays packets by 50 ± 50 ms and loses 5 % of them.
 //!
-//! The simulated TCP never retransmits. So a lost packet is a message that arrives after the retransmission
-//! timeout, and delays all later messages of its connection.
+//! The simulated TCP never retransmits. So a lost packet is a message that arrives after the
+//! retransmission timeout, and delays all later messages of its connection.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::{SETTLE_MS, STEP_MS, World};
 /// Longest delay of a packet.
 const DELAY_MAX_MS: u64 = 100;
 const LOSS_PERCENT: u64 = 5;
-/// Time until a lost packet is sent again, and until it is sent a third time. The third one always arrives: more
-/// losses in a row may rightly cost a lease, and the test must pass with any seed.
+/// Time until a lost packet is sent again, and until it is sent a third time. The third one always
+/// arrives: more losses in a row may rightly cost a lease, and the test must pass with any seed.
 const RETRANSMIT_MS: [u64; 2] = [200, 400];
 /// How long the cluster is watched.
 const WATCHED_MS: u64 = 15_000;
@@ -50,14 +50,21 @@ impl World {
 
 fn expired_leases(host: &Host) -> u64 {
     let node = host.node().expect("the process runs");
-    node.hub().cluster.counters.leases_expired.load(Ordering::Relaxed)
+    node.hub()
+        .cluster
+        .counters
+        .leases_expired
+        .load(Ordering::Relaxed)
 }
 
 /// Delays and moderate packet loss must cause no failover, and must rarely let a lease expire.
 pub fn a_slow_and_lossy_network_causes_no_failover(seed: u64) {
     let mut world = World::timed(seed, &[false; 5], 1);
     while let Some(missing) = world.seen.missing(&world.hosts) {
-        assert!(world.now_ms() < SETTLE_MS, "no cluster has formed: {missing}");
+        assert!(
+            world.now_ms() < SETTLE_MS,
+            "no cluster has formed: {missing}"
+        );
         world.pass_slowly();
     }
     let formed_ms = world.now_ms();
@@ -69,16 +76,31 @@ pub fn a_slow_and_lossy_network_causes_no_failover(seed: u64) {
         let sent_ms = world.now_ms();
         let since = world.publishers.published();
         while !world.publishers.reach_all_nodes(&world.hosts, since) {
-            assert!(world.now_ms() - sent_ms < SETTLE_MS, "S9: messages do not reach all nodes");
+            assert!(
+                world.now_ms() - sent_ms < SETTLE_MS,
+                "S9: messages do not reach all nodes"
+            );
             world.pass_slowly();
         }
         slowest_ms = slowest_ms.max(world.now_ms() - sent_ms);
     }
-    let expired: Vec<u64> =
-        world.hosts.iter().zip(expired_before).map(|(host, before)| expired_leases(host) - before).collect();
-    println!("formed after {formed_ms} ms, messages took up to {slowest_ms} ms, expired leases: {expired:?}");
+    let expired: Vec<u64> = world
+        .hosts
+        .iter()
+        .zip(expired_before)
+        .map(|(host, before)| expired_leases(host) - before)
+        .collect();
+    println!(
+        "formed after {formed_ms} ms, messages took up to {slowest_ms} ms, expired leases: {expired:?}"
+    );
     assert!(slowest_ms > RETRANSMIT_MS[0], "no packet was lost");
     assert_eq!(world.seen.deaths, 0);
-    assert!(world.seen.newest().owners() == owners, "slots have changed their owner");
-    assert!(expired.iter().all(|count| *count <= 1), "leases expired too often");
+    assert!(
+        world.seen.newest().owners() == owners,
+        "slots have changed their owner"
+    );
+    assert!(
+        expired.iter().all(|count| *count <= 1),
+        "leases expired too often"
+    );
 }

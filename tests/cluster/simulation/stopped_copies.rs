@@ -1,4 +1,5 @@
-//! The copies of a node that has stopped: their repair after its return, and an owner that depends on them.
+//! The copies of a node that has stopped: their repair after its return, and an owner that depends
+//! on them.
 
 use std::sync::atomic::Ordering;
 
@@ -37,14 +38,24 @@ impl World {
             reply.is_some()
         });
         self.wait(SETTLE_MS, "the key is replicated", |world| {
-            world.seen.replicated_primary(&world.hosts, words[1]).is_some()
+            world
+                .seen
+                .replicated_primary(&world.hosts, words[1])
+                .is_some()
         });
         reply.expect("a reply")
     }
 
     /// Removes the keys of a slot as an eviction does: without a write command.
     fn evict(&self, number: usize, slot: Slot) {
-        assert!(self.hosts[number].node().expect("a node").hub().keyspace.purge_slot(slot, usize::MAX));
+        assert!(
+            self.hosts[number]
+                .node()
+                .expect("a node")
+                .hub()
+                .keyspace
+                .purge_slot(slot, usize::MAX)
+        );
     }
 
     /// The number of keys that a node has sent in first copies.
@@ -62,17 +73,21 @@ impl World {
 
 /// Hash tags of some slots.
 fn tags_in(slots: SlotSet) -> impl Iterator<Item = String> {
-    (0..).map(|number| format!("{{{number}}}")).filter(move |tag| slots.contains(slot_of(tag.as_bytes())))
+    (0..)
+        .map(|number| format!("{{{number}}}"))
+        .filter(move |tag| slots.contains(slot_of(tag.as_bytes())))
 }
 
-/// The primary has evicted a key, the copy has lost another one, and its clock was set. With an odd seed, the name of the
-/// evicted key is too long for the comparison, so that its slot gets a new copy.
+/// The primary has evicted a key, the copy has lost another one, and its clock was set. With an odd
+/// seed, the name of the evicted key is too long for the comparison, so that its slot gets a new
+/// copy.
 pub fn a_returning_copy_is_repaired_in_place(seed: u64) {
     let mut world = World::of_three(seed);
     let table = world.seen.newest().clone();
     let slots = table.owned_slots(world.id(0));
-    let replica =
-        (1..3).find(|number| table.in_sync_slots(world.id(*number)).intersects(&slots)).expect("a replica");
+    let replica = (1..3)
+        .find(|number| table.in_sync_slots(world.id(*number)).intersects(&slots))
+        .expect("a replica");
     let mut tags = tags_in(slots.intersection(&table.in_sync_slots(world.id(replica))));
     let [evicted, lost, expiring] = [(); 3].map(|()| tags.next().expect("a tag"));
     let evicted = evicted + &"x".repeat(case_of(seed, &[300, SAMPLED_NAME_MAX]));
@@ -90,14 +105,26 @@ pub fn a_returning_copy_is_repaired_in_place(seed: u64) {
     assert_eq!(world.copied_keys(0), copied, "no key needs a first copy");
 
     world.hosts[0].crash(&mut world.sim);
-    world.wait(SETTLE_MS, "the replicas have taken over", |world| world.serve_all(&[1, 2]));
+    world.wait(SETTLE_MS, "the replicas have taken over", |world| {
+        world.serve_all(&[1, 2])
+    });
     let ask = |words: &[&str]| world.hosts[replica].ask(words).expect("a reply");
-    assert_eq!([ask(&["EXISTS", &evicted]), ask(&["EXISTS", &lost])], [":0\r\n", ":1\r\n"]);
-    let left_ms: i64 = ask(&["PTTL", &expiring])[1..].trim().parse().expect("a number");
-    assert!((TTL_MS - STEP_MS / 2..=TTL_MS).contains(&left_ms), "{left_ms} ms are left");
+    assert_eq!(
+        [ask(&["EXISTS", &evicted]), ask(&["EXISTS", &lost])],
+        [":0\r\n", ":1\r\n"]
+    );
+    let left_ms: i64 = ask(&["PTTL", &expiring])[1..]
+        .trim()
+        .parse()
+        .expect("a number");
+    assert!(
+        (TTL_MS - STEP_MS / 2..=TTL_MS).contains(&left_ms),
+        "{left_ms} ms are left"
+    );
 }
 
-/// The owner hands a slot to a replica that has just lost its copy, and stops. With an odd seed, that one restarts, too.
+/// The owner hands a slot to a replica that has just lost its copy, and stops. With an odd seed,
+/// that one restarts, too.
 pub fn an_owner_without_its_copy_waits_for_a_stopped_member(seed: u64) {
     find_world(seed, |derived| {
         let mut world = World::of_three(derived);
@@ -106,8 +133,9 @@ pub fn an_owner_without_its_copy_waits_for_a_stopped_member(seed: u64) {
         let table = world.seen.newest().clone();
         let key = tags_in(table.in_sync_slots(next_id)).next().expect("a tag");
         let slot = slot_of(key.as_bytes());
-        let owner =
-            (0..3).find(|number| table.owned_slots(world.id(*number)).contains(slot)).expect("an owner");
+        let owner = (0..3)
+            .find(|number| table.owned_slots(world.id(*number)).contains(slot))
+            .expect("an owner");
         world.reply(&["SET", &key, "v"]);
         world.hosts[owner].stop();
         world.wait(SETTLE_MS, "the slot is handed over", |world| {
@@ -126,9 +154,13 @@ pub fn an_owner_without_its_copy_waits_for_a_stopped_member(seed: u64) {
             world.shut_down(&[next]);
             world.hosts[next].restart(&mut world.sim);
         }
-        world.wait(SETTLE_MS, "the next owner has a lease", |world| world.hosts[next].is_leased());
+        world.wait(SETTLE_MS, "the next owner has a lease", |world| {
+            world.hosts[next].is_leased()
+        });
         world.watch(WITHHELD_MS, "the slot is not served", |world| {
-            world.hosts[next].served().is_none_or(|served| !served.contains(slot))
+            world.hosts[next]
+                .served()
+                .is_none_or(|served| !served.contains(slot))
         });
         start_all(&mut world);
         world.settle(SETTLE_MS);

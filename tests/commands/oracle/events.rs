@@ -1,5 +1,6 @@
-//! Compares keyspace events with redis-server: the same commands must cause the same events for the same
-//! keys, in the same order. Those of Redis come from a subscription, ours directly from the event queue.
+//! Compares keyspace events with redis-server: the same commands must cause the same events for the
+//! same keys, in the same order. Those of Redis come from a subscription, ours directly from the
+//! event queue.
 
 use super::families::{self, Family};
 use super::generator::CommandGenerator;
@@ -34,11 +35,23 @@ impl EventServer {
         let server = EmbeddedServer::new(config);
         let heard = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&heard);
-        let listener = Box::new(move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
-            let event = format!("{} {} {}", change.db, change.name, change.key.escape_ascii());
-            sink.lock().unwrap_or_else(PoisonError::into_inner).push(event);
-        });
-        server.hub.keyspace_events.subscribe(&server.hub.keyspace, listener);
+        let listener = Box::new(
+            move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
+                let event = format!(
+                    "{} {} {}",
+                    change.db,
+                    change.name,
+                    change.key.escape_ascii()
+                );
+                sink.lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(event);
+            },
+        );
+        server
+            .hub
+            .keyspace_events
+            .subscribe(&server.hub.keyspace, listener);
         EventServer { server, heard }
     }
 
@@ -50,7 +63,9 @@ impl EventServer {
 
 /// The database, the event and the key of a message to `__keyevent@<db>__:<event>`.
 fn event_of(message: &[Frame]) -> Option<String> {
-    let [_, _, Frame::Bulk(channel), Frame::Bulk(key)] = message else { return None };
+    let [_, _, Frame::Bulk(channel), Frame::Bulk(key)] = message else {
+        return None;
+    };
     let channel = String::from_utf8_lossy(channel).into_owned();
     let (db, event) = channel.strip_prefix("__keyevent@")?.split_once("__:")?;
     Some(format!("{db} {event} {}", key.escape_ascii()))
@@ -64,7 +79,9 @@ fn fits(command: &[Vec<u8>]) -> bool {
 }
 
 fn compare(family: &'static Family) {
-    let Some(theirs) = Server::start_redis(&["--notify-keyspace-events", "AE"]) else { return };
+    let Some(theirs) = Server::start_redis(&["--notify-keyspace-events", "AE"]) else {
+        return;
+    };
     let seed = nightly::seed();
     println!("LARDER_TEST_SEED={seed}");
     let mut client = theirs.connect();

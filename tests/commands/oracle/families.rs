@@ -15,8 +15,8 @@ pub struct Family {
     pub templates: &'static [(u64, &'static str)],
 }
 
-/// Commands for keys of any type, and some that create keys of each type, so that commands also meet keys of
-/// other types.
+/// Commands for keys of any type, and some that create keys of each type, so that commands also
+/// meet keys of other types.
 pub const COMMON: &[(u64, &str)] = &[
     (8, "DEL {keys}"),
     (4, "UNLINK {keys}"),
@@ -191,10 +191,16 @@ pub const SORTED_SETS: Family = Family {
         (10, "ZADD {even} {evenpairs}"),
         (12, "ZRANGE {key} {index} {index} {zrangeoptions}"),
         (10, "ZRANGE {key} {bound} {bound} BYSCORE {zrangeoptions}"),
-        (8, "ZRANGE {even} {lexbound} {lexbound} BYLEX {zrangeoptions}"),
+        (
+            8,
+            "ZRANGE {even} {lexbound} {lexbound} BYLEX {zrangeoptions}",
+        ),
         (6, "ZREVRANGE {key} {index} {index} {withscores}"),
         (6, "ZRANGEBYSCORE {key} {bound} {bound} {scorerangeoptions}"),
-        (6, "ZREVRANGEBYSCORE {key} {bound} {bound} {scorerangeoptions}"),
+        (
+            6,
+            "ZREVRANGEBYSCORE {key} {bound} {bound} {scorerangeoptions}",
+        ),
         (4, "ZRANGEBYLEX {even} {lexbound} {lexbound} {limit}"),
         (4, "ZREVRANGEBYLEX {even} {lexbound} {lexbound} {limit}"),
         (6, "ZRANGESTORE {key} {key} {index} {index} {zrangeoptions}"),
@@ -255,12 +261,30 @@ pub const PLACES: Family = Family {
         (10, "GEODIST {key} {place} {place} {unitoption}"),
         (8, "GEOHASH {key} {place} {place}"),
         (8, "GEOPOS {key} {place} {place}"),
-        (14, "GEOSEARCH {key} FROMMEMBER {place} {georegion} {geooptions}"),
-        (14, "GEOSEARCH {key} FROMLONLAT {longitude} {latitude} {georegion} {geooptions}"),
-        (8, "GEOSEARCHSTORE {key} {key} FROMMEMBER {place} {georegion} {geostoreoptions}"),
-        (8, "GEORADIUS {key} {longitude} {latitude} {radius} {unit} {geooptions}"),
-        (8, "GEORADIUSBYMEMBER {key} {place} {radius} {unit} {geooptions}"),
-        (4, "GEORADIUS_RO {key} {longitude} {latitude} {radius} {unit} {geooptions}"),
+        (
+            14,
+            "GEOSEARCH {key} FROMMEMBER {place} {georegion} {geooptions}",
+        ),
+        (
+            14,
+            "GEOSEARCH {key} FROMLONLAT {longitude} {latitude} {georegion} {geooptions}",
+        ),
+        (
+            8,
+            "GEOSEARCHSTORE {key} {key} FROMMEMBER {place} {georegion} {geostoreoptions}",
+        ),
+        (
+            8,
+            "GEORADIUS {key} {longitude} {latitude} {radius} {unit} {geooptions}",
+        ),
+        (
+            8,
+            "GEORADIUSBYMEMBER {key} {place} {radius} {unit} {geooptions}",
+        ),
+        (
+            4,
+            "GEORADIUS_RO {key} {longitude} {latitude} {radius} {unit} {geooptions}",
+        ),
         (4, "ZRANGE {key} 0 -1 WITHSCORES"),
     ],
 };
@@ -283,8 +307,14 @@ pub const STREAMS: Family = Family {
         (3, "XGROUP DESTROY {key} {group}"),
         (3, "XGROUP CREATECONSUMER {key} {group} {consumer}"),
         (3, "XGROUP DELCONSUMER {key} {group} {consumer}"),
-        (16, "XREADGROUP GROUP {group} {consumer} {xcount} {noack} STREAMS {key} >"),
-        (8, "XREADGROUP GROUP {group} {consumer} {xcount} STREAMS {key} {id}"),
+        (
+            16,
+            "XREADGROUP GROUP {group} {consumer} {xcount} {noack} STREAMS {key} >",
+        ),
+        (
+            8,
+            "XREADGROUP GROUP {group} {consumer} {xcount} STREAMS {key} {id}",
+        ),
         (8, "XACK {key} {group} {id} {id}"),
         (8, "XPENDING {key} {group}"),
         (8, "XCLAIM {key} {group} {consumer} 0 {id} {claimoptions}"),
@@ -327,11 +357,25 @@ pub const CHOICES: &[(&str, &[&str])] = &[
             "{value}",
         ],
     ),
-    ("score", &["0", "1", "2", "-1", "1.5", "3.25", "-0", "1e20", "0.1", "inf", "-inf", "nan", "x", "2.5"]),
-    ("bound", &["-inf", "+inf", "0", "1", "(1", "2", "(2", "-1", "1.5", "(x", "x"]),
+    (
+        "score",
+        &[
+            "0", "1", "2", "-1", "1.5", "3.25", "-0", "1e20", "0.1", "inf", "-inf", "nan", "x",
+            "2.5",
+        ],
+    ),
+    (
+        "bound",
+        &[
+            "-inf", "+inf", "0", "1", "(1", "2", "(2", "-1", "1.5", "(x", "x",
+        ],
+    ),
     // Lexicographical ranges are defined only if all scores are equal.
     ("even", &["even0", "even1"]),
-    ("lexbound", &["-", "+", "[a", "(a", "[c", "(c", "[", "(", "x", "[1"]),
+    (
+        "lexbound",
+        &["-", "+", "[a", "(a", "[c", "(c", "[", "(", "x", "[1"],
+    ),
     ("where", &["BEFORE", "AFTER", "after", "junk"]),
     ("end", &["LEFT", "RIGHT", "left", "junk"]),
     ("minmax", &["MIN", "MAX", "junk"]),
@@ -349,18 +393,69 @@ pub const CHOICES: &[(&str, &[&str])] = &[
         ],
     ),
     // The first is the digest of the empty string.
-    ("digest", &["2d06800538d394c2", "2D06800538D394C2", "0000000000000000", "2d06"]),
+    (
+        "digest",
+        &[
+            "2d06800538d394c2",
+            "2D06800538D394C2",
+            "0000000000000000",
+            "2d06",
+        ],
+    ),
     ("bit", &["0", "1", "1", "0", "2", "x"]),
-    ("bitoffset", &["0", "1", "7", "8", "9", "63", "100", "1000", "-1", "x", "#1", "4294967295000"]),
+    (
+        "bitoffset",
+        &[
+            "0",
+            "1",
+            "7",
+            "8",
+            "9",
+            "63",
+            "100",
+            "1000",
+            "-1",
+            "x",
+            "#1",
+            "4294967295000",
+        ],
+    ),
     ("bitop", &["AND", "OR", "XOR", "NOT", "junk"]),
-    ("bittype", &["u8", "i8", "u1", "i16", "u16", "i64", "u63", "i5", "u64", "i65", "x8", "u0"]),
+    (
+        "bittype",
+        &[
+            "u8", "i8", "u1", "i16", "u16", "i64", "u63", "i5", "u64", "i65", "x8", "u0",
+        ],
+    ),
     ("overflow", &["WRAP", "SAT", "FAIL", "junk"]),
     ("place", &["Palermo", "Catania", "Agrigento", "none"]),
-    ("longitude", &["13.361389", "15.087269", "0", "-179.9", "179.9", "180.1", "x", "1e-5"]),
-    ("latitude", &["38.115556", "37.502669", "0", "-85", "84.9", "85.06", "x"]),
+    (
+        "longitude",
+        &[
+            "13.361389",
+            "15.087269",
+            "0",
+            "-179.9",
+            "179.9",
+            "180.1",
+            "x",
+            "1e-5",
+        ],
+    ),
+    (
+        "latitude",
+        &["38.115556", "37.502669", "0", "-85", "84.9", "85.06", "x"],
+    ),
     ("radius", &["100", "200", "5000", "0", "-1", "x", "1e7"]),
     ("unit", &["km", "m", "mi", "ft", "KM", "parsec"]),
-    ("georegion", &["BYRADIUS {radius} {unit}", "BYBOX {radius} {radius} {unit}", "BYRADIUS 200 km"]),
+    (
+        "georegion",
+        &[
+            "BYRADIUS {radius} {unit}",
+            "BYBOX {radius} {radius} {unit}",
+            "BYRADIUS 200 km",
+        ],
+    ),
     (
         "id",
         &[
@@ -380,10 +475,24 @@ pub const CHOICES: &[(&str, &[&str])] = &[
         ],
     ),
     ("idor$", &["0", "$", "2-0", "5-5", "x"]),
-    ("idbound", &["-", "+", "1-1", "3", "(2-0", "5-5", "0", "(", "x"]),
+    (
+        "idbound",
+        &["-", "+", "1-1", "3", "(2-0", "5-5", "0", "(", "x"],
+    ),
     ("group", &["g1", "g2", "g3"]),
     ("consumer", &["alice", "bob"]),
-    ("trim", &["MAXLEN 3", "MAXLEN = 2", "MAXLEN 0", "MINID 3", "MINID = 5-5", "MAXLEN x", "MAXLEN -1"]),
+    (
+        "trim",
+        &[
+            "MAXLEN 3",
+            "MAXLEN = 2",
+            "MAXLEN 0",
+            "MINID 3",
+            "MINID = 5-5",
+            "MAXLEN x",
+            "MAXLEN -1",
+        ],
+    ),
 ];
 
 /// Placeholders that stand for several of another one, up to this number.
@@ -410,32 +519,136 @@ pub const OPTIONS: &[(&str, u64, &[&str])] = &[
     (
         "setoptions",
         3,
-        &["NX", "XX", "GET", "KEEPTTL", "EX {seconds}", "PX {milliseconds}", "EXAT {at}", "PXAT {atms}"],
+        &[
+            "NX",
+            "XX",
+            "GET",
+            "KEEPTTL",
+            "EX {seconds}",
+            "PX {milliseconds}",
+            "EXAT {at}",
+            "PXAT {atms}",
+        ],
     ),
-    ("getexoptions", 2, &["PERSIST", "EX {seconds}", "PX {milliseconds}", "EXAT {at}", "PXAT {atms}"]),
-    ("comparison", 1, &["IFEQ {value}", "IFNE {value}", "IFDEQ {digest}", "IFDNE {digest}"]),
-    ("increxoptions", 3, &["BYINT {integer}", "LBOUND {integer}", "UBOUND {integer}", "SATURATE", "ENX"]),
-    ("floatbounds", 3, &["LBOUND {float}", "UBOUND {float}", "SATURATE"]),
+    (
+        "getexoptions",
+        2,
+        &[
+            "PERSIST",
+            "EX {seconds}",
+            "PX {milliseconds}",
+            "EXAT {at}",
+            "PXAT {atms}",
+        ],
+    ),
+    (
+        "comparison",
+        1,
+        &[
+            "IFEQ {value}",
+            "IFNE {value}",
+            "IFDEQ {digest}",
+            "IFDNE {digest}",
+        ],
+    ),
+    (
+        "increxoptions",
+        3,
+        &[
+            "BYINT {integer}",
+            "LBOUND {integer}",
+            "UBOUND {integer}",
+            "SATURATE",
+            "ENX",
+        ],
+    ),
+    (
+        "floatbounds",
+        3,
+        &["LBOUND {float}", "UBOUND {float}", "SATURATE"],
+    ),
     ("expireoptions", 2, &["NX", "XX", "GT", "LT"]),
     ("copyoptions", 2, &["REPLACE", "DB {db}"]),
-    ("lcsoptions", 3, &["LEN", "IDX", "WITHMATCHLEN", "MINMATCHLEN {index}"]),
-    ("scanoptions", 2, &["COUNT 2000", "MATCH *", "COUNT 0", "COUNT x"]),
+    (
+        "lcsoptions",
+        3,
+        &["LEN", "IDX", "WITHMATCHLEN", "MINMATCHLEN {index}"],
+    ),
+    (
+        "scanoptions",
+        2,
+        &["COUNT 2000", "MATCH *", "COUNT 0", "COUNT x"],
+    ),
     ("countoption", 1, &["0", "1", "2", "100", "-1", "x"]),
     (
         "lposoptions",
         3,
-        &["RANK 1", "RANK -1", "RANK 2", "RANK 0", "COUNT 0", "COUNT 2", "MAXLEN 3", "COUNT -1"],
+        &[
+            "RANK 1", "RANK -1", "RANK 2", "RANK 0", "COUNT 0", "COUNT 2", "MAXLEN 3", "COUNT -1",
+        ],
     ),
-    ("lmpopoptions", 1, &["COUNT 1", "COUNT 2", "COUNT 100", "COUNT 0", "COUNT x"]),
-    ("limitoption", 1, &["LIMIT 0", "LIMIT 1", "LIMIT 2", "LIMIT -1", "LIMIT x"]),
-    ("sortoptions", 3, &["ALPHA", "ASC", "DESC", "LIMIT 0 3", "LIMIT 1 -1", "GET #", "BY k*", "GET k*"]),
+    (
+        "lmpopoptions",
+        1,
+        &["COUNT 1", "COUNT 2", "COUNT 100", "COUNT 0", "COUNT x"],
+    ),
+    (
+        "limitoption",
+        1,
+        &["LIMIT 0", "LIMIT 1", "LIMIT 2", "LIMIT -1", "LIMIT x"],
+    ),
+    (
+        "sortoptions",
+        3,
+        &[
+            "ALPHA",
+            "ASC",
+            "DESC",
+            "LIMIT 0 3",
+            "LIMIT 1 -1",
+            "GET #",
+            "BY k*",
+            "GET k*",
+        ],
+    ),
     ("zaddoptions", 2, &["NX", "XX", "GT", "LT", "CH"]),
-    ("zrangeoptions", 2, &["REV", "WITHSCORES", "LIMIT 0 2", "LIMIT 1 -1", "LIMIT x 1"]),
+    (
+        "zrangeoptions",
+        2,
+        &["REV", "WITHSCORES", "LIMIT 0 2", "LIMIT 1 -1", "LIMIT x 1"],
+    ),
     ("withscores", 1, &["WITHSCORES"]),
-    ("scorerangeoptions", 2, &["WITHSCORES", "LIMIT 0 2", "LIMIT 1 -1"]),
+    (
+        "scorerangeoptions",
+        2,
+        &["WITHSCORES", "LIMIT 0 2", "LIMIT 1 -1"],
+    ),
     ("limit", 1, &["LIMIT 0 2", "LIMIT 1 -1"]),
-    ("zjoinoptions", 2, &["WEIGHTS 1 2", "WEIGHTS 2", "AGGREGATE MIN", "AGGREGATE MAX", "AGGREGATE SUM"]),
-    ("bitrange", 1, &["0 -1", "1 2", "0 10 BIT", "-3 -1 BYTE", "5 2", "0 x", "0 -1 BIT", "1"]),
+    (
+        "zjoinoptions",
+        2,
+        &[
+            "WEIGHTS 1 2",
+            "WEIGHTS 2",
+            "AGGREGATE MIN",
+            "AGGREGATE MAX",
+            "AGGREGATE SUM",
+        ],
+    ),
+    (
+        "bitrange",
+        1,
+        &[
+            "0 -1",
+            "1 2",
+            "0 10 BIT",
+            "-3 -1 BYTE",
+            "5 2",
+            "0 x",
+            "0 -1 BIT",
+            "1",
+        ],
+    ),
     (
         "fieldop",
         1,
@@ -447,11 +660,27 @@ pub const OPTIONS: &[(&str, u64, &[&str])] = &[
         ],
     ),
     ("unitoption", 1, &["{unit}"]),
-    ("geooptions", 3, &["ASC", "DESC", "COUNT 1", "COUNT 2 ANY", "WITHCOORD", "WITHDIST", "WITHHASH"]),
+    (
+        "geooptions",
+        3,
+        &[
+            "ASC",
+            "DESC",
+            "COUNT 1",
+            "COUNT 2 ANY",
+            "WITHCOORD",
+            "WITHDIST",
+            "WITHHASH",
+        ],
+    ),
     ("geostoreoptions", 2, &["ASC", "COUNT 1", "STOREDIST"]),
     ("xcount", 1, &["COUNT 2", "COUNT 100", "COUNT 0", "COUNT x"]),
     ("mkstream", 1, &["MKSTREAM"]),
     ("noack", 1, &["NOACK"]),
-    ("claimoptions", 2, &["JUSTID", "FORCE", "RETRYCOUNT 3", "LASTID 5-5"]),
+    (
+        "claimoptions",
+        2,
+        &["JUSTID", "FORCE", "RETRYCOUNT 3", "LASTID 5-5"],
+    ),
     ("claimcount", 1, &["COUNT 1", "JUSTID", "COUNT 0"]),
 ];

@@ -20,7 +20,10 @@ pub struct CommandGenerator {
 impl CommandGenerator {
     /// A generator for a family.
     pub fn new(seed: u64, family: &'static Family) -> CommandGenerator {
-        CommandGenerator { rng: Rng::seeded(seed), family }
+        CommandGenerator {
+            rng: Rng::seeded(seed),
+            family,
+        }
     }
 
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
@@ -34,8 +37,14 @@ impl CommandGenerator {
 
     /// Generates the next command.
     pub fn command(&mut self) -> Vec<Vec<u8>> {
-        let templates = if self.one_in(COMMON_ONE_IN) { COMMON } else { self.family.templates };
-        let mut at = self.rng.below(templates.iter().map(|(weight, _)| weight).sum());
+        let templates = if self.one_in(COMMON_ONE_IN) {
+            COMMON
+        } else {
+            self.family.templates
+        };
+        let mut at = self
+            .rng
+            .below(templates.iter().map(|(weight, _)| weight).sum());
         let mut template = "PING";
         for (weight, candidate) in templates {
             if at < *weight {
@@ -49,8 +58,11 @@ impl CommandGenerator {
         if self.one_in(4) {
             arguments[0].make_ascii_lowercase();
         }
-        // Sets with these keys have equal scores only, or lexicographical ranges would be undefined.
-        let is_even = arguments.iter().any(|argument| argument.starts_with(b"even"));
+        // Sets with these keys have equal scores only, or lexicographical ranges would be
+        // undefined.
+        let is_even = arguments
+            .iter()
+            .any(|argument| argument.starts_with(b"even"));
         // Redis accepts XX or NX after a comparison. Larder refuses that, as Valkey does.
         let compares = template.starts_with("SET") && template.contains("{comparison}");
         if !is_even && !compares && self.one_in(DAMAGE_ONE_IN) {
@@ -61,20 +73,26 @@ impl CommandGenerator {
         let is_sort = is(&arguments[0], b"sort") || is(&arguments[0], b"sort_ro");
         if is_sort && arguments.iter().any(|word| is(word, b"by")) {
             arguments.retain(|word| !is(word, b"alpha"));
-            // A pattern without an asterisk means no sorting, which leaves the order of a set undefined.
+            // A pattern without an asterisk means no sorting, which leaves the order of a set
+            // undefined.
             for at in 1..arguments.len() {
                 if is(&arguments[at - 1], b"by") && !arguments[at].contains(&b'*') {
                     arguments[at] = b"k*".to_vec();
                 }
             }
         }
-        // Versions of Redis differ in these numbers, and the changed elements would affect the rest of the sequence.
-        // LREM refuses its number since 7.2. LSET cuts both to 32 bits since then, and sets another element.
-        for (name, number, other) in
-            [("lrem", LEAST, "-1"), ("lset", LEAST, "-100"), ("lset", GREATEST, "100")]
-        {
+        // Versions of Redis differ in these numbers, and the changed elements would affect the rest
+        // of the sequence. LREM refuses its number since 7.2. LSET cuts both to 32 bits since then,
+        // and sets another element.
+        for (name, number, other) in [
+            ("lrem", LEAST, "-1"),
+            ("lset", LEAST, "-100"),
+            ("lset", GREATEST, "100"),
+        ] {
             if is(&arguments[0], name.as_bytes()) {
-                let found = arguments.iter_mut().filter(|word| **word == number.as_bytes());
+                let found = arguments
+                    .iter_mut()
+                    .filter(|word| **word == number.as_bytes());
                 for word in found {
                     *word = other.as_bytes().to_vec();
                 }
@@ -86,7 +104,10 @@ impl CommandGenerator {
     /// Appends the words of a template.
     fn write(&mut self, template: &str, out: &mut Vec<Vec<u8>>) {
         for word in template.split(' ') {
-            match word.strip_prefix('{').and_then(|word| word.strip_suffix('}')) {
+            match word
+                .strip_prefix('{')
+                .and_then(|word| word.strip_suffix('}'))
+            {
                 Some(name) => self.fill(name, out),
                 None => out.push(word.as_bytes().to_vec()),
             }
@@ -105,7 +126,8 @@ impl CommandGenerator {
         }
         // A longer timeout would exceed the test's own limit.
         if let Some(timeout) = timeout_of(arguments)
-            && str::from_utf8(timeout).is_ok_and(|text| text.trim().parse().is_ok_and(|s: f64| s >= 0.0))
+            && str::from_utf8(timeout)
+                .is_ok_and(|text| text.trim().parse().is_ok_and(|s: f64| s >= 0.0))
         {
             *timeout = b"0.01".to_vec();
         }
@@ -165,13 +187,40 @@ impl CommandGenerator {
                 }
             }
             "db" => self.push(&["0", "0", "1", "2", "15", "16", "-1", "x"], out),
-            "pattern" => {
-                self.push(&["*", "k*", "k?", "k[0-2]", "k[^1]", "*b*", "\\k1", "{", "", "none"], out)
-            }
-            "index" => {
-                self.push(&["0", "1", "2", "5", "-1", "-3", "100", "-100", "9223372036854775807", "x"], out)
-            }
-            "offset" => self.push(&["0", "1", "3", "10", "-1", "536870912", "9223372036854775807", "x"], out),
+            "pattern" => self.push(
+                &[
+                    "*", "k*", "k?", "k[0-2]", "k[^1]", "*b*", "\\k1", "{", "", "none",
+                ],
+                out,
+            ),
+            "index" => self.push(
+                &[
+                    "0",
+                    "1",
+                    "2",
+                    "5",
+                    "-1",
+                    "-3",
+                    "100",
+                    "-100",
+                    "9223372036854775807",
+                    "x",
+                ],
+                out,
+            ),
+            "offset" => self.push(
+                &[
+                    "0",
+                    "1",
+                    "3",
+                    "10",
+                    "-1",
+                    "536870912",
+                    "9223372036854775807",
+                    "x",
+                ],
+                out,
+            ),
             "integer" => self.push(
                 &[
                     "1",
@@ -212,8 +261,15 @@ impl CommandGenerator {
     }
 
     fn fill_time_or_option(&mut self, name: &str, out: &mut Vec<Vec<u8>>) {
-        const BAD: &[&str] =
-            &["0", "-1", "x", "9223372036854775807", "-9223372036854775808", "9223372036854776", "1.0"];
+        const BAD: &[&str] = &[
+            "0",
+            "-1",
+            "x",
+            "9223372036854775807",
+            "-9223372036854775808",
+            "9223372036854776",
+            "1.0",
+        ];
         // Far apart, so that GT and LT do not depend on the millisecond of the command.
         let (base, spread) = match name {
             "seconds" => (100_000, 1_000_000),
@@ -234,7 +290,11 @@ impl CommandGenerator {
     fn fill_option(&mut self, name: &str, out: &mut Vec<Vec<u8>>) {
         if let Some((_, choices)) = CHOICES.iter().find(|(known, _)| *known == name) {
             let choice = self.pick(choices);
-            return if choice.is_empty() { out.push(Vec::new()) } else { self.write(choice, out) };
+            return if choice.is_empty() {
+                out.push(Vec::new())
+            } else {
+                self.write(choice, out)
+            };
         }
         if let Some((_, one, most)) = REPEATS.iter().find(|(known, ..)| *known == name) {
             for _ in 0..=self.rng.below(*most) {
@@ -260,7 +320,17 @@ impl CommandGenerator {
     }
 
     fn key(&mut self) -> Vec<u8> {
-        let keys = ["k0", "k1", "k2", "k3", "k4", "{tag}a", "{tag}b", "bin\u{0}\r\nkey", ""];
+        let keys = [
+            "k0",
+            "k1",
+            "k2",
+            "k3",
+            "k4",
+            "{tag}a",
+            "{tag}b",
+            "bin\u{0}\r\nkey",
+            "",
+        ];
         self.pick(&keys).as_bytes().to_vec()
     }
 
@@ -298,7 +368,9 @@ impl CommandGenerator {
 /// The timeout argument of a blocking command.
 fn timeout_of(arguments: &mut [Vec<u8>]) -> Option<&mut Vec<u8>> {
     match arguments[0].to_ascii_uppercase().as_slice() {
-        b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => arguments.last_mut(),
+        b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => {
+            arguments.last_mut()
+        }
         b"BLMPOP" | b"BZMPOP" => arguments.get_mut(1),
         _ => None,
     }

@@ -1,11 +1,12 @@
 //! Sends random commands to Larder and to redis-server. The replies must be identical.
 //!
-//! Larder follows Redis 7.4, and the tests compare it with Redis 8.8. [`DIFFERENCES`] lists the known differences.
+//! Larder follows Redis 7.4, and the tests compare it with Redis 8.8. [`DIFFERENCES`] lists the
+//! known differences.
 //!
-//! There are few keys and values, so that commands meet the results of earlier ones. Some commands are
-//! damaged by a missing, repeated or replaced argument, to compare error texts and their precedence.
-//! Expiration times are far ahead or in the past, so that no key expires during a sequence. Remaining times
-//! are compared with a tolerance.
+//! There are few keys and values, so that commands meet the results of earlier ones. Some commands
+//! are damaged by a missing, repeated or replaced argument, to compare error texts and their
+//! precedence. Expiration times are far ahead or in the past, so that no key expires during a
+//! sequence. Remaining times are compared with a tolerance.
 //!
 //! `LARDER_TEST_SEED` changes the commands, and `LARDER_TEST_COMMANDS` their number.
 
@@ -62,8 +63,8 @@ struct Difference {
     reason: &'static str,
 }
 
-/// Since Redis 8, SORT refuses an empty element instead of reading it as 0. With STORE, the two servers then have
-/// different keys, so this error ends a sequence unless both give it.
+/// Since Redis 8, SORT refuses an empty element instead of reading it as 0. With STORE, the two
+/// servers then have different keys, so this error ends a sequence unless both give it.
 const UNSORTABLE: &str = "-ERR One or more scores can't be converted into double";
 
 /// Low limits for both servers, so that collections of every encoding occur.
@@ -146,7 +147,8 @@ enum Comparison {
     AnyOrder,
     /// Random results: replies of the same type and length.
     Drawn,
-    /// The same numbers, which one server may write with 17 digits and the other as the shortest text.
+    /// The same numbers, which one server may write with 17 digits and the other as the shortest
+    /// text.
     Numbers,
     NumbersInAnyOrder,
 }
@@ -157,13 +159,15 @@ fn comparison_of(command: &str) -> Comparison {
         "PTTL" | "PEXPIRETIME" => Comparison::Near(2000),
         // Redis counts keys with an expiration in the past until it accesses them.
         "DBSIZE" => Comparison::Near(2),
-        "KEYS" | "HGETALL" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HSCAN"
-        | "SSCAN" | "SPOP" => Comparison::AnyOrder,
+        "KEYS" | "HGETALL" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF"
+        | "HSCAN" | "SSCAN" | "SPOP" => Comparison::AnyOrder,
         "ZSCAN" => Comparison::NumbersInAnyOrder,
         // Distances that are equal except for the last bit.
-        "GEOSEARCH" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEORADIUS_RO" | "GEORADIUSBYMEMBER_RO" => {
-            Comparison::NumbersInAnyOrder
-        }
+        "GEOSEARCH"
+        | "GEORADIUS"
+        | "GEORADIUSBYMEMBER"
+        | "GEORADIUS_RO"
+        | "GEORADIUSBYMEMBER_RO" => Comparison::NumbersInAnyOrder,
         "GEOPOS" => Comparison::Numbers,
         "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Comparison::Drawn,
         _ => Comparison::Bytes,
@@ -185,7 +189,12 @@ impl Pair {
             let client = server.connect();
             if resp3 { client.hello3() } else { client }
         };
-        Pair { ours: connect(run.ours), theirs: connect(run.theirs), queued: Vec::new(), has_diverged: false }
+        Pair {
+            ours: connect(run.ours),
+            theirs: connect(run.theirs),
+            queued: Vec::new(),
+            has_diverged: false,
+        }
     }
 
     /// Sends one command to both servers. Returns both replies as text, and whether they match.
@@ -200,7 +209,9 @@ impl Pair {
                 let each = self.queued.iter().zip(a.iter().zip(b));
                 same_bytes
                     || (a.len() == self.queued.len()
-                        && each.into_iter().all(|(queued, (a, b))| self.replies_match(queued, a, b)))
+                        && each
+                            .into_iter()
+                            .all(|(queued, (a, b))| self.replies_match(queued, a, b)))
             }
             _ => {
                 same_bytes
@@ -225,7 +236,11 @@ impl Pair {
         // An invented cursor means another position on each server.
         let made_up = matches!(name.as_str(), "HSCAN" | "SSCAN" | "ZSCAN")
             && command.get(2).is_some_and(|cursor| cursor != b"0");
-        let how = if made_up { Comparison::Drawn } else { comparison_of(&name) };
+        let how = if made_up {
+            Comparison::Drawn
+        } else {
+            comparison_of(&name)
+        };
         equal(how, ours, theirs) || is_deliberate(command, ours, theirs)
     }
 }
@@ -250,11 +265,17 @@ fn equal(how: Comparison, ours: &Frame, theirs: &Frame) -> bool {
     }
 }
 
-/// The content of a reply without its order. Cursors and pairs of fields and values lose theirs, too.
+/// The content of a reply without its order. Cursors and pairs of fields and values lose theirs,
+/// too.
 fn unordered(frame: &Frame) -> (std::mem::Discriminant<Frame>, Vec<String>) {
     let mut printed: Vec<String> = match frame {
-        Frame::Array(items) | Frame::Set(items) => items.iter().flat_map(|item| unordered(item).1).collect(),
-        Frame::Map(pairs) => pairs.iter().map(|(field, value)| format!("{field} {value}")).collect(),
+        Frame::Array(items) | Frame::Set(items) => {
+            items.iter().flat_map(|item| unordered(item).1).collect()
+        }
+        Frame::Map(pairs) => pairs
+            .iter()
+            .map(|(field, value)| format!("{field} {value}"))
+            .collect(),
         other => vec![other.to_string()],
     };
     printed.sort();
@@ -263,12 +284,16 @@ fn unordered(frame: &Frame) -> (std::mem::Discriminant<Frame>, Vec<String>) {
 
 /// The reply with 17 decimals for every number that has a fraction, an exponent or 17 digits.
 fn with_decimals(frame: &Frame) -> Frame {
-    let fixed =
-        |text: &str| text.parse::<f64>().map_or_else(|_| text.to_owned(), |value| format!("{value:.17}"));
+    let fixed = |text: &str| {
+        text.parse::<f64>()
+            .map_or_else(|_| text.to_owned(), |value| format!("{value:.17}"))
+    };
     match frame {
         Frame::Array(items) => Frame::Array(items.iter().map(with_decimals).collect()),
         Frame::Double(text) => Frame::Double(fixed(text)),
-        Frame::Bulk(bytes) if bytes.contains(&b'.') || bytes.contains(&b'e') || bytes.len() >= 17 => {
+        Frame::Bulk(bytes)
+            if bytes.contains(&b'.') || bytes.contains(&b'e') || bytes.len() >= 17 =>
+        {
             Frame::Bulk(fixed(&frame.text()).into_bytes())
         }
         other => other.clone(),
@@ -297,18 +322,22 @@ fn shorten(frame: &Frame) -> String {
 fn print_command(command: &[Vec<u8>]) -> String {
     let printed: Vec<String> = command
         .iter()
-        .map(|argument| match argument.iter().all(|byte| byte.is_ascii_graphic()) && !argument.is_empty() {
-            true if argument.len() > 300 => format!("<{} bytes>", argument.len()),
-            true => String::from_utf8_lossy(argument).into_owned(),
-            false => format!("\"{}\"", argument.escape_ascii()),
+        .map(|argument| {
+            match argument.iter().all(|byte| byte.is_ascii_graphic()) && !argument.is_empty() {
+                true if argument.len() > 300 => format!("<{} bytes>", argument.len()),
+                true => String::from_utf8_lossy(argument).into_owned(),
+                false => format!("\"{}\"", argument.escape_ascii()),
+            }
         })
         .collect();
     printed.join(" ")
 }
 
 fn setting(name: &str, default: u64) -> u64 {
-    env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+    env::var(name).map_or(default, |text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number"))
+    })
 }
 
 fn compare(family: &'static Family, resp3: bool) {
@@ -317,16 +346,27 @@ fn compare(family: &'static Family, resp3: bool) {
 
 /// As [`compare`], with more flags for our server.
 fn compare_with_flags(family: &'static Family, resp3: bool, flags: &[&str]) {
-    let Some(theirs) = Server::start_redis(BOUNDS) else { return };
+    let Some(theirs) = Server::start_redis(BOUNDS) else {
+        return;
+    };
     let seed = nightly::seed();
-    let by_default = if nightly::is_nightly() { NIGHTLY_COMMANDS } else { COMMANDS };
+    let by_default = if nightly::is_nightly() {
+        NIGHTLY_COMMANDS
+    } else {
+        COMMANDS
+    };
     let commands = setting("LARDER_TEST_COMMANDS", by_default) as usize;
     println!("LARDER_TEST_SEED={seed}");
     let ours = Server::start(&[BOUNDS, flags].concat());
     let mut command_generator = CommandGenerator::new(seed, family);
     let mut mismatches = Vec::new();
     for _ in 0..commands.div_ceil(SEQUENCE) {
-        let mut run = Run { ours: &ours, theirs: &theirs, resp3, history: VecDeque::new() };
+        let mut run = Run {
+            ours: &ours,
+            theirs: &theirs,
+            resp3,
+            history: VecDeque::new(),
+        };
         mismatches.extend(run.sequence(&mut command_generator).err());
     }
     let shown = mismatches.len().min(MISMATCHES_SHOWN);
@@ -349,7 +389,9 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn sequence(&mut self, command_generator: &mut CommandGenerator) -> Result<(), String> {
-        let mut pairs: Vec<Pair> = (0..CONNECTIONS).map(|_| Pair::connect(self, self.resp3)).collect();
+        let mut pairs: Vec<Pair> = (0..CONNECTIONS)
+            .map(|_| Pair::connect(self, self.resp3))
+            .collect();
         self.step(&mut pairs[0], "setup", &line::split("FLUSHALL"))?;
         for _ in 0..SEQUENCE {
             let at = if command_generator.one_in(6) {
@@ -386,13 +428,22 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Sends one command to both servers. The error describes the mismatch and the commands before it.
-    fn step(&mut self, pair: &mut Pair, connection: &str, command: &[Vec<u8>]) -> Result<(), String> {
+    /// Sends one command to both servers. The error describes the mismatch and the commands before
+    /// it.
+    fn step(
+        &mut self,
+        pair: &mut Pair,
+        connection: &str,
+        command: &[Vec<u8>],
+    ) -> Result<(), String> {
         let (ours, theirs, agree) = pair.run(command);
         let line = format!("[{connection}] {}", print_command(command));
         if !agree {
             let before: Vec<&str> = self.history.iter().map(String::as_str).collect();
-            return Err(format!("{}\n{line}\n  ours:  {ours}\n  redis: {theirs}", before.join("\n")));
+            return Err(format!(
+                "{}\n{line}\n  ours:  {ours}\n  redis: {theirs}",
+                before.join("\n")
+            ));
         }
         if self.history.len() == HISTORY {
             self.history.pop_front();
@@ -447,7 +498,12 @@ fn hyperloglog_replies_match_redis() {
 /// Each family also has the commands for keys of any type.
 #[test]
 fn replies_match_redis_if_every_string_and_hash_is_compressed() {
-    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS, &families::HASHES] {
+    for family in [
+        &families::STRINGS,
+        &families::BITMAPS,
+        &families::HYPERLOGLOGS,
+        &families::HASHES,
+    ] {
         compare_with_flags(family, false, &compression::ALWAYS);
     }
 }

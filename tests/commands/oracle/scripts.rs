@@ -1,5 +1,5 @@
-//! Compares the Lua libraries and functions with redis-server: the same expressions must have the same
-//! results, and the same commands the same replies, including error texts.
+//! Compares the Lua libraries and functions with redis-server: the same expressions must have the
+//! same results, and the same commands the same replies, including error texts.
 
 use larder::base::rng::Rng;
 use support::client::Client;
@@ -39,7 +39,11 @@ const COMMANDS: &[&[&str]] = &[
     &["FUNCTION", "LOAD", "REPLACE"],
     &["FUNCTION", "LOAD", "x", "y"],
     &["FUNCTION", "LOAD", "#!lua name=last\nx"],
-    &["FUNCTION", "LOAD", "#!lua name=other\nredis.register_function('SHOWN', function() end)"],
+    &[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=other\nredis.register_function('SHOWN', function() end)",
+    ],
     &["FUNCTION", "x"],
     &["FCALL", "shown"],
     &["FCALL", "none", "0"],
@@ -81,12 +85,19 @@ fn compare(ours: &mut Client, theirs: &mut Client, command: &[&str]) -> Option<S
 
 #[track_caller]
 fn assert_equal(differences: Vec<String>) {
-    assert!(differences.is_empty(), "{} differ:\n{}", differences.len(), differences.join("\n"));
+    assert!(
+        differences.is_empty(),
+        "{} differ:\n{}",
+        differences.len(),
+        differences.join("\n")
+    );
 }
 
 #[test]
 fn lua_libraries_match_redis() {
-    let Some((ours, theirs)) = servers() else { return };
+    let Some((ours, theirs)) = servers() else {
+        return;
+    };
     let mut ours = ours.connect();
     let mut theirs = theirs.connect();
     let differences = EXPRESSIONS.lines().filter_map(|expression| {
@@ -98,7 +109,9 @@ fn lua_libraries_match_redis() {
 
 #[test]
 fn numbers_reach_commands_as_in_redis() {
-    let Some((ours, theirs)) = servers() else { return };
+    let Some((ours, theirs)) = servers() else {
+        return;
+    };
     let seed = nightly::seed();
     println!("LARDER_TEST_SEED={seed}");
     let mut rng = Rng::seeded(seed);
@@ -106,32 +119,54 @@ fn numbers_reach_commands_as_in_redis() {
     let mut theirs = theirs.connect();
     let numbers = (0..1000).flat_map(|_| {
         let bits = rng.next_u64();
-        [f64::from_bits(bits), bits as f64, (bits % 1_000_000) as f64 / 100.0]
+        [
+            f64::from_bits(bits),
+            bits as f64,
+            (bits % 1_000_000) as f64 / 100.0,
+        ]
     });
-    let differences = numbers.filter(|number| number.is_finite()).filter_map(|number| {
-        let command = ["EVAL", &format!("return redis.call('ECHO', {number:e})"), "0"];
-        let our = ours.cmd(&command).text();
-        let their = theirs.cmd(&command).text();
-        // Redis's algorithm, Grisu2, misses the closest of the shortest texts for about one number in a thousand.
-        let is_same_number = [&our, &their].iter().all(|text| text.parse() == Ok(number));
-        let is_same_form = our.contains('e') == their.contains('e') && our.len() <= their.len();
-        (our != their && !(is_same_number && is_same_form)).then(|| format!("ours {our}, redis {their}"))
-    });
+    let differences = numbers
+        .filter(|number| number.is_finite())
+        .filter_map(|number| {
+            let command = [
+                "EVAL",
+                &format!("return redis.call('ECHO', {number:e})"),
+                "0",
+            ];
+            let our = ours.cmd(&command).text();
+            let their = theirs.cmd(&command).text();
+            // Redis's algorithm, Grisu2, misses the closest of the shortest texts for about one
+            // number in a thousand.
+            let is_same_number = [&our, &their].iter().all(|text| text.parse() == Ok(number));
+            let is_same_form = our.contains('e') == their.contains('e') && our.len() <= their.len();
+            (our != their && !(is_same_number && is_same_form))
+                .then(|| format!("ours {our}, redis {their}"))
+        });
     assert_equal(differences.collect());
 }
 
 #[test]
 fn loading_function_libraries_matches_redis() {
-    let Some((ours, theirs)) = servers() else { return };
+    let Some((ours, theirs)) = servers() else {
+        return;
+    };
     let mut ours = ours.connect();
     let mut theirs = theirs.connect();
     let mut differences = Vec::new();
     for source in LIBRARIES.split("\n\n") {
         let source = source.replace("<CR>", "\r");
-        differences.extend(compare(&mut ours, &mut theirs, &["FUNCTION", "LOAD", "REPLACE", &source]));
+        differences.extend(compare(
+            &mut ours,
+            &mut theirs,
+            &["FUNCTION", "LOAD", "REPLACE", &source],
+        ));
         // The functions of a library are listed in no particular order.
         if !source.starts_with("#!lua name=last") {
-            differences.extend(compare(&mut ours, &mut theirs, &["FUNCTION", "LIST", "WITHCODE"]));
+            differences.extend(compare(
+                &mut ours,
+                &mut theirs,
+                &["FUNCTION", "LIST", "WITHCODE"],
+            ));
         }
         differences.extend(compare(&mut ours, &mut theirs, &["FUNCTION", "FLUSH"]));
     }
@@ -140,7 +175,9 @@ fn loading_function_libraries_matches_redis() {
 
 #[test]
 fn function_replies_match_redis() {
-    let Some((ours, theirs)) = servers() else { return };
+    let Some((ours, theirs)) = servers() else {
+        return;
+    };
     let library = LIBRARIES.rsplit("\n\n").next().unwrap_or_default();
     for resp3 in [false, true] {
         let mut ours = ours.connect();
@@ -151,13 +188,19 @@ fn function_replies_match_redis() {
         }
         let load: &[&str] = &["FUNCTION", "LOAD", "REPLACE", library];
         let commands = [load].into_iter().chain(COMMANDS.iter().copied());
-        assert_equal(commands.filter_map(|command| compare(&mut ours, &mut theirs, command)).collect());
+        assert_equal(
+            commands
+                .filter_map(|command| compare(&mut ours, &mut theirs, command))
+                .collect(),
+        );
     }
 }
 
 #[test]
 fn function_dumps_are_exchanged_with_redis() {
-    let Some((ours, theirs)) = servers() else { return };
+    let Some((ours, theirs)) = servers() else {
+        return;
+    };
     let mut ours = ours.connect();
     let mut theirs = theirs.connect();
     let long = format!(
@@ -176,7 +219,9 @@ fn hand_over(source: &mut Client, target: &mut Client, libraries: &[&str]) {
     for library in libraries {
         assert!(!source.cmd(&["FUNCTION", "LOAD", library]).is_error());
     }
-    let Frame::Bulk(payload) = source.cmd(&["FUNCTION", "DUMP"]) else { panic!("no payload") };
+    let Frame::Bulk(payload) = source.cmd(&["FUNCTION", "DUMP"]) else {
+        panic!("no payload")
+    };
     let restore = [b"FUNCTION".as_slice(), b"RESTORE", &payload];
     assert_eq!(target.cmd(&restore).to_string(), "OK");
     assert!(target.cmd(&restore).to_string().contains("already exists"));

@@ -1,7 +1,7 @@
 //! Fuzz target: the changes that a primary sends to a replica.
 //!
-//! No input may cause a panic. Accepted parts and changes encode to the same bytes. Their records write only to
-//! slots that this node replicates, and ended copies leave no data behind.
+//! No input may cause a panic. Accepted parts and changes encode to the same bytes. Their records
+//! write only to slots that this node replicates, and ended copies leave no data behind.
 
 use larder::base::slot::slot_of;
 use larder::peer::replication::changesets::{changes, parts, put_change};
@@ -18,8 +18,15 @@ static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
 
 pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE.get_or_init(|| {
-        // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the input may name them.
-        Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS)
+        // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the
+        // input may name them.
+        Keyspace::new(
+            ShardMap::seeded(0, 1).with_databases(),
+            Policy::AllkeysLru,
+            LIMIT_BYTES,
+            1,
+            NOW_MS,
+        )
     });
     let slots = [slot_of(b""), slot_of(b"a")];
     let mut incoming = IncomingSlots::begin(keyspace, &slots);
@@ -48,7 +55,9 @@ pub fn run(input: &[u8]) {
 fn apply(incoming: &mut IncomingSlots, keyspace: &Keyspace, batch: &[u8]) {
     let mut again = Vec::new();
     for change in changes(batch) {
-        let Some((slot, mut records)) = change else { break };
+        let Some((slot, mut records)) = change else {
+            break;
+        };
         put_change(slot, records, &mut again);
         while !records.is_empty() {
             match incoming.apply(keyspace, records, NOW_MS) {

@@ -1,5 +1,5 @@
-//! Fuzz target: configuration files. Any text either fails with a message, or results in a configuration that
-//! survives writing and reading.
+//! Fuzz target: configuration files. Any text either fails with a message, or results in a
+//! configuration that survives writing and reading.
 
 use larder::config::error::SettingError;
 use larder::config::redis::Dialect;

@@ -1,7 +1,8 @@
-//! Fuzz target: payloads of RESTORE, values sent between nodes, and strings with the header of a HyperLogLog.
+//! Fuzz target: payloads of RESTORE, values sent between nodes, and strings with the header of a
+//! HyperLogLog.
 //!
-//! No input may cause a panic. An accepted value can be written in both formats and read again with the same
-//! type. In our own format its size stays the same.
+//! No input may cause a panic. An accepted value can be written in both formats and read again with
+//! the same type. In our own format its size stays the same.
 
 use larder::rdb::value_dump;
 use larder::store::value::rdb::{self, Dialect};
@@ -42,5 +43,8 @@ fn use_as_hyperloglog(mut bytes: Vec<u8>) {
             return;
         }
     }
-    assert_eq!(hll::to_dense(&mut bytes).is_ok(), hll::count(&bytes).is_ok());
+    assert_eq!(
+        hll::to_dense(&mut bytes).is_ok(),
+        hll::count(&bytes).is_ok()
+    );
 }

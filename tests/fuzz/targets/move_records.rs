@@ -1,7 +1,7 @@
 //! Fuzz target: the records of a slot migration.
 //!
-//! No input may cause a panic. Accepted records encode to the same bytes and write only to slots of the
-//! migration. A cancelled migration leaves no data behind.
+//! No input may cause a panic. Accepted records encode to the same bytes and write only to slots of
+//! the migration. A cancelled migration leaves no data behind.
 
 use larder::base::slot::slot_of;
 use larder::store::eviction::policy::Policy;
@@ -18,8 +18,15 @@ static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
 
 pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE.get_or_init(|| {
-        // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the input may name them.
-        Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS)
+        // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the
+        // input may name them.
+        Keyspace::new(
+            ShardMap::seeded(0, 1).with_databases(),
+            Policy::AllkeysLru,
+            LIMIT_BYTES,
+            1,
+            NOW_MS,
+        )
     });
     let slots = [slot_of(b""), slot_of(b"a")];
     let mut arrival = IncomingSlots::begin(keyspace, &slots);

@@ -1,5 +1,5 @@
-//! Fuzz target: messages of an authenticated peer. Fragments, handshakes, gossip and metadata are read within
-//! their limits and without a panic. Accepted input is written back unchanged.
+//! Fuzz target: messages of an authenticated peer. Fragments, handshakes, gossip and metadata are
+//! read within their limits and without a panic. Accepted input is written back unchanged.
 //!
 //! The first byte selects the class of the connection and the size of the fragments.
 
@@ -18,10 +18,15 @@ pub fn run(input: &[u8]) {
     };
     let class = LinkClass::ALL[usize::from(choice & 3) % LinkClass::ALL.len()];
     join(class, rest, usize::from(choice >> 2) + 9);
-    let read: usize = Records::new(rest).map(|(channel, message)| channel.len() + message.len()).sum();
+    let read: usize = Records::new(rest)
+        .map(|(channel, message)| channel.len() + message.len())
+        .sum();
     assert!(read <= rest.len());
     if let Some((request, tail)) = message::decode::<RpcRequest>(rest) {
-        assert_eq!(message::decode::<RpcRequest>(&message::encode(&request, tail)), Some((request, tail)));
+        assert_eq!(
+            message::decode::<RpcRequest>(&message::encode(&request, tail)),
+            Some((request, tail))
+        );
     }
     if let Ok(hello) = PeerHello::decode(rest) {
         assert!(rest.len() <= PEER_HELLO_MAX_BYTES);
@@ -38,13 +43,18 @@ pub fn run(input: &[u8]) {
         let values = text.split('\n').filter_map(|line| line.split_once('='));
         if let Ok((id, incarnation, said)) = metadata::decode(values) {
             let again = said.encode(id, incarnation);
-            let again = metadata::decode(again.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+            let again = metadata::decode(
+                again
+                    .iter()
+                    .map(|(key, value)| (key.as_str(), value.as_str())),
+            );
             assert_eq!(again, Ok((id, incarnation, said)));
         }
     }
 }
 
-/// Splits `wire` into fragments of `length` bytes. Each resulting message is split and joined again.
+/// Splits `wire` into fragments of `length` bytes. Each resulting message is split and joined
+/// again.
 fn join(class: LinkClass, wire: &[u8], length: usize) {
     let mut joiner = Reassembler::new(class);
     for fragment in wire.chunks(length) {
@@ -55,7 +65,8 @@ fn join(class: LinkClass, wire: &[u8], length: usize) {
                 let mut again = Reassembler::new(class);
                 let mut joined = None;
                 for (header, part) in fragments(message.kind, message.id, &message.body) {
-                    let plaintext = [header.as_ref().map_or(&[][..], |header| &header[..]), part].concat();
+                    let plaintext =
+                        [header.as_ref().map_or(&[][..], |header| &header[..]), part].concat();
                     joined = again.push(&plaintext).expect("the output can be read");
                 }
                 assert_eq!(joined, Some(message));
@@ -68,7 +79,8 @@ fn join(class: LinkClass, wire: &[u8], length: usize) {
     }
 }
 
-/// Reads the input as a gossip message, and again behind the valid tag, which random input rarely contains.
+/// Reads the input as a gossip message, and again behind the valid tag, which random input rarely
+/// contains.
 fn gossip(rest: &[u8]) {
     let tagged = [&[codec::GOSSIP_TAG], rest].concat();
     for body in [rest, &tagged] {
@@ -79,10 +91,13 @@ fn gossip(rest: &[u8]) {
         };
         if let Ok(message) = codec::decode(body, count) {
             assert!(seen.get() <= CLUSTER_NODES_MAX);
-            // Messages with a delta are excluded: chitchat asserts that their length stays the same, which
-            // fails for most of them.
+            // Messages with a delta are excluded: chitchat asserts that their length stays the
+            // same, which fails for most of them.
             let is_opening = codec::is_syn(&message);
-            assert!(!is_opening || codec::encode(&message).is_some(), "accepted input can be written");
+            assert!(
+                !is_opening || codec::encode(&message).is_some(),
+                "accepted input can be written"
+            );
         }
     }
 }

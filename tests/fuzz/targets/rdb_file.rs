@@ -1,6 +1,7 @@
 //! Fuzz target: RDB files, as the loader and an import read them.
 //!
-//! No input may cause a panic. The items of a batch can be parsed again, and a value that decodes can be encoded.
+//! No input may cause a panic. The items of a batch can be parsed again, and a value that decodes
+//! can be encoded.
 
 use larder::base::format::FormatLevels;
 use larder::cluster::saved_node::SavedNode;
@@ -34,7 +35,9 @@ pub fn run(input: &[u8]) {
             assert!(read(&batch) && reader.position() <= input.len() as u64);
         }
     }
-    let start = input.get(..section::START_BYTES).and_then(section::id_at_start);
+    let start = input
+        .get(..section::START_BYTES)
+        .and_then(section::id_at_start);
     let end = section::id_at_end(&input[input.len().saturating_sub(section::END_BYTES)..]);
     let mut reader = SectionReader::new(input, [start, end], ITEM_MAX_BYTES);
     while let Ok(Some(section)) = reader.next_section() {

@@ -1,6 +1,8 @@
-//! Fuzz target: the commands that a Redis sends after its snapshot, and the requests that an import makes of them.
+//! Fuzz target: the commands that a Redis sends after its snapshot, and the requests that an import
+//! makes of them.
 //!
-//! No input may cause a panic. The commands and the offset do not depend on the pieces in which the bytes arrive.
+//! No input may cause a panic. The commands and the offset do not depend on the pieces in which the
+//! bytes arrive.
 
 use std::sync::atomic::AtomicBool;
 
@@ -35,7 +37,11 @@ impl ImportTarget for CheckingTarget {
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
-        assert!(requests.iter().all(|request| request.db < 2 && !request.commands.is_empty()));
+        assert!(
+            requests
+                .iter()
+                .all(|request| request.db < 2 && !request.commands.is_empty())
+        );
         Ok(vec![OwnedFrame::Integer(0); requests.len()])
     }
 

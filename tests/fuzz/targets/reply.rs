@@ -1,7 +1,7 @@
 //! Fuzz target: the end of replies, as the gateway finds it in the output of other nodes.
 //!
-//! No input may cause a panic. No reply is empty or longer than the input, and its length does not depend on
-//! how the input is split. redis-protocol must find the same end.
+//! No input may cause a panic. No reply is empty or longer than the input, and its length does not
+//! depend on how the input is split. redis-protocol must find the same end.
 
 use larder::resp::reply_framing::{MalformedReply, ReplyFramer, parse_array_header};
 use redis_protocol::resp2::decode;
@@ -26,7 +26,9 @@ fn lengths(stream: &[u8], piece: usize) -> (Vec<usize>, Result<(), MalformedRepl
 }
 
 pub fn run(input: &[u8]) {
-    let Some((&piece, stream)) = input.split_first() else { return };
+    let Some((&piece, stream)) = input.split_first() else {
+        return;
+    };
     let whole = lengths(stream, stream.len().max(1));
     assert_eq!(lengths(stream, usize::from(piece).max(1)), whole);
     // redis-protocol allocates the announced size, so that it only gets complete replies.

@@ -1,8 +1,8 @@
-//! Fuzz target: the request scanner. It finds the same requests however the input is split, stays within the
-//! input and never panics.
+//! Fuzz target: the request scanner. It finds the same requests however the input is split, stays
+//! within the input and never panics.
 //!
-//! The first byte selects the sizes of the reads and whether the connection has authenticated. The rest is
-//! the input.
+//! The first byte selects the sizes of the reads and whether the connection has authenticated. The
+//! rest is the input.
 
 use larder::resp::request::{RequestLimits, Scan, Scanner};
 
@@ -49,9 +49,16 @@ fn scan_all(wire: &[u8], read: usize, limits: &RequestLimits) -> Vec<Found> {
                 assert!(consumed_bytes > 0 && consumed_bytes <= input.len());
                 let args = scanner.args(input);
                 // Only its length limits an inline request.
-                let args_max = if input[0] == b'*' { limits.args_max } else { limits.inline_max_bytes };
+                let args_max = if input[0] == b'*' {
+                    limits.args_max
+                } else {
+                    limits.inline_max_bytes
+                };
                 assert!(!args.is_empty() && args.len() <= args_max);
-                found.push(Found::Request(args.iter().map(<[u8]>::to_vec).collect(), consumed_bytes));
+                found.push(Found::Request(
+                    args.iter().map(<[u8]>::to_vec).collect(),
+                    consumed_bytes,
+                ));
                 start += consumed_bytes;
             }
             Scan::Nothing { consumed_bytes } => {

@@ -1,8 +1,9 @@
-//! Fuzz target: functions that are stopped, fail or run out of memory, inside all that catches errors.
+//! Fuzz target: functions that are stopped, fail or run out of memory, inside all that catches
+//! errors.
 //!
-//! The first byte says at which checkpoint the host stops the function, and the second one how much memory it has. The
-//! others are the actions of `sandbox.lua`. No script may hold a userdata, the variables of a closure must survive the end of
-//! its run, and no script may catch its stop.
+//! The first byte says at which checkpoint the host stops the function, and the second one how much
+//! memory it has. The others are the actions of `sandbox.lua`. No script may hold a userdata, the
+//! variables of a closure must survive the end of its run, and no script may catch its stop.
 
 use std::cell::RefCell;
 
@@ -31,12 +32,17 @@ struct StoppingHost {
 
 impl StoppingHost {
     fn after(checkpoints: u32) -> Self {
-        Self { checkpoints_left: checkpoints, has_stopped: false }
+        Self {
+            checkpoints_left: checkpoints,
+            has_stopped: false,
+        }
     }
 
     fn stop(&mut self) -> Result<(), ScriptAbort> {
         self.has_stopped = true;
-        Err(ScriptAbort { error: STOPPED.into() })
+        Err(ScriptAbort {
+            error: STOPPED.into(),
+        })
     }
 }
 
@@ -44,11 +50,17 @@ impl Host for StoppingHost {
     fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
         assert!(!self.has_stopped, "a command after the stop");
         reply.extend_from_slice(b"-ERR failed\r\n");
-        if &args[0] == b"stop" { self.stop() } else { Ok(()) }
+        if &args[0] == b"stop" {
+            self.stop()
+        } else {
+            Ok(())
+        }
     }
 
     fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
-        let Some(left) = self.checkpoints_left.checked_sub(1) else { return self.stop() };
+        let Some(left) = self.checkpoints_left.checked_sub(1) else {
+            return self.stop();
+        };
         self.checkpoints_left = left;
         Ok(())
     }
@@ -78,12 +90,23 @@ struct Loaded {
 }
 
 fn load() -> Loaded {
-    let mut interpreter = FunctionInterpreter::new(AMPLE_BYTES, RedisVersion::default()).expect("memory");
+    let mut interpreter =
+        FunctionInterpreter::new(AMPLE_BYTES, RedisVersion::default()).expect("memory");
     let code = header::parse(LIBRARY).expect("a header").code;
-    let registered = interpreter.load(&mut StoppingHost::after(u32::MAX), code).expect("a library");
-    let run = interpreter.function(registered[0].number).expect("a function");
-    let inspect = interpreter.function(registered[1].number).expect("a function");
-    Loaded { interpreter, run, inspect }
+    let registered = interpreter
+        .load(&mut StoppingHost::after(u32::MAX), code)
+        .expect("a library");
+    let run = interpreter
+        .function(registered[0].number)
+        .expect("a function");
+    let inspect = interpreter
+        .function(registered[1].number)
+        .expect("a function");
+    Loaded {
+        interpreter,
+        run,
+        inspect,
+    }
 }
 
 thread_local! {
@@ -91,9 +114,15 @@ thread_local! {
 }
 
 pub fn run(input: &[u8]) {
-    let [checkpoints, memory, actions @ ..] = input else { return };
+    let [checkpoints, memory, actions @ ..] = input else {
+        return;
+    };
     let argv = OwnedArgs::from_slices(&[&actions[..actions.len().min(ACTIONS_MAX)]]);
-    let input = RunInput { name: "fuzz", keys: Args::new(&[], &[]), argv: argv.as_args() };
+    let input = RunInput {
+        name: "fuzz",
+        keys: Args::new(&[], &[]),
+        argv: argv.as_args(),
+    };
     LOADED.with_borrow_mut(|loaded| {
         let engine = loaded.interpreter.engine();
         engine.set_limit((usize::from(*memory) + 1) * MEMORY_STEP_BYTES);
@@ -102,11 +131,17 @@ pub fn run(input: &[u8]) {
 
         engine.set_limit(AMPLE_BYTES);
         let inspected = engine.run(&mut StoppingHost::after(u32::MAX), &loaded.inspect, input);
-        assert_eq!(inspected.expect("the interpreter is usable").into_value(), Value::Boolean(false));
+        assert_eq!(
+            inspected.expect("the interpreter is usable").into_value(),
+            Value::Boolean(false)
+        );
         let line = failure.map(|failure| String::from_utf8_lossy(&failure.line).into_owned());
         let line = line.unwrap_or_default();
         assert_eq!(line.starts_with(STOPPED), host.has_stopped, "{line}");
-        assert!(!line.contains("internal error") && !line.contains("userdata"), "{line}");
+        assert!(
+            !line.contains("internal error") && !line.contains("userdata"),
+            "{line}"
+        );
         if engine.is_tainted() {
             *loaded = load();
         }

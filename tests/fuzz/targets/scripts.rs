@@ -1,8 +1,9 @@
-//! Fuzz target: the Lua libraries for JSON, MessagePack and C structures, and the arguments of `redis.call`.
+//! Fuzz target: the Lua libraries for JSON, MessagePack and C structures, and the arguments of
+//! `redis.call`.
 //!
-//! The first byte selects the library. No input may cause a panic, and the interpreter, whose memory is
-//! limited, stays usable. A decoded value can be encoded and decoded again with the same result. A command reaches the
-//! host unchanged, or not at all.
+//! The first byte selects the library. No input may cause a panic, and the interpreter, whose
+//! memory is limited, stays usable. A decoded value can be encoded and decoded again with the same
+//! result. A command reaches the host unchanged, or not at all.
 
 use std::cell::RefCell;
 
@@ -56,7 +57,8 @@ end";
 /// Most arguments of a command.
 const WORDS_MAX: usize = 1000;
 
-/// The first byte of a word selects the type of its argument. Every second command runs in a coroutine.
+/// The first byte of a word selects the type of its argument. Every second command runs in a
+/// coroutine.
 const CALLING_SCRIPT: &str = r"
 local args = {}
 for at, word in ipairs(ARGV) do
@@ -99,7 +101,8 @@ impl Host for RecordingHost {
 }
 
 fn engine() -> (Engine, CompiledCode) {
-    let engine = Engine::new(LuaEnvironment::Scripts, MEMORY_MAX_BYTES, |_, _| Ok(())).expect("memory");
+    let engine =
+        Engine::new(LuaEnvironment::Scripts, MEMORY_MAX_BYTES, |_, _| Ok(())).expect("memory");
     let code = engine.compile(CALLING_SCRIPT.as_bytes()).expect("a script");
     (engine, code)
 }
@@ -112,20 +115,35 @@ fn call_command(bytes: &[u8]) {
         _ => Some(word.to_vec()),
     };
     let argv = OwnedArgs::from_slices(&words);
-    let input = RunInput { name: "fuzz", keys: Args::new(&[], &[]), argv: argv.as_args() };
+    let input = RunInput {
+        name: "fuzz",
+        keys: Args::new(&[], &[]),
+        argv: argv.as_args(),
+    };
     let mut host = RecordingHost::default();
-    ENGINE.with_borrow_mut(|(engine, code)| drop(engine.run(&mut host, code, input).expect("it ends")));
+    ENGINE.with_borrow_mut(|(engine, code)| {
+        drop(engine.run(&mut host, code, input).expect("it ends"))
+    });
     assert_eq!(host.0, words.iter().map(argument).collect());
 }
 
 fn interpreter() -> (Lua, Function) {
     let lua = Lua::new();
     let globals = lua.globals();
-    globals.raw_set("cjson", cjson::open(&lua).expect("memory")).expect("memory");
-    globals.raw_set("cmsgpack", cmsgpack::open(&lua).expect("memory")).expect("memory");
-    globals.raw_set("struct", structs::open(&lua).expect("memory")).expect("memory");
-    globals.raw_set("bit", bit::open(&lua).expect("memory")).expect("memory");
-    lua.set_memory_limit(MEMORY_MAX_BYTES).expect("an allocator of its own");
+    globals
+        .raw_set("cjson", cjson::open(&lua).expect("memory"))
+        .expect("memory");
+    globals
+        .raw_set("cmsgpack", cmsgpack::open(&lua).expect("memory"))
+        .expect("memory");
+    globals
+        .raw_set("struct", structs::open(&lua).expect("memory"))
+        .expect("memory");
+    globals
+        .raw_set("bit", bit::open(&lua).expect("memory"))
+        .expect("memory");
+    lua.set_memory_limit(MEMORY_MAX_BYTES)
+        .expect("an allocator of its own");
     let run = lua.load(SCRIPT).eval().expect("a function");
     (lua, run)
 }
@@ -136,7 +154,9 @@ thread_local! {
 }
 
 pub fn run(input: &[u8]) {
-    let Some((kind, bytes)) = input.split_first() else { return };
+    let Some((kind, bytes)) = input.split_first() else {
+        return;
+    };
     call_command(bytes);
     INTERPRETER.with(|(lua, run)| {
         let text: LuaString = lua.create_string(bytes).expect("memory");

@@ -11,15 +11,27 @@ const GOAL: Duration = Duration::from_secs(3);
 
 /// The seconds since midnight in a time as printed by Docker or `date`.
 fn seconds(time: &str) -> f64 {
-    let clock = time.split('T').nth(1).unwrap_or_default().trim_end_matches('Z');
-    let parts: Vec<f64> = clock.split(':').filter_map(|part| part.parse().ok()).collect();
-    let [hours, minutes, seconds] = parts[..] else { panic!("{time} is no time") };
+    let clock = time
+        .split('T')
+        .nth(1)
+        .unwrap_or_default()
+        .trim_end_matches('Z');
+    let parts: Vec<f64> = clock
+        .split(':')
+        .filter_map(|part| part.parse().ok())
+        .collect();
+    let [hours, minutes, seconds] = parts[..] else {
+        panic!("{time} is no time")
+    };
     (hours * 60.0 + minutes) * 60.0 + seconds
 }
 
 /// The time since a container was started.
 fn since(started: &str) -> Duration {
-    let now = Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%S.%NZ"]).output().expect("date");
+    let now = Command::new("date")
+        .args(["-u", "+%Y-%m-%dT%H:%M:%S.%NZ"])
+        .output()
+        .expect("date");
     let now = String::from_utf8_lossy(&now.stdout).trim().to_owned();
     Duration::from_secs_f64((seconds(&now) - seconds(started)).rem_euclid(86_400.0))
 }
@@ -30,8 +42,14 @@ fn form(project: &Project<'_>) -> Duration {
     let containers = project.containers();
     assert_eq!(containers.len(), 5, "{containers:?}");
     let addresses: Vec<_> = containers.iter().filter_map(Container::address).collect();
-    project.wait("five containers form one cluster", || form_one_cluster(&addresses));
-    let started = containers.iter().map(|one| one.started.as_str()).max().unwrap_or_default();
+    project.wait("five containers form one cluster", || {
+        form_one_cluster(&addresses)
+    });
+    let started = containers
+        .iter()
+        .map(|one| one.started.as_str())
+        .max()
+        .unwrap_or_default();
     since(started)
 }
 
@@ -40,18 +58,30 @@ fn form(project: &Project<'_>) -> Duration {
 fn five_containers_form_a_cluster_within_three_seconds() {
     with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
-        assert_within("five containers form one cluster after the last was started", form(&project), GOAL);
+        assert_within(
+            "five containers form one cluster after the last was started",
+            form(&project),
+            GOAL,
+        );
 
         let one = &project.containers()[0];
-        let larder = |words: &[&str]| engine.docker(&[&["exec", &one.name, "/larder"], words].concat());
-        assert_eq!(larder(&["cluster", "wait", "--size", "5", "--timeout", "10"]), "5 nodes serve all slots");
+        let larder =
+            |words: &[&str]| engine.docker(&[&["exec", &one.name, "/larder"], words].concat());
+        assert_eq!(
+            larder(&["cluster", "wait", "--size", "5", "--timeout", "10"]),
+            "5 nodes serve all slots"
+        );
         let table = larder(&["cluster", "status"]);
-        assert!(table.contains("health   ok") && table.matches(" up ").count() == 5, "{table}");
+        assert!(
+            table.contains("health   ok") && table.matches(" up ").count() == 5,
+            "{table}"
+        );
         let json = larder(&["cluster", "status", "--json"]);
         assert_eq!(json.matches(r#""condition":"up""#).count(), 5, "{json}");
         assert_eq!(addresses(&project).len(), 5);
         project.wait("the health check succeeds", || {
-            let health = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &one.name]);
+            let health =
+                engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &one.name]);
             health == "healthy"
         });
     });

@@ -1,5 +1,5 @@
-//! Name resolution in the image, which has no name service library. The test runs a name server with A, AAAA
-//! and SRV records, to which Docker's own server forwards unknown names.
+//! Name resolution in the image, which has no name service library. The test runs a name server
+//! with A, AAAA and SRV records, to which Docker's own server forwards unknown names.
 
 use super::nodes::form_one_cluster;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -41,7 +41,8 @@ fn records(name: &str, kind: u16) -> Vec<Vec<u8>> {
         (A, Some(host)) => vec![NODES[host].octets().to_vec()],
         (AAAA, None) if name == SIX => vec![std::net::Ipv6Addr::LOCALHOST.octets().to_vec()],
         (SRV, None) if name == SERVICE => {
-            let target = |host: &&str| [&[0, 0, 0, 0], &PEER_PORT.to_be_bytes()[..], &labels(host)].concat();
+            let target =
+                |host: &&str| [&[0, 0, 0, 0], &PEER_PORT.to_be_bytes()[..], &labels(host)].concat();
             HOSTS.iter().map(target).collect()
         }
         _ => Vec::new(),
@@ -109,22 +110,34 @@ impl<'e> Net<'e> {
         let ip = NODES[node].to_string();
         let server = GATEWAY.to_string();
         let seeds = format!("LARDER_CLUSTER_SEEDS={SERVICE}");
-        let run =
-            ["run", "--detach", "--name", &name, "--network", &self.name, "--ip", &ip, "--dns", &server];
+        let run = [
+            "run",
+            "--detach",
+            "--name",
+            &name,
+            "--network",
+            &self.name,
+            "--ip",
+            &ip,
+            "--dns",
+            &server,
+        ];
         let six = ["--sysctl", "net.ipv6.conf.all.disable_ipv6=0"];
         let cluster = [
             ["--env", seeds.as_str()],
             ["--env", "LARDER_CLUSTER_BOOTSTRAP_EXPECT=2"],
             ["--env", "LARDER_CLUSTER_SECRET"],
         ];
-        self.engine.docker(&[&run[..], &six, cluster.as_flattened(), &[IMAGE]].concat());
+        self.engine
+            .docker(&[&run[..], &six, cluster.as_flattened(), &[IMAGE]].concat());
     }
 }
 
 impl Drop for Net<'_> {
     fn drop(&mut self) {
         for node in 0..NODES.len() {
-            self.engine.try_docker(&["rm", "--force", &self.name_of(node)]);
+            self.engine
+                .try_docker(&["rm", "--force", &self.name_of(node)]);
         }
         self.engine.try_docker(&["network", "rm", &self.name]);
     }
@@ -148,7 +161,15 @@ fn a_aaaa_and_srv_records_are_resolved() {
         let took = engine.wait(what, &[net.name_of(0)], || form_one_cluster(&addresses));
         println!("measured: {what} after {took:.1?}");
         for name in [HOSTS[1], SIX] {
-            let said = engine.docker(&["exec", &net.name_of(0), "/larder", "cli", "--host", name, "PING"]);
+            let said = engine.docker(&[
+                "exec",
+                &net.name_of(0),
+                "/larder",
+                "cli",
+                "--host",
+                name,
+                "PING",
+            ]);
             assert_eq!(said, "PONG", "{name}");
         }
         let said = engine.try_docker(&[
@@ -160,6 +181,10 @@ fn a_aaaa_and_srv_records_are_resolved() {
             "no.cache.test",
             "PING",
         ]);
-        assert!(!said.status.success() && said.stderr.contains("no.cache.test"), "{}", said.all());
+        assert!(
+            !said.status.success() && said.stderr.contains("no.cache.test"),
+            "{}",
+            said.all()
+        );
     });
 }

@@ -1,5 +1,5 @@
-//! Clients outside the container network, with the shipped example. Every reply names addresses that they can
-//! reach. Clients inside get the addresses of the containers.
+//! Clients outside the container network, with the shipped example. Every reply names addresses
+//! that they can reach. Clients inside get the addresses of the containers.
 
 use super::nodes::{addresses, ask, form_one_cluster};
 use std::collections::BTreeSet;
@@ -26,24 +26,39 @@ fn field<'f>(map: &'f Frame, name: &str) -> &'f Frame {
     &pair.unwrap_or_else(|| panic!("no {name} in {map}"))[1]
 }
 
-/// All addresses that the node at `address` returns, by CLUSTER SLOTS, SHARDS and NODES, and in MOVED.
+/// All addresses that the node at `address` returns, by CLUSTER SLOTS, SHARDS and NODES, and in
+/// MOVED.
 fn named(address: SocketAddr) -> [BTreeSet<String>; 4] {
-    let reply = |words: &[&str]| ask(address, words).unwrap_or_else(|| panic!("{words:?} is not answered"));
+    let reply =
+        |words: &[&str]| ask(address, words).unwrap_or_else(|| panic!("{words:?} is not answered"));
     let pair = |host: &Frame, port: &Frame| format!("{}:{}", text(host), text(port));
     let slots = reply(&["CLUSTER", "SLOTS"]);
     let slots = slots.items().iter().map(|range| &range.items()[2]);
     let shards = reply(&["CLUSTER", "SHARDS"]);
-    let shards = shards.items().iter().map(|shard| &field(shard, "nodes").items()[0]);
+    let shards = shards
+        .items()
+        .iter()
+        .map(|shard| &field(shard, "nodes").items()[0]);
     let nodes = reply(&["CLUSTER", "NODES"]).text();
-    let nodes = nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1));
+    let nodes = nodes
+        .lines()
+        .filter_map(|line| line.split([' ', '@']).nth(1));
     let keys = (0..100).map(|number| reply(&["GET", &format!("key-{number}")]));
     let moved = keys.filter_map(|reply| match reply {
-        Frame::Error(text) => text.strip_prefix("MOVED ")?.split(' ').nth(1).map(str::to_owned),
+        Frame::Error(text) => text
+            .strip_prefix("MOVED ")?
+            .split(' ')
+            .nth(1)
+            .map(str::to_owned),
         _ => None,
     });
     [
-        slots.map(|owner| pair(&owner.items()[0], &owner.items()[1])).collect(),
-        shards.map(|node| pair(field(node, "endpoint"), field(node, "port"))).collect(),
+        slots
+            .map(|owner| pair(&owner.items()[0], &owner.items()[1]))
+            .collect(),
+        shards
+            .map(|node| pair(field(node, "endpoint"), field(node, "port")))
+            .collect(),
         nodes.map(str::to_owned).collect(),
         moved.collect(),
     ]
@@ -66,7 +81,10 @@ fn external_clients_get_reachable_addresses() {
             let others = all(&[&outside[..number], &outside[number + 1..]].concat());
             assert_eq!(moved, others, "MOVED names the two other nodes");
         }
-        let own: Vec<String> = inside.iter().map(|address| format!("{}:{PORT}", address.ip())).collect();
+        let own: Vec<String> = inside
+            .iter()
+            .map(|address| format!("{}:{PORT}", address.ip()))
+            .collect();
         for address in &inside {
             let [slots, shards, nodes, moved] = named(*address);
             assert_eq!([&slots, &shards, &nodes], [&all(&own); 3]);
@@ -89,7 +107,10 @@ fn external_clients_get_reachable_addresses() {
         }
         let mut status = Command::new(larder_path());
         let status = tool::run(status.args(["cluster", "status", "--port", "7002"]), b"").all();
-        assert!(PUBLISHED.iter().all(|address| status.contains(address)), "{status}");
+        assert!(
+            PUBLISHED.iter().all(|address| status.contains(address)),
+            "{status}"
+        );
         assert_eq!(status.matches(" up ").count(), 3, "{status}");
     });
 }

@@ -1,7 +1,7 @@
 //! The shipped image, compose files and Helm chart, used as an operator would.
 //!
-//! Lines that start with `measured: ` report results. Only one test at a time uses the Docker engine. Without
-//! an engine the tests are skipped (see `support/docker.rs`).
+//! Lines that start with `measured: ` report results. Only one test at a time uses the Docker
+//! engine. Without an engine the tests are skipped (see `support/docker.rs`).
 
 mod bootstrap;
 mod dns;

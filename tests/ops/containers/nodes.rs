@@ -1,5 +1,5 @@
-//! Queries to nodes in containers. Each has a short timeout, so that a suspended or isolated node does not
-//! delay the others.
+//! Queries to nodes in containers. Each has a short timeout, so that a suspended or isolated node
+//! does not delay the others.
 
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -21,11 +21,14 @@ pub fn ask(address: SocketAddr, words: &[&str]) -> Option<Frame> {
 
 /// A field of CLUSTER INFO; empty if the node does not answer.
 pub fn info(address: SocketAddr, field: &str) -> String {
-    let Some(reply @ (Frame::Bulk(_) | Frame::Verbatim(..))) = ask(address, &["CLUSTER", "INFO"]) else {
+    let Some(reply @ (Frame::Bulk(_) | Frame::Verbatim(..))) = ask(address, &["CLUSTER", "INFO"])
+    else {
         return String::new();
     };
     let text = reply.text();
-    let found = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let found = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     found.unwrap_or_default().to_owned()
 }
 
@@ -36,11 +39,15 @@ pub fn addresses(project: &Project<'_>) -> Vec<SocketAddr> {
     project.containers().iter().filter_map(running).collect()
 }
 
-/// Whether exactly these nodes form one healthy cluster, with the same slots everywhere and a completed rebalance.
-/// Other members must be absent.
+/// Whether exactly these nodes form one healthy cluster, with the same slots everywhere and a
+/// completed rebalance. Other members must be absent.
 pub fn form_one_cluster(addresses: &[SocketAddr]) -> bool {
     let present = |address: SocketAddr| match ask(address, &["CLUSTER", "NODES"]) {
-        Some(nodes @ Frame::Bulk(_)) => nodes.text().lines().filter(|line| !line.contains(",fail ")).count(),
+        Some(nodes @ Frame::Bulk(_)) => nodes
+            .text()
+            .lines()
+            .filter(|line| !line.contains(",fail "))
+            .count(),
         _ => 0,
     };
     let pending = [
@@ -54,8 +61,15 @@ pub fn form_one_cluster(addresses: &[SocketAddr]) -> bool {
             && present(*address) == addresses.len()
             && pending.iter().all(|field| info(*address, field) == "0")
     };
-    let map = |address: &SocketAddr| ask(*address, &["CLUSTER", "SLOTS"]).map(|slots| format!("{slots}"));
-    let Some(first) = addresses.first() else { return false };
+    let map =
+        |address: &SocketAddr| ask(*address, &["CLUSTER", "SLOTS"]).map(|slots| format!("{slots}"));
+    let Some(first) = addresses.first() else {
+        return false;
+    };
     addresses.iter().all(well)
-        && map(first).is_some_and(|first| addresses.iter().all(|other| map(other).as_ref() == Some(&first)))
+        && map(first).is_some_and(|first| {
+            addresses
+                .iter()
+                .all(|other| map(other).as_ref() == Some(&first))
+        })
 }

@@ -24,8 +24,13 @@ const PATIENT: (&str, &str) = ("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS
 /// Runs the script. New nodes have this much memory.
 fn upgrade(project: &Project<'_>, file: &Path, maxmemory: &str) -> Finished {
     let mut command = Command::new(in_repository("docker/upgrade"));
-    command.env("COMPOSE_FILE", file).env("COMPOSE_PROJECT_NAME", &project.name);
-    command.env("LARDER_IMAGE", IMAGE).env("MAXMEMORY", maxmemory).envs([PATIENT]);
+    command
+        .env("COMPOSE_FILE", file)
+        .env("COMPOSE_PROJECT_NAME", &project.name);
+    command
+        .env("LARDER_IMAGE", IMAGE)
+        .env("MAXMEMORY", maxmemory)
+        .envs([PATIENT]);
     let finished = tool::run_for(&mut project.engine.at(command), b"", UPGRADE_LIMIT);
     finished.unwrap_or_else(|partial| panic!("docker/upgrade takes too long: {partial}"))
 }
@@ -41,11 +46,17 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     assert!(text.contains(SEEDS));
     let text = text.replace(
         SEEDS,
-        &format!("  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"),
+        &format!(
+            "  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"
+        ),
     );
     fs::write(file, text).expect("written");
 
-    let project = Project::new(engine, &file.display().to_string(), &[("MAXMEMORY", "16mb"), PATIENT]);
+    let project = Project::new(
+        engine,
+        &file.display().to_string(),
+        &[("MAXMEMORY", "16mb"), PATIENT],
+    );
     project.scale(3);
     let first = addresses(&project);
     project.wait("three nodes form one cluster", || form_one_cluster(&first));
@@ -66,11 +77,22 @@ fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
         let old = project.containers();
         let refused = upgrade(&project, &file, "8mb");
         assert!(!refused.status.success(), "{}", refused.all());
-        for part in ["will not fit into the other nodes", "docker/upgrade --force", "--scale larder=3"] {
-            assert!(refused.stderr.contains(part), "no {part:?} in {}", refused.all());
+        for part in [
+            "will not fit into the other nodes",
+            "docker/upgrade --force",
+            "--scale larder=3",
+        ] {
+            assert!(
+                refused.stderr.contains(part),
+                "no {part:?} in {}",
+                refused.all()
+            );
         }
         let kept = project.containers();
-        assert!(kept.len() == 4 && old.iter().all(|node| kept.contains(node)), "{kept:?}");
+        assert!(
+            kept.len() == 4 && old.iter().all(|node| kept.contains(node)),
+            "{kept:?}"
+        );
 
         let keys = key_count(&project);
         let done = upgrade(&project, &file, "32mb");
@@ -78,7 +100,10 @@ fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
         assert_eq!(key_count(&project), keys, "{}", done.all());
         let started: Vec<String> = kept.into_iter().map(|node| node.started).collect();
         let after = project.containers();
-        assert!(after.len() == 4 && after.iter().all(|node| !started.contains(&node.started)), "{after:?}");
+        assert!(
+            after.len() == 4 && after.iter().all(|node| !started.contains(&node.started)),
+            "{after:?}"
+        );
     });
 }
 
@@ -94,7 +119,11 @@ fn an_upgrade_of_full_nodes_keeps_their_keys() {
             let done = upgrade(&project, &file, "16mb");
             assert!(done.status.success(), "{}", done.all());
             let kept = steady("the number of keys", || key_count(&project));
-            assert!(kept * 100 >= keys * 98, "{kept} of {keys} keys\n{}", done.all());
+            assert!(
+                kept * 100 >= keys * 98,
+                "{kept} of {keys} keys\n{}",
+                done.all()
+            );
         });
     });
 }

@@ -1,7 +1,8 @@
-//! The Helm chart in docker/helm is valid and matches the program: its parameters, ports, probes and shutdown time.
+//! The Helm chart in docker/helm is valid and matches the program: its parameters, ports, probes
+//! and shutdown time.
 //!
-//! These tests need `helm`, and one of them the schemas in the Python package kubernetes-validate. `.ci/run` installs
-//! both. The script `run` beside this file tests the chart on a real Kubernetes.
+//! These tests need `helm`, and one of them the schemas in the Python package kubernetes-validate.
+//! `.ci/run` installs both. The script `run` beside this file tests the chart on a real Kubernetes.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -56,7 +57,14 @@ fn has_helm() -> bool {
 fn helm(arguments: &[&str], values: &str) -> Finished {
     let mut command = Command::new("helm");
     command.args(arguments).arg(deployed::path("helm"));
-    command.args(["--kube-version", RELEASES[0], "--set", "image.repository=larder", "--values", "-"]);
+    command.args([
+        "--kube-version",
+        RELEASES[0],
+        "--set",
+        "image.repository=larder",
+        "--values",
+        "-",
+    ]);
     tool::run(&mut command, values.as_bytes())
 }
 
@@ -68,17 +76,24 @@ impl Release {
     fn render(values: &str) -> Release {
         let rendered = helm(&["template", "shop"], values);
         assert!(rendered.status.success(), "{values}\n{}", rendered.all());
-        let documents = serde_yaml_ng::Deserializer::from_str(&rendered.stdout).map(Value::deserialize);
+        let documents =
+            serde_yaml_ng::Deserializer::from_str(&rendered.stdout).map(Value::deserialize);
         Release(documents.collect::<Result<_, _>>().expect("YAML"))
     }
 
     fn all(&self, kind: &str) -> Vec<&Value> {
-        self.0.iter().filter(|resource| resource["kind"] == kind).collect()
+        self.0
+            .iter()
+            .filter(|resource| resource["kind"] == kind)
+            .collect()
     }
 
     #[track_caller]
     fn get(&self, kind: &str, name: &str) -> &Value {
-        let found = self.all(kind).into_iter().find(|resource| resource["metadata"]["name"] == name);
+        let found = self
+            .all(kind)
+            .into_iter()
+            .find(|resource| resource["metadata"]["name"] == name);
         found.unwrap_or_else(|| panic!("no {kind} {name}"))
     }
 
@@ -100,28 +115,50 @@ impl Release {
                 "status.podIP" => Some("10.1.2.3"),
                 "metadata.labels['topology.kubernetes.io/zone']" => Some("zone-a"),
                 _ if entry.is_null() => variable["value"].as_str(),
-                _ => self.get("ConfigMap", string(entry, "/name"))["data"][string(entry, "/key")].as_str(),
+                _ => self.get("ConfigMap", string(entry, "/name"))["data"][string(entry, "/key")]
+                    .as_str(),
             };
             let value = value.unwrap_or_else(|| panic!("no value: {variable}"));
-            assert_eq!(variables.insert(string(variable, "/name"), value), None, "twice: {variable}");
+            assert_eq!(
+                variables.insert(string(variable, "/name"), value),
+                None,
+                "twice: {variable}"
+            );
         }
         variables
     }
 
-    /// The parameters that the program prints with this environment. Each mounted Secret is a copy of `secrets`.
+    /// The parameters that the program prints with this environment. Each mounted Secret is a copy
+    /// of `secrets`.
     #[track_caller]
     fn parameters(&self, secrets: &Path) -> BTreeMap<String, String> {
         let mut command = Command::new(larder_path());
         command.arg("--print-config").env_clear();
         let mounts = list(self.container(), "/volumeMounts");
         for (name, value) in self.environment() {
-            let file = mounts.iter().find_map(|mount| value.strip_prefix(string(mount, "/mountPath")));
-            command.env(name, file.map_or(value.to_owned(), |file| format!("{}{file}", secrets.display())));
+            let file = mounts
+                .iter()
+                .find_map(|mount| value.strip_prefix(string(mount, "/mountPath")));
+            command.env(
+                name,
+                file.map_or(value.to_owned(), |file| {
+                    format!("{}{file}", secrets.display())
+                }),
+            );
         }
         let printed = tool::run(&mut command, b"");
-        assert!(printed.status.success() && printed.stderr.is_empty(), "{}", printed.all());
-        let lines = printed.stdout.lines().filter_map(|line| line.split_once(" = "));
-        lines.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned())).collect()
+        assert!(
+            printed.status.success() && printed.stderr.is_empty(),
+            "{}",
+            printed.all()
+        );
+        let lines = printed
+            .stdout
+            .lines()
+            .filter_map(|line| line.split_once(" = "));
+        lines
+            .map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()))
+            .collect()
     }
 }
 
@@ -130,7 +167,11 @@ fn value_sets() -> Vec<String> {
     let guide = pages::read(GUIDE);
     let examples = pages::blocks(&guide, "yaml");
     assert!(!examples.is_empty());
-    ["", ALL_ON, ALL_OFF].into_iter().chain(examples).map(str::to_owned).collect()
+    ["", ALL_ON, ALL_OFF]
+        .into_iter()
+        .chain(examples)
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
@@ -142,7 +183,10 @@ fn the_chart_is_valid_by_helm_and_by_the_schemas() {
     let linted = helm(&["lint", "--strict"], ALL_ON);
     assert!(linted.status.success(), "{}", linted.all());
     let chart = deployed::document("helm/Chart.yaml");
-    assert_eq!([&chart["version"], &chart["appVersion"]], [env!("CARGO_PKG_VERSION"); 2]);
+    assert_eq!(
+        [&chart["version"], &chart["appVersion"]],
+        [env!("CARGO_PKG_VERSION"); 2]
+    );
 
     let folder = tempfile::tempdir().expect("a folder");
     let validate = |text: &str| {
@@ -153,18 +197,38 @@ fn the_chart_is_valid_by_helm_and_by_the_schemas() {
         command.args(RELEASES.iter().flat_map(|release| ["-k", *release]));
         tool::run(command.arg(file), b"")
     };
-    // The package has no schemas of the Prometheus Operator. Each check is slow, so equal resources count once.
-    let resources = [ALL_ON, ALL_OFF, ""].into_iter().flat_map(|values| Release::render(values).0);
-    let resources = resources.filter(|resource| resource["apiVersion"] != "monitoring.coreos.com/v1");
-    let mut documents: Vec<String> = resources.map(|resource| format!("---\n{resource}\n")).collect();
+    // The package has no schemas of the Prometheus Operator. Each check is slow, so equal resources
+    // count once.
+    let resources = [ALL_ON, ALL_OFF, ""]
+        .into_iter()
+        .flat_map(|values| Release::render(values).0);
+    let resources =
+        resources.filter(|resource| resource["apiVersion"] != "monitoring.coreos.com/v1");
+    let mut documents: Vec<String> = resources
+        .map(|resource| format!("---\n{resource}\n"))
+        .collect();
     documents.sort();
     documents.dedup();
     let checked = validate(&documents.concat());
-    assert!(checked.status.success() && !checked.all().contains("WARN"), "{}", checked.all());
-    assert_eq!(checked.all().matches(" passed for resource ").count(), documents.len() * RELEASES.len());
+    assert!(
+        checked.status.success() && !checked.all().contains("WARN"),
+        "{}",
+        checked.all()
+    );
+    assert_eq!(
+        checked.all().matches(" passed for resource ").count(),
+        documents.len() * RELEASES.len()
+    );
 
-    let set = documents.iter().find(|document| document.contains("readinessProbe")).expect("a StatefulSet");
-    assert!(!validate(&set.replace("readinessProbe", "readynessProbe")).status.success());
+    let set = documents
+        .iter()
+        .find(|document| document.contains("readinessProbe"))
+        .expect("a StatefulSet");
+    assert!(
+        !validate(&set.replace("readinessProbe", "readynessProbe"))
+            .status
+            .success()
+    );
 }
 
 #[test]
@@ -180,31 +244,68 @@ fn the_program_accepts_the_environment_and_listens_where_the_chart_expects() {
         let release = Release::render(&values);
         let parameters = release.parameters(secrets.path());
         assert_eq!(parameters["cluster-zone"], "zone-a");
-        let clients = if parameters["tls-cluster"] == "true" { "tls-port" } else { "port" };
+        let clients = if parameters["tls-cluster"] == "true" {
+            "tls-port"
+        } else {
+            "port"
+        };
         let ports = list(release.container(), "/ports");
         for port in ports {
             let name = string(port, "/name");
-            let parameter = if name == "redis" { clients.to_owned() } else { format!("{name}-port") };
-            assert_eq!(parameters[&parameter], port["containerPort"].to_string(), "{values}");
+            let parameter = if name == "redis" {
+                clients.to_owned()
+            } else {
+                format!("{name}-port")
+            };
+            assert_eq!(
+                parameters[&parameter],
+                port["containerPort"].to_string(),
+                "{values}"
+            );
         }
-        for port in release.all("Service").iter().flat_map(|service| list(service, "/spec/ports")) {
-            assert!(ports.iter().any(|own| own["name"] == port["targetPort"]), "{port}");
+        for port in release
+            .all("Service")
+            .iter()
+            .flat_map(|service| list(service, "/spec/ports"))
+        {
+            assert!(
+                ports.iter().any(|own| own["name"] == port["targetPort"]),
+                "{port}"
+            );
         }
-        let scheme = if parameters["tls-metrics"] == "true" { "HTTPS" } else { "HTTP" };
+        let scheme = if parameters["tls-metrics"] == "true" {
+            "HTTPS"
+        } else {
+            "HTTP"
+        };
         for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-            assert_eq!(release.container()[probe]["httpGet"]["scheme"], scheme, "{values}");
+            assert_eq!(
+                release.container()[probe]["httpGet"]["scheme"],
+                scheme,
+                "{values}"
+            );
         }
         let seeds = release.get("Service", release.environment()["LARDER_CLUSTER_SEEDS"]);
         assert_eq!(seeds["spec"]["publishNotReadyAddresses"], true);
 
         let seconds = |name: &str| parameters[name].parse::<i64>().expect("seconds");
-        let before =
-            release.container()["lifecycle"]["preStop"]["sleep"]["seconds"].as_i64().expect("seconds");
+        let before = release.container()["lifecycle"]["preStop"]["sleep"]["seconds"]
+            .as_i64()
+            .expect("seconds");
         let longest = before + seconds("cluster-drain-timeout") + seconds("shutdown-timeout");
-        assert_eq!(release.pod()["spec"]["terminationGracePeriodSeconds"], longest + RESERVE_S);
+        assert_eq!(
+            release.pod()["spec"]["terminationGracePeriodSeconds"],
+            longest + RESERVE_S
+        );
         if values == ALL_ON {
-            assert_eq!([&parameters["maxclients"], &parameters["guard"]], ["1000000", "true"]);
-            assert_eq!([&parameters["tls-cluster"], &parameters["tls-metrics"]], ["true"; 2]);
+            assert_eq!(
+                [&parameters["maxclients"], &parameters["guard"]],
+                ["1000000", "true"]
+            );
+            assert_eq!(
+                [&parameters["tls-cluster"], &parameters["tls-metrics"]],
+                ["true"; 2]
+            );
         }
     }
 }
@@ -223,7 +324,10 @@ fn scaling_replaces_no_pod_and_deletes_no_volume() {
     for (replicas, expect) in [(0, "3"), (1, "1"), (2, "2"), (5, "3"), (8, "5")] {
         let scaled = Release::render(&format!("replicas: {replicas}"));
         assert_eq!(scaled.pod(), first.pod());
-        assert_eq!(scaled.environment()["LARDER_CLUSTER_BOOTSTRAP_EXPECT"], expect);
+        assert_eq!(
+            scaled.environment()["LARDER_CLUSTER_BOOTSTRAP_EXPECT"],
+            expect
+        );
     }
 }
 
@@ -234,12 +338,24 @@ fn the_defaults_are_safe() {
     }
     let release = Release::render("networkPolicy: {metrics: []}");
     let pod = &release.pod()["spec"];
-    assert_eq!([&pod["enableServiceLinks"], &pod["automountServiceAccountToken"]], [false; 2]);
+    assert_eq!(
+        [
+            &pod["enableServiceLinks"],
+            &pod["automountServiceAccountToken"]
+        ],
+        [false; 2]
+    );
     assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
-    assert_eq!(release.container()["securityContext"]["readOnlyRootFilesystem"], true);
+    assert_eq!(
+        release.container()["securityContext"]["readOnlyRootFilesystem"],
+        true
+    );
     // A rule without peers would admit all.
     let rules = list(release.get("NetworkPolicy", "shop-larder"), "/spec/ingress");
-    assert!(rules.len() == 2 && rules.iter().all(|rule| !list(rule, "/from").is_empty()), "{rules:?}");
+    assert!(
+        rules.len() == 2 && rules.iter().all(|rule| !list(rule, "/from").is_empty()),
+        "{rules:?}"
+    );
     let secret = |release: &Release| release.get("Secret", "shop-larder")["data"].clone();
     for key in ["requirepass", "cluster-secret"] {
         assert_ne!(secret(&release)[key], secret(&Release::render(""))[key]);
@@ -254,12 +370,22 @@ fn prometheus_gets_the_shipped_rules_and_a_job_that_they_match() {
     }
     let release = Release::render(ALL_ON);
     let files = [deployed::ALERTS, "prometheus/rules/larder-recorded.yml"].map(deployed::document);
-    let shipped: Vec<Value> = files.iter().flat_map(|file| list(file, "/groups")).cloned().collect();
-    assert_eq!(list(release.get("PrometheusRule", "shop-larder"), "/spec/groups"), shipped);
+    let shipped: Vec<Value> = files
+        .iter()
+        .flat_map(|file| list(file, "/groups"))
+        .cloned()
+        .collect();
+    assert_eq!(
+        list(release.get("PrometheusRule", "shop-larder"), "/spec/groups"),
+        shipped
+    );
     let monitor = release.get("PodMonitor", "shop-larder");
     assert_eq!(monitor["metadata"]["labels"]["release"], "prometheus");
     let job = &monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0];
-    assert!(job["targetLabel"] == "job" && string(job, "/replacement").starts_with("larder"), "{job}");
+    assert!(
+        job["targetLabel"] == "job" && string(job, "/replacement").starts_with("larder"),
+        "{job}"
+    );
 }
 
 #[test]
@@ -269,11 +395,21 @@ fn wrong_values_are_refused_by_name() {
     }
     for (values, message) in [
         ("replica: 3", "replica"),
-        ("config: {port: 7000}", "config.port: the chart sets this parameter"),
-        ("config: {requirepass: hush}", "config.requirepass: the chart sets this parameter"),
+        (
+            "config: {port: 7000}",
+            "config.port: the chart sets this parameter",
+        ),
+        (
+            "config: {requirepass: hush}",
+            "config.requirepass: the chart sets this parameter",
+        ),
         ("users: {acl: [user a], existingSecret: b}", "are both set"),
     ] {
         let refused = helm(&["template"], values);
-        assert!(!refused.status.success() && refused.stderr.contains(message), "{values}: {}", refused.all());
+        assert!(
+            !refused.status.success() && refused.stderr.contains(message),
+            "{values}: {}",
+            refused.all()
+        );
     }
 }

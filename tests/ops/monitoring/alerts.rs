@@ -1,5 +1,5 @@
-//! Alerts in real clusters. The tests cause each condition, and Prometheus evaluates the shipped rules with
-//! seconds instead of minutes.
+//! Alerts in real clusters. The tests cause each condition, and Prometheus evaluates the shipped
+//! rules with seconds instead of minutes.
 
 use super::prometheus::{self, METRICS_PORT, Prometheus};
 use std::fs;
@@ -22,16 +22,25 @@ const GATEWAY_PORT: u16 = 6380;
 const PACE: Duration = Duration::from_millis(4);
 /// Number of permanent keys, so that a migration has data to transfer.
 const KEYS: usize = 3000;
-/// Flags of nodes that keep their leases and slots during a test, although they are overloaded or dead.
+/// Flags of nodes that keep their leases and slots during a test, although they are overloaded or
+/// dead.
 const LONG_TIMEOUT: &[&str] = &["--cluster-node-timeout", "60000"];
 
 /// The alert for a cache that has become too small.
 const EVICTING: &[&str] = &["LarderEvictionsLowerHitRatio"];
 /// Alerts for overloaded nodes.
-const UNDER_PRESSURE: &[&str] =
-    &["LarderClientsClosed", "LarderConnectionsRejected", "LarderMemoryAboveLimit", "LarderWorkerBusy"];
+const UNDER_PRESSURE: &[&str] = &[
+    "LarderClientsClosed",
+    "LarderConnectionsRejected",
+    "LarderMemoryAboveLimit",
+    "LarderWorkerBusy",
+];
 /// Alerts for the lesser symptoms of the same nodes.
-const PRESSURE_EFFECTS: &[&str] = &["LarderClientsNearLimit", "LarderLatencyHigh", "LarderMemoryResident"];
+const PRESSURE_EFFECTS: &[&str] = &[
+    "LarderClientsNearLimit",
+    "LarderLatencyHigh",
+    "LarderMemoryResident",
+];
 /// Alerts for nodes that do not join.
 const STRAY: &[&str] = &["LarderClusterSplit", "LarderNotReady"];
 const STRAY_EFFECTS: &[&str] = &["LarderPeerConnectionsRejected"];
@@ -57,10 +66,15 @@ const LOST: &[&str] = &["LarderKeysLost"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
 /// Alerts for certificates, files and logins.
-const INSECURE: &[&str] = &["LarderCertificateExpiring", "LarderLoginsFailing", "LarderReloadFailed"];
+const INSECURE: &[&str] = &[
+    "LarderCertificateExpiring",
+    "LarderLoginsFailing",
+    "LarderReloadFailed",
+];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
-/// Alerts whose condition is caused in a real cluster. The alerts for effects are silenced by that for their cause.
+/// Alerts whose condition is caused in a real cluster. The alerts for effects are silenced by that
+/// for their cause.
 pub const CAUSED: &[&[&str]] = &[
     EVICTING,
     UNDER_PRESSURE,
@@ -104,7 +118,11 @@ pub fn flags() -> Vec<&'static str> {
 
 /// The addresses of a cluster's running nodes.
 pub fn ips(cluster: &Cluster) -> Vec<IpAddr> {
-    cluster.running().into_iter().map(|number| cluster.address(number).ip()).collect()
+    cluster
+        .running()
+        .into_iter()
+        .map(|number| cluster.address(number).ip())
+        .collect()
 }
 
 /// Repeated actions on their own threads, until the value is dropped.
@@ -136,7 +154,8 @@ impl Drop for Background {
     }
 }
 
-/// Clients of a whole cluster, one of which uses the gateways. Their commands have every kind of result.
+/// Clients of a whole cluster, one of which uses the gateways. Their commands have every kind of
+/// result.
 pub struct Load {
     _background: Background,
 }
@@ -155,8 +174,10 @@ impl Load {
             turn += 1;
             mixed(&mut client, turn);
         });
-        let gateways: Vec<SocketAddr> =
-            ips(cluster).into_iter().map(|ip| SocketAddr::new(ip, GATEWAY_PORT)).collect();
+        let gateways: Vec<SocketAddr> = ips(cluster)
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, GATEWAY_PORT))
+            .collect();
         let mut links: Vec<Option<Client>> = gateways.iter().map(|_| None).collect();
         let mut turn = 0;
         background.repeat(move || {
@@ -165,19 +186,27 @@ impl Load {
             if links[place].is_none() {
                 links[place] = Client::connect(gateways[place]).ok();
             }
-            let Some(link) = &mut links[place] else { return };
+            let Some(link) = &mut links[place] else {
+                return;
+            };
             let command = encode(&["GET", &format!("key:{}", turn % KEYS)]);
             // If the node is down, the next round connects to another one.
-            if link.try_send_raw(&command).and_then(|()| link.try_receive()).is_err() {
+            if link
+                .try_send_raw(&command)
+                .and_then(|()| link.try_receive())
+                .is_err()
+            {
                 links[place] = None;
             }
         });
-        Load { _background: background }
+        Load {
+            _background: background,
+        }
     }
 }
 
-/// Sends one command. Most read an existing key; some miss, write, expire soon or fail. The reply does not
-/// matter.
+/// Sends one command. Most read an existing key; some miss, write, expire soon or fail. The reply
+/// does not matter.
 fn mixed(client: &mut ClusterClient, turn: usize) {
     let key = format!("key:{}", turn % KEYS);
     // A miss and then a write of this key are a fill under GUARD.
@@ -200,7 +229,8 @@ fn mixed(client: &mut ClusterClient, turn: usize) {
 fn tag_of(cluster: &Cluster, number: usize) -> String {
     let mut client = cluster.connect(number);
     let mut tags = (0..1000).map(|index| format!("{{tag{index}}}"));
-    tags.find(|tag| !client.cmd(&["GET", tag]).is_error()).expect("every node has slots")
+    tags.find(|tag| !client.cmd(&["GET", tag]).is_error())
+        .expect("every node has slots")
 }
 
 #[track_caller]
@@ -214,13 +244,18 @@ fn fill(cluster: &Cluster, number: usize) {
     let tag = tag_of(cluster, number);
     let value = "x".repeat(1 << 20);
     for index in 0..120 {
-        assert!(!client.cmd(&["SET", &format!("{tag}:{index}"), &value]).is_error());
+        assert!(
+            !client
+                .cmd(&["SET", &format!("{tag}:{index}"), &value])
+                .is_error()
+        );
     }
     set(&mut client, "maxmemory-policy", "noeviction");
     set(&mut client, "maxmemory", "16mb");
 }
 
-/// Reads an existing key for eight seconds. Then it floods the node, which evicts keys, so that reads miss.
+/// Reads an existing key for eight seconds. Then it floods the node, which evicts keys, so that
+/// reads miss.
 fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
     let mut client = cluster.connect(number);
     let tag = tag_of(cluster, number);
@@ -241,8 +276,8 @@ fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
     });
 }
 
-/// Fills a node with clients up to its limit, lets more of them try, and keeps a worker busy with slow
-/// commands.
+/// Fills a node with clients up to its limit, lets more of them try, and keeps a worker busy with
+/// slow commands.
 fn connect_many(cluster: &Cluster, number: usize, background: &mut Background) -> Vec<Client> {
     let address = cluster.address(number);
     let mut sleeper = cluster.connect(number);
@@ -266,7 +301,11 @@ fn connect_many(cluster: &Cluster, number: usize, background: &mut Background) -
 /// Sends an endless request that exceeds the query buffer limit.
 fn send_endless_request(cluster: &Cluster, number: usize, background: &mut Background) {
     let address = cluster.address(number);
-    set(&mut cluster.connect(number), "client-query-buffer-limit", "1mb");
+    set(
+        &mut cluster.connect(number),
+        "client-query-buffer-limit",
+        "1mb",
+    );
     let mut request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000000\r\n".to_vec();
     request.resize(4 << 20, b'x');
     background.repeat(move || {
@@ -284,8 +323,9 @@ fn alerts_for_overloaded_nodes_fire() {
     if !prometheus::is_installed() {
         return;
     }
-    // Equal weights: the shares of slots would follow `maxmemory`, which the load below changes, and the slots of
-    // an overloaded node would migrate away. No replicas: the keys of one overloaded node would fill another one.
+    // Equal weights: the shares of slots would follow `maxmemory`, which the load below changes,
+    // and the slots of an overloaded node would migrate away. No replicas: the keys of one
+    // overloaded node would fill another one.
     let steady = ["--cluster-weight", "1", "--cluster-replicas", "0"];
     // The load is made to overwhelm nodes of this size.
     let small = ["--threads", "1", "--maxmemory", "256mb"];
@@ -328,8 +368,10 @@ fn alerts_for_overloaded_nodes_fire() {
 fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     let leads = |number: &usize| {
         let address = SocketAddr::new(cluster.address(*number).ip(), METRICS_PORT);
-        http::get(address, "/metrics")
-            .is_ok_and(|(_, page)| page.lines().any(|line| line == "larder_cluster_is_leader 1"))
+        http::get(address, "/metrics").is_ok_and(|(_, page)| {
+            page.lines()
+                .any(|line| line == "larder_cluster_is_leader 1")
+        })
     };
     let mut found = None;
     cluster.wait("there is a leader", || {
@@ -339,8 +381,9 @@ fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     found.unwrap_or_default()
 }
 
-/// Adds a node, and suspends two others while slots migrate to it. Some megabytes of large values make the migration
-/// last. Many small keys would take longer to write. With replicas, a migration copies nothing and ends at once.
+/// Adds a node, and suspends two others while slots migrate to it. Some megabytes of large values
+/// make the migration last. Many small keys would take longer to write. With replicas, a migration
+/// copies nothing and ends at once.
 fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
     cluster.connect(0).check("CLUSTER SET-REPLICAS 0", "OK");
     let mut client = cluster.client();
@@ -349,8 +392,12 @@ fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
         client.cmd(&["SET", &format!("big:{index}"), &value]);
     }
     cluster.join();
-    let migrates =
-        |node| cluster.info(node, "cluster_migrations_active").parse().is_ok_and(|moves: u32| moves > 0);
+    let migrates = |node| {
+        cluster
+            .info(node, "cluster_migrations_active")
+            .parse()
+            .is_ok_and(|moves: u32| moves > 0)
+    };
     let signal = |name| {
         for victim in victims {
             cluster.signal(victim, name);
@@ -362,7 +409,9 @@ fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
         }
         signal("STOP");
         // The slot table has no migration between the end of one and the start of the next.
-        let is_stuck = (0..cluster.len()).filter(|node| !victims.contains(node)).all(migrates);
+        let is_stuck = (0..cluster.len())
+            .filter(|node| !victims.contains(node))
+            .all(migrates);
         if !is_stuck {
             signal("CONT");
         }
@@ -382,7 +431,8 @@ fn alerts_for_failed_nodes_fire() {
     prometheus.watch(&ips(&cluster));
     prometheus.wait_up(&ips(&cluster));
 
-    // The first PUBLISH must follow the pause. An established link would accept messages into its socket buffer.
+    // The first PUBLISH must follow the pause. An established link would accept messages into its
+    // socket buffer.
     let leading = leader(&cluster, &[0, 1, 2]);
     let paused = (leading + 1) % 3;
     cluster.signal(paused, "STOP");
@@ -416,7 +466,10 @@ fn the_alert_for_frequent_elections_fires() {
         return;
     }
     // A short timeout, so that four elections take less than fifteen seconds.
-    let cluster = Cluster::start(3, &[&flags()[..], &["--cluster-node-timeout", "1000"]].concat());
+    let cluster = Cluster::start(
+        3,
+        &[&flags()[..], &["--cluster-node-timeout", "1000"]].concat(),
+    );
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     prometheus.watch(&ips(&cluster));
@@ -427,7 +480,11 @@ fn the_alert_for_frequent_elections_fires() {
         leader(&cluster, &[(fallen + 1) % 3, (fallen + 2) % 3]);
         cluster.signal(fallen, "CONT");
         let firing = prometheus.firing();
-        if firing.contains(UNSTABLE[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
+        if firing.contains(UNSTABLE[0]) {
+            Ok(())
+        } else {
+            Err(format!("{firing:?}"))
+        }
     });
 }
 
@@ -438,7 +495,10 @@ fn the_alert_for_a_node_that_keeps_losing_its_lease_fires() {
         return;
     }
     // A short timeout, so that four failures take less than fifteen seconds.
-    let cluster = Cluster::start(3, &[&flags()[..], &["--cluster-node-timeout", "1000"]].concat());
+    let cluster = Cluster::start(
+        3,
+        &[&flags()[..], &["--cluster-node-timeout", "1000"]].concat(),
+    );
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     prometheus.watch(&ips(&cluster));
@@ -451,7 +511,11 @@ fn the_alert_for_a_node_that_keeps_losing_its_lease_fires() {
         cluster.signal(victim, "CONT");
         cluster.wait("the node is back", || cluster.present_count(witness) == 3);
         let firing = prometheus.firing();
-        if firing.contains(FLAPPING[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
+        if firing.contains(FLAPPING[0]) {
+            Ok(())
+        } else {
+            Err(format!("{firing:?}"))
+        }
     });
 }
 
@@ -462,7 +526,12 @@ fn a_cut_link_gives_one_alert() {
         return;
     }
     let network = Arc::new(Network::new(3));
-    let cluster = Cluster::start_on(&network, 0, 3, &[&flags()[..], &["--protected-mode", "no"]].concat());
+    let cluster = Cluster::start_on(
+        &network,
+        0,
+        3,
+        &[&flags()[..], &["--protected-mode", "no"]].concat(),
+    );
     cluster.wait_ok();
     network.partition(&[0], &[1]);
     network.at(2, || {
@@ -518,11 +587,17 @@ fn the_clusterdown_replies_of_a_gateway_are_counted() {
     let victim = (survivor + 1) % 3;
     let key = tag_of(&cluster, victim);
     cluster.kill(victim);
-    let mut client =
-        Client::connect(SocketAddr::new(cluster.address(survivor).ip(), GATEWAY_PORT)).expect("a gateway");
+    let mut client = Client::connect(SocketAddr::new(
+        cluster.address(survivor).ip(),
+        GATEWAY_PORT,
+    ))
+    .expect("a gateway");
     let reply = client.cmd(&["DEL", &key]).to_string();
     assert!(reply.starts_with("-CLUSTERDOWN Slot "), "{reply}");
-    prometheus.wait_for_value("sum(larder_cluster_errors_total{code=\"CLUSTERDOWN\"})", 1.0);
+    prometheus.wait_for_value(
+        "sum(larder_cluster_errors_total{code=\"CLUSTERDOWN\"})",
+        1.0,
+    );
     let mut background = Background::default();
     background.repeat(move || drop(client.cmd(&["DEL", &key])));
     prometheus.wait_for_silenced(CRASH_EFFECTS);
@@ -537,17 +612,27 @@ fn alerts_for_certificates_files_and_logins_fire() {
     let folder = TempDir::new().expect("a folder");
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 3 \
         -keyout tls-key-file -out tls-cert-file";
-    let made = tool::run(Command::new("openssl").args(request.split(' ')).current_dir(&folder), b"");
+    let made = tool::run(
+        Command::new("openssl")
+            .args(request.split(' '))
+            .current_dir(&folder),
+        b"",
+    );
     assert!(made.status.success(), "{}", made.all());
     let path = |parameter: &str| folder.path().join(parameter);
     let files = [
-        ("tls-cert-file", fs::read_to_string(path("tls-cert-file")).expect("a certificate")),
+        (
+            "tls-cert-file",
+            fs::read_to_string(path("tls-cert-file")).expect("a certificate"),
+        ),
         ("masterauth-file", "a password".to_owned()),
         ("cluster-secret-accepted-file", "another secret".to_owned()),
         ("aclfile", "user default on nopass ~* &* +@all".to_owned()),
     ];
-    let mut line =
-        format!("--tls-port 6390 --tls-auth-clients no --tls-key-file {}", path("tls-key-file").display());
+    let mut line = format!(
+        "--tls-port 6390 --tls-auth-clients no --tls-key-file {}",
+        path("tls-key-file").display()
+    );
     for (parameter, text) in &files {
         fs::write(path(parameter), text).expect("written");
         line += &format!(" --{parameter} {}", path(parameter).display());
@@ -557,7 +642,9 @@ fn alerts_for_certificates_files_and_logins_fire() {
     cluster.wait_ok();
     prometheus.watch(&ips(&cluster));
     assert!(
-        cluster.output().contains("the certificate of tls-cert-file expires in "),
+        cluster
+            .output()
+            .contains("the certificate of tls-cert-file expires in "),
         "{}",
         cluster.output()
     );
@@ -586,8 +673,14 @@ fn the_alert_for_missing_replicas_fires() {
     if !prometheus::is_installed() {
         return;
     }
-    let cluster =
-        Cluster::start(2, &[&flags()[..], &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());
+    let cluster = Cluster::start(
+        2,
+        &[
+            &flags()[..],
+            &["--maxmemory", "16mb", "--cluster-replicas", "0"],
+        ]
+        .concat(),
+    );
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     // Full nodes have no room for copies.
@@ -613,7 +706,11 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
         Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
     client.check("SELECT 1", "OK");
     for number in 0..280 {
-        assert!(!client.cmd(&["SET", &format!("job:{number}"), &noise(number, 100_000)]).is_error());
+        assert!(
+            !client
+                .cmd(&["SET", &format!("job:{number}"), &noise(number, 100_000)])
+                .is_error()
+        );
     }
     prometheus.watch(&ips(&cluster));
     prometheus.wait_for_alerts(OUTGROWN);

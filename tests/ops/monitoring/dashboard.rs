@@ -1,5 +1,5 @@
-//! The Grafana dashboard is valid, and the queries of every panel return data from a cluster under load and
-//! after a migration. Grafana itself is not needed, as the tests send the same queries.
+//! The Grafana dashboard is valid, and the queries of every panel return data from a cluster under
+//! load and after a migration. Grafana itself is not needed, as the tests send the same queries.
 
 use super::alerts::{ALONE, Load, flags, ips};
 use super::prometheus::{self, JOB, Prometheus};
@@ -67,13 +67,21 @@ fn panels(dashboard: &Value) -> Vec<&Value> {
     panels
 }
 
-/// Checks that panels which are visible together fit into the grid. Returns the height of the lowest edge.
+/// Checks that panels which are visible together fit into the grid. Returns the height of the
+/// lowest edge.
 fn check_layout(panels: &[Value]) -> u64 {
     let mut cells = BTreeSet::new();
     for panel in panels {
         let title = string(panel, "/title");
-        let at = |field: &str| panel["gridPos"][field].as_u64().unwrap_or_else(|| panic!("{title}: {field}"));
-        assert!(at("x") + at("w") <= COLUMNS && at("w") > 0 && at("h") > 0, "{title}: outside");
+        let at = |field: &str| {
+            panel["gridPos"][field]
+                .as_u64()
+                .unwrap_or_else(|| panic!("{title}: {field}"))
+        };
+        assert!(
+            at("x") + at("w") <= COLUMNS && at("w") > 0 && at("h") > 0,
+            "{title}: outside"
+        );
         for x in at("x")..at("x") + at("w") {
             for y in at("y")..at("y") + at("h") {
                 assert!(cells.insert((y, x)), "{title}: over another panel");
@@ -83,7 +91,8 @@ fn check_layout(panels: &[Value]) -> u64 {
     cells.last().map_or(0, |(y, _)| y + 1)
 }
 
-/// The queries of a panel with Grafana's variables replaced. Minutes become seconds, as in the rules.
+/// The queries of a panel with Grafana's variables replaced. Minutes become seconds, as in the
+/// rules.
 fn queries(panel: &Value) -> Vec<String> {
     let fill = |query: &str| {
         query
@@ -92,8 +101,10 @@ fn queries(panel: &Value) -> Vec<String> {
             .replace("$job", JOB)
             .replace("$instance", ".*")
     };
-    let queries: Vec<String> =
-        list(panel, "/targets").iter().map(|target| fill(string(target, "/expr"))).collect();
+    let queries: Vec<String> = list(panel, "/targets")
+        .iter()
+        .map(|target| fill(string(target, "/expr")))
+        .collect();
     for query in &queries {
         assert!(!query.contains('$'), "unknown variable: {query}");
     }
@@ -105,30 +116,50 @@ fn the_dashboard_is_valid() {
     let dashboard = deployed::document(DASHBOARD);
     let mut ids = BTreeSet::new();
     let mut titles = BTreeSet::new();
-    let rows = list(&dashboard, "/panels").iter().filter(|panel| panel["type"] == "row");
+    let rows = list(&dashboard, "/panels")
+        .iter()
+        .filter(|panel| panel["type"] == "row");
     check_layout(list(&dashboard, "/panels"));
     for row in rows.clone() {
         check_layout(list(row, "/panels"));
     }
     for panel in rows.chain(panels(&dashboard)) {
         let title = string(panel, "/title");
-        assert!(!title.is_empty() && titles.insert(title), "{title:?}: missing or twice");
-        assert!(ids.insert(panel["id"].as_u64().expect("an id")), "{title}: the id is already used");
+        assert!(
+            !title.is_empty() && titles.insert(title),
+            "{title:?}: missing or twice"
+        );
+        assert!(
+            ids.insert(panel["id"].as_u64().expect("an id")),
+            "{title}: the id is already used"
+        );
     }
     for panel in panels(&dashboard) {
         let title = string(panel, "/title");
-        assert!(string(panel, "/description").ends_with('.'), "{title}: no description");
-        assert!(!string(panel, "/fieldConfig/defaults/unit").is_empty(), "{title}: no unit");
+        assert!(
+            string(panel, "/description").ends_with('.'),
+            "{title}: no description"
+        );
+        assert!(
+            !string(panel, "/fieldConfig/defaults/unit").is_empty(),
+            "{title}: no unit"
+        );
         assert!(!queries(panel).is_empty(), "{title}: no query");
         for target in list(panel, "/targets") {
-            assert_eq!(string(target, "/datasource/uid"), "${datasource}", "{title}");
+            assert_eq!(
+                string(target, "/datasource/uid"),
+                "${datasource}",
+                "{title}"
+            );
         }
     }
     for name in MOVING.iter().chain(MOVED) {
         assert!(titles.contains(name), "there is no panel {name:?}");
     }
-    let variables: Vec<&str> =
-        list(&dashboard, "/templating/list").iter().map(|one| string(one, "/name")).collect();
+    let variables: Vec<&str> = list(&dashboard, "/templating/list")
+        .iter()
+        .map(|one| string(one, "/name"))
+        .collect();
     assert_eq!(variables, ["datasource", "job", "instance"]);
 }
 
@@ -136,23 +167,40 @@ fn the_dashboard_is_valid() {
 fn the_first_screen_has_few_panels_and_the_rest_is_folded() {
     let dashboard = deployed::document(DASHBOARD);
     let all = list(&dashboard, "/panels");
-    let (open, rest) = all.split_at(all.iter().position(|panel| panel["type"] == "row").expect("a row"));
-    assert!((1..=FIRST_SCREEN_PANELS_MAX).contains(&open.len()), "{} panels", open.len());
+    let (open, rest) = all.split_at(
+        all.iter()
+            .position(|panel| panel["type"] == "row")
+            .expect("a row"),
+    );
+    assert!(
+        (1..=FIRST_SCREEN_PANELS_MAX).contains(&open.len()),
+        "{} panels",
+        open.len()
+    );
     assert!(check_layout(open) <= FIRST_SCREEN_HEIGHT_MAX);
     for row in rest {
-        assert!(row["type"] == "row" && row["collapsed"] == true, "{} is not folded", row["title"]);
+        assert!(
+            row["type"] == "row" && row["collapsed"] == true,
+            "{} is not folded",
+            row["title"]
+        );
     }
 }
 
 #[test]
 fn named_alerts_exist() {
-    let known: Vec<String> =
-        deployed::alerts().iter().map(|alert| string(alert, "/alert").to_owned()).collect();
+    let known: Vec<String> = deployed::alerts()
+        .iter()
+        .map(|alert| string(alert, "/alert").to_owned())
+        .collect();
     let text = deployed::text(DASHBOARD);
     let words = text.split(|letter: char| !letter.is_alphanumeric());
     let mut named = 0;
     for word in words.filter(|word| word.len() > "Larder".len() && word.starts_with("Larder")) {
-        assert!(known.iter().any(|alert| alert == word), "there is no alert {word}");
+        assert!(
+            known.iter().any(|alert| alert == word),
+            "there is no alert {word}"
+        );
         named += 1;
     }
     assert!(named > 10, "only {named} alerts are named");
@@ -165,19 +213,29 @@ fn grafana_finds_the_data_source_and_the_dashboard() {
     assert_eq!(string(source, "/type"), "prometheus");
     let shipped = deployed::document("prometheus/prometheus.yml");
     // Grafana derives $__rate_interval from it.
-    assert_eq!(string(source, "/jsonData/timeInterval"), string(&shipped, "/global/scrape_interval"));
+    assert_eq!(
+        string(source, "/jsonData/timeInterval"),
+        string(&shipped, "/global/scrape_interval")
+    );
     let providers = deployed::document("grafana/provisioning/dashboards/larder.yml");
     let path = string(&list(&providers, "/providers")[0], "/options/path");
     // The services and folders in these files exist in the compose file.
     let compose = deployed::document("compose.yml");
     let services = compose["services"].as_object().expect("services");
     let mounts = |service: &str| format!("{:?}", list(&services[service], "/volumes"));
-    assert!(mounts("grafana").contains(&format!("./grafana/dashboards:{path}")), "{}", mounts("grafana"));
+    assert!(
+        mounts("grafana").contains(&format!("./grafana/dashboards:{path}")),
+        "{}",
+        mounts("grafana")
+    );
     assert!(mounts("grafana").contains("./grafana/provisioning:/etc/grafana/provisioning"));
     assert!(mounts("prometheus").contains("./prometheus:/etc/prometheus"));
     assert_eq!(string(source, "/url"), "http://prometheus:9090");
     for name in list(&shipped, "/scrape_configs/0/dns_sd_configs/0/names") {
-        assert!(services.contains_key(name.as_str().unwrap_or_default()), "{name} is no service");
+        assert!(
+            services.contains_key(name.as_str().unwrap_or_default()),
+            "{name} is no service"
+        );
     }
 }
 
@@ -196,7 +254,11 @@ fn silent(prometheus: &Prometheus, panels: &[&Value], any: bool) -> Vec<String> 
 }
 
 fn none(silent: Vec<String>) -> Result<(), String> {
-    if silent.is_empty() { Ok(()) } else { Err(silent.join("\n")) }
+    if silent.is_empty() {
+        Ok(())
+    } else {
+        Err(silent.join("\n"))
+    }
 }
 
 #[test]
@@ -216,25 +278,36 @@ fn every_panel_has_data() {
     prometheus.watch(&ips(&cluster));
     let dashboard = deployed::document(DASHBOARD);
     let named = |names: &[&str]| -> Vec<&Value> {
-        panels(&dashboard).into_iter().filter(|panel| names.contains(&string(panel, "/title"))).collect()
+        panels(&dashboard)
+            .into_iter()
+            .filter(|panel| names.contains(&string(panel, "/title")))
+            .collect()
     };
     // A migration is short, so that its counters must show it within the five seconds of a rate.
-    prometheus.wait("a migration is visible", |prometheus| none(silent(prometheus, &named(MOVED), false)));
+    prometheus.wait("a migration is visible", |prometheus| {
+        none(silent(prometheus, &named(MOVED), false))
+    });
     cluster.wait_ok();
     prometheus.wait_up(&ips(&cluster));
-    prometheus.wait("every panel has data", |prometheus| none(silent(prometheus, &panels(&dashboard), true)));
+    prometheus.wait("every panel has data", |prometheus| {
+        none(silent(prometheus, &panels(&dashboard), true))
+    });
     prometheus.wait("the activity is visible", |prometheus| {
         let some: Vec<String> = named(MOVING)
             .into_iter()
             .filter(|panel| {
-                queries(panel).iter().all(|query| !prometheus.query(query).iter().any(|n| *n > 0.0))
+                queries(panel)
+                    .iter()
+                    .all(|query| !prometheus.query(query).iter().any(|n| *n > 0.0))
             })
             .map(|panel| string(panel, "/title").to_owned())
             .collect();
         none(some)
     });
     // A healthy cluster fires no alert, once the effects of the join are over.
-    prometheus.wait("no alert fires", |prometheus| none(prometheus.firing().into_iter().collect()));
+    prometheus.wait("no alert fires", |prometheus| {
+        none(prometheus.firing().into_iter().collect())
+    });
     drop(load);
     prometheus.watch(&[]);
     prometheus.wait_for_alerts(ALONE);

@@ -1,8 +1,8 @@
-//! The unmodified Prometheus configuration with the shipped compose file. Prometheus finds containers by DNS,
-//! drops removed ones and begins the alert for a failed node.
+//! The unmodified Prometheus configuration with the shipped compose file. Prometheus finds
+//! containers by DNS, drops removed ones and begins the alert for a failed node.
 //!
-//! Debian's Prometheus replaces the image of the compose file, which cannot be pulled everywhere. It runs in
-//! the network of one of the cluster's containers and uses Docker's name server.
+//! Debian's Prometheus replaces the image of the compose file, which cannot be pulled everywhere.
+//! It runs in the network of one of the cluster's containers and uses Docker's name server.
 
 use super::prometheus::{self, Prometheus};
 use std::fs;
@@ -31,7 +31,10 @@ fn start_beside(engine: &Engine, container: &str) -> Prometheus {
         .args(["unshare", "--mount", "sh", "-c", WITH_NAMES, "sh"])
         .arg(names)
         .arg("prometheus")
-        .arg(format!("--config.file={}", deployed::path("prometheus/prometheus.yml").display()));
+        .arg(format!(
+            "--config.file={}",
+            deployed::path("prometheus/prometheus.yml").display()
+        ));
     Prometheus::run(command, folder, ip)
 }
 
@@ -50,7 +53,16 @@ fn containers_are_discovered_and_failures_raise_an_alert() {
         project.scale(3);
         let network = format!("{}_larder", project.name);
         let beside = format!("{}-beside", project.name);
-        engine.docker(&["run", "--detach", "--rm", "--name", &beside, "--network", &network, IMAGE]);
+        engine.docker(&[
+            "run",
+            "--detach",
+            "--rm",
+            "--name",
+            &beside,
+            "--network",
+            &network,
+            IMAGE,
+        ]);
         let prometheus = start_beside(engine, &beside);
         let nodes = running(&project);
         assert_eq!(nodes.len(), 3);
@@ -59,7 +71,10 @@ fn containers_are_discovered_and_failures_raise_an_alert() {
         engine.docker(&["kill", &project.containers()[2].name]);
         prometheus.wait_up(&running(&project));
         // The alert fires two minutes after it is pending.
-        prometheus.wait_for_value("count(ALERTS{alertname=\"LarderNodeDown\", node!=\"\"})", 1.0);
+        prometheus.wait_for_value(
+            "count(ALERTS{alertname=\"LarderNodeDown\", node!=\"\"})",
+            1.0,
+        );
         drop(prometheus);
         engine.docker(&["kill", &beside]);
     });

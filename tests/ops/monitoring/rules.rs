@@ -1,5 +1,5 @@
-//! The alerting rules checked by promtool. They load, and `rules.test.yml` tests every alert with artificial
-//! series and the shipped durations.
+//! The alerting rules checked by promtool. They load, and `rules.test.yml` tests every alert with
+//! artificial series and the shipped durations.
 
 use super::alerts::CAUSED;
 use super::prometheus;
@@ -41,16 +41,29 @@ fn every_alert_fires_at_the_documented_time() {
 #[test]
 fn every_alert_has_instructions_and_a_test() {
     let mut names = BTreeSet::new();
-    let unit_tests = fs::read_to_string(in_repository(UNIT_TESTS)).unwrap_or_else(|error| panic!("{error}"));
+    let unit_tests =
+        fs::read_to_string(in_repository(UNIT_TESTS)).unwrap_or_else(|error| panic!("{error}"));
     for alert in deployed::alerts() {
         let name = string(&alert, "/alert").to_owned();
         let summary = string(&alert, "/annotations/summary");
-        assert!(summary.ends_with('.') && !summary.contains("{{"), "{name}: {summary}");
+        assert!(
+            summary.ends_with('.') && !summary.contains("{{"),
+            "{name}: {summary}"
+        );
         let description = string(&alert, "/annotations/description");
-        assert!(description.len() > 100 && description.ends_with('.'), "{name}: {description}");
-        assert!(["critical", "warning"].contains(&string(&alert, "/labels/severity")), "{name}");
+        assert!(
+            description.len() > 100 && description.ends_with('.'),
+            "{name}: {description}"
+        );
+        assert!(
+            ["critical", "warning"].contains(&string(&alert, "/labels/severity")),
+            "{name}"
+        );
         assert!(string(&alert, "/for").ends_with('m'), "{name}");
-        assert!(unit_tests.contains(&format!("alertname=\"{name}\"")), "{name} is not in {UNIT_TESTS}");
+        assert!(
+            unit_tests.contains(&format!("alertname=\"{name}\"")),
+            "{name} is not in {UNIT_TESTS}"
+        );
         names.insert(name);
     }
     let caused = CAUSED.iter().copied().flatten();
@@ -82,10 +95,12 @@ fn rules_and_dashboard_use_existing_metrics() {
     let mut used: HashMap<String, usize> = HashMap::new();
     for file in files {
         let text = deployed::text(file);
-        let words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || "_:".contains(letter)));
+        let words =
+            text.split(|letter: char| !(letter.is_ascii_alphanumeric() || "_:".contains(letter)));
         for word in words.filter(|word| word.contains("larder_") || word.starts_with("process_")) {
             let metric = word.strip_suffix("_bucket").unwrap_or(word);
-            let known = METRICS.iter().any(|known| known.name == metric) || recorded.contains(&word);
+            let known =
+                METRICS.iter().any(|known| known.name == metric) || recorded.contains(&word);
             assert!(known, "docker/{file}: there is no {word}");
             *used.entry(word.to_owned()).or_default() += 1;
         }

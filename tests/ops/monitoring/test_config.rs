@@ -14,15 +14,23 @@ const INTERVAL: &str = "500ms";
 /// The rule files, as named in `rule_files`.
 const RULES: [&str; 2] = ["rules/larder-recorded.yml", "rules/larder-alerts.yml"];
 
-/// Writes the copy into a folder: `prometheus.yml`, its rules, and the empty list of nodes `targets.json`.
+/// Writes the copy into a folder: `prometheus.yml`, its rules, and the empty list of nodes
+/// `targets.json`.
 pub fn write(folder: &Path) {
     fs::create_dir_all(folder.join("rules")).expect("a folder");
     let put = |name: &str, value: &Value| {
-        fs::write(folder.join(name), value.to_string()).unwrap_or_else(|error| panic!("{name}: {error}"));
+        fs::write(folder.join(name), value.to_string())
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
     };
-    put("prometheus.yml", &configuration(&deployed::document("prometheus/prometheus.yml")));
+    put(
+        "prometheus.yml",
+        &configuration(&deployed::document("prometheus/prometheus.yml")),
+    );
     for name in RULES {
-        put(name, &faster(&deployed::document(&format!("prometheus/{name}"))));
+        put(
+            name,
+            &faster(&deployed::document(&format!("prometheus/{name}"))),
+        );
     }
     put("targets.json", &json!([]));
 }
@@ -33,8 +41,12 @@ fn configuration(shipped: &Value) -> Value {
     copy["global"]["scrape_interval"] = json!(INTERVAL);
     copy["global"]["evaluation_interval"] = json!(INTERVAL);
     let job = copy["scrape_configs"][0].as_object_mut().expect("a job");
-    job.remove("dns_sd_configs").expect("nodes are found by DNS");
-    job.insert("file_sd_configs".to_owned(), json!([{ "files": ["targets.json"] }]));
+    job.remove("dns_sd_configs")
+        .expect("nodes are found by DNS");
+    job.insert(
+        "file_sd_configs".to_owned(),
+        json!([{ "files": ["targets.json"] }]),
+    );
     copy
 }
 
@@ -60,8 +72,14 @@ pub fn with_seconds(text: &str) -> String {
     let mut word = false;
     let mut rest = text.chars().peekable();
     while let Some(letter) = rest.next() {
-        let ends = !rest.peek().is_some_and(|next| next.is_alphanumeric() || *next == '_');
-        copy.push(if letter == 'm' && number && ends { 's' } else { letter });
+        let ends = !rest
+            .peek()
+            .is_some_and(|next| next.is_alphanumeric() || *next == '_');
+        copy.push(if letter == 'm' && number && ends {
+            's'
+        } else {
+            letter
+        });
         number = letter.is_ascii_digit() && (number || !word);
         word = letter.is_alphanumeric() || letter == '_' || letter == ':';
     }
@@ -77,7 +95,12 @@ fn differences(at: &str, one: &Value, other: &Value, found: &mut Vec<String>) {
                 let left = one.get(key);
                 let right = other.get(key);
                 let null = Value::Null;
-                differences(&format!("{at}/{key}"), left.unwrap_or(&null), right.unwrap_or(&null), found);
+                differences(
+                    &format!("{at}/{key}"),
+                    left.unwrap_or(&null),
+                    right.unwrap_or(&null),
+                    found,
+                );
             }
         }
         (Value::Array(one), Value::Array(other)) if one.len() == other.len() => {
@@ -104,8 +127,9 @@ fn only_times_and_discovery_differ() {
     ];
     assert_eq!(found, expected);
     let folder = fs::read_dir(deployed::path("prometheus/rules")).expect("the rules");
-    let names: Vec<String> =
-        folder.map(|entry| format!("rules/{}", entry.expect("a file").file_name().display())).collect();
+    let names: Vec<String> = folder
+        .map(|entry| format!("rules/{}", entry.expect("a file").file_name().display()))
+        .collect();
     assert!(
         names.len() == RULES.len() && names.iter().all(|name| RULES.contains(&name.as_str())),
         "{names:?}"
@@ -115,14 +139,29 @@ fn only_times_and_discovery_differ() {
         let mut found = Vec::new();
         differences("", &shipped, &faster(&shipped), &mut found);
         for path in &found {
-            assert!(path.ends_with("/expr") || path.ends_with("/for"), "{name}: {path}");
+            assert!(
+                path.ends_with("/expr") || path.ends_with("/for"),
+                "{name}: {path}"
+            );
             // Converted back, the text is the original one, which therefore contained no seconds.
-            let text = |value: &Value| value.pointer(path).and_then(Value::as_str).unwrap_or("").to_owned();
+            let text = |value: &Value| {
+                value
+                    .pointer(path)
+                    .and_then(Value::as_str)
+                    .unwrap_or("")
+                    .to_owned()
+            };
             let before = text(&shipped);
             let after = text(&faster(&shipped));
             assert_eq!(before.len(), after.len(), "{before}");
-            let changed = before.chars().zip(after.chars()).filter(|(one, other)| one != other);
-            assert!(changed.clone().count() > 0 && changed.clone().all(|pair| pair == ('m', 's')), "{after}");
+            let changed = before
+                .chars()
+                .zip(after.chars())
+                .filter(|(one, other)| one != other);
+            assert!(
+                changed.clone().count() > 0 && changed.clone().all(|pair| pair == ('m', 's')),
+                "{after}"
+            );
         }
     }
 }
@@ -131,9 +170,18 @@ fn only_times_and_discovery_differ() {
 fn minutes_become_seconds_and_names_are_unchanged() {
     for (before, after) in [
         ("5m", "5s"),
-        ("rate(larder_a_total[15m]) > 0.5", "rate(larder_a_total[15s]) > 0.5"),
-        ("max(x offset 2m) - y{le=\"5me\"}", "max(x offset 2s) - y{le=\"5me\"}"),
-        ("instance:larder_commands:rate5m", "instance:larder_commands:rate5m"),
+        (
+            "rate(larder_a_total[15m]) > 0.5",
+            "rate(larder_a_total[15s]) > 0.5",
+        ),
+        (
+            "max(x offset 2m) - y{le=\"5me\"}",
+            "max(x offset 2s) - y{le=\"5me\"}",
+        ),
+        (
+            "instance:larder_commands:rate5m",
+            "instance:larder_commands:rate5m",
+        ),
     ] {
         assert_eq!(with_seconds(before), after);
     }

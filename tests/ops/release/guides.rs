@@ -1,4 +1,5 @@
-//! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
+//! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a
+//! fresh Debian.
 
 use super::debian::{self, Host, REPOSITORY};
 use super::{VERSION, assert_contains, bash, build_packages};
@@ -11,12 +12,18 @@ use support::server::wait_until;
 const INSTALL: &str = "docs/guides/install.md";
 const SYSTEMD: &str = "docs/guides/systemd.md";
 
-/// The `sh` blocks of a page. The pattern that takes them has a name for each, so no new block is left out.
+/// The `sh` blocks of a page. The pattern that takes them has a name for each, so no new block is
+/// left out.
 #[track_caller]
 fn blocks_of<const COUNT: usize>(page: &str) -> [String; COUNT] {
     let text = pages::read(page);
-    let blocks: Vec<String> = pages::shell_blocks(&text).into_iter().map(str::to_owned).collect();
-    blocks.try_into().unwrap_or_else(|_| panic!("{page} has not {COUNT} blocks; let a test run each of them"))
+    let blocks: Vec<String> = pages::shell_blocks(&text)
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    blocks
+        .try_into()
+        .unwrap_or_else(|_| panic!("{page} has not {COUNT} blocks; let a test run each of them"))
 }
 
 /// The other tests here run only at night.
@@ -33,8 +40,14 @@ fn the_container_keeps_its_keys() {
     with_engine(|engine| {
         let [start, remove, _, _, _] = blocks_of(INSTALL);
         let script = format!("{start}{remove}")
-            .replace("docker/build", &format!("docker/build {}", build_options().join(" ")))
-            .replace("larder-demo", &format!("larder-test-{}", std::process::id()))
+            .replace(
+                "docker/build",
+                &format!("docker/build {}", build_options().join(" ")),
+            )
+            .replace(
+                "larder-demo",
+                &format!("larder-test-{}", std::process::id()),
+            )
             .replace("127.0.0.1:6379:", "127.0.0.1::")
             .replace("/data larder\n", &format!("/data {IMAGE}\n"));
         let printed = build_with(&mut engine.at(bash(&in_repository(""), &script))).stdout;
@@ -49,13 +62,18 @@ fn the_package_and_the_archive_install_in_a_fresh_debian() {
     if !debian::is_possible() {
         return;
     }
-    let Some(program) = static_program() else { return };
+    let Some(program) = static_program() else {
+        return;
+    };
     let packages = build_packages(&program);
     let network = Network::new(1);
     let [_, _, package, archive, _] = blocks_of(INSTALL);
     for (block, expected) in [(package, "PONG\n"), (archive, &format!("larder {VERSION}"))] {
         let host = Host::boot(&network, 0, packages.path());
-        assert_contains(&host.run(REPOSITORY, &block.replace("docker/package/build\n", "")), &[expected]);
+        assert_contains(
+            &host.run(REPOSITORY, &block.replace("docker/package/build\n", "")),
+            &[expected],
+        );
     }
 }
 
@@ -65,22 +83,41 @@ fn systemd_runs_a_server_and_a_cluster() {
     if !debian::is_possible() {
         return;
     }
-    let Some(program) = static_program() else { return };
+    let Some(program) = static_program() else {
+        return;
+    };
     let packages = build_packages(&program);
     let network = Network::new(3);
     let hosts = [0, 1, 2].map(|place| Host::boot(&network, place, packages.path()));
     let [first, others @ ..] = &hosts;
     let folder = format!("{REPOSITORY}/target/packages");
     let run = |host: &Host, script: &str| host.run(&folder, script);
-    let property = |host: &Host, name: &str| run(host, &format!("systemctl show larder --value -p {name}"));
-    let [install, open, secret, join, wait, logs, upgrade, limits, purge] = blocks_of(SYSTEMD);
+    let property =
+        |host: &Host, name: &str| run(host, &format!("systemctl show larder --value -p {name}"));
+    let [
+        install,
+        open,
+        secret,
+        join,
+        wait,
+        logs,
+        upgrade,
+        limits,
+        purge,
+    ] = blocks_of(SYSTEMD);
 
     for host in &hosts {
-        assert_contains(&run(host, &install), &["active (running)", "larder.service; enabled"]);
+        assert_contains(
+            &run(host, &install),
+            &["active (running)", "larder.service; enabled"],
+        );
         assert_contains(&run(host, &open), &["hello\n", "health   ok"]);
     }
     let process = property(first, "MainPID");
-    assert_contains(&run(first, &format!("cat /proc/{}/status", process.trim())), &["Seccomp:\t2"]);
+    assert_contains(
+        &run(first, &format!("cat /proc/{}/status", process.trim())),
+        &["Seccomp:\t2"],
+    );
     run(first, "systemctl reload larder");
     assert_eq!(property(first, "MainPID"), process);
     run(first, "systemctl kill --signal KILL larder");
@@ -89,20 +126,31 @@ fn systemd_runs_a_server_and_a_cluster() {
     });
 
     run(first, &secret);
-    let secrets =
-        run(first, "tar --create --directory /etc/larder cluster-secret password | base64 --wrap 0");
+    let secrets = run(
+        first,
+        "tar --create --directory /etc/larder cluster-secret password | base64 --wrap 0",
+    );
     for host in others {
-        run(host, &format!("echo {secrets} | base64 --decode | tar --extract --directory /etc/larder"));
+        run(
+            host,
+            &format!("echo {secrets} | base64 --decode | tar --extract --directory /etc/larder"),
+        );
     }
     for host in &hosts {
         run(host, &join);
     }
-    assert_contains(&run(first, &wait), &["3 nodes serve all slots", "OK\n", "cache-3"]);
+    assert_contains(
+        &run(first, &wait),
+        &["3 nodes serve all slots", "OK\n", "cache-3"],
+    );
     assert_contains(&run(first, &logs), &["INFO"]);
 
     for host in &hosts {
         let process = property(host, "MainPID");
-        assert_contains(&run(host, &upgrade), &["still the old program", "3 nodes serve all slots"]);
+        assert_contains(
+            &run(host, &upgrade),
+            &["still the old program", "3 nodes serve all slots"],
+        );
         assert_ne!(property(host, "MainPID"), process);
     }
     run(first, &limits);
@@ -113,7 +161,9 @@ fn systemd_runs_a_server_and_a_cluster() {
 
     run(first, &purge);
     assert_eq!(property(first, "ActiveState"), "inactive\n");
-    let left =
-        run(first, "find /etc/larder /etc/systemd/system/*.wants /var/lib -path '*larder*' ! -type d | sort");
+    let left = run(
+        first,
+        "find /etc/larder /etc/systemd/system/*.wants /var/lib -path '*larder*' ! -type d | sort",
+    );
     assert_eq!(left, "/etc/larder/cluster-secret\n/etc/larder/password\n");
 }

@@ -1,6 +1,7 @@
 //! Real processes start from the frozen directories of a server and of a cluster.
 //!
-//! The file `keys.txt` of each sample describes the keys as the process that wrote it has shown them.
+//! The file `keys.txt` of each sample describes the keys as the process that wrote it has shown
+//! them.
 
 use std::path::Path;
 

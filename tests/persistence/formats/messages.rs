@@ -1,11 +1,14 @@
-//! Messages between nodes, from the handshake on, and all else that the program encodes with postcard.
+//! Messages between nodes, from the handshake on, and all else that the program encodes with
+//! postcard.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::{ChannelTransport, Transport};
-use chitchat::{ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{
+    ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat,
+};
 use larder::base::format::FormatLevels;
 use larder::cluster::bootstrap::PersistedState;
 use larder::cluster::forecast::{KeyCount, NodeMemory};
@@ -47,19 +50,27 @@ fn encode_all<T: Deserialize<'static>>(encode: impl Fn(&T) -> Vec<u8>) -> Vec<Ve
 /// Checks a type that is sent or saved as bare postcard.
 fn check_postcard<T: Serialize + DeserializeOwned>(name: &str) {
     let written = encode_all(|value: &T| postcard::to_allocvec(value).expect("bytes"));
-    check_messages(name, &written, |bytes| meaning(&postcard::from_bytes::<T>(bytes).ok()?));
+    check_messages(name, &written, |bytes| {
+        meaning(&postcard::from_bytes::<T>(bytes).ok()?)
+    });
 }
 
 fn check_rpc<T: Serialize + DeserializeOwned>(name: &str) {
-    check_messages(name, &encode_all(|header: &T| message::encode(header, b"payload")), |bytes| {
-        let (header, payload) = message::decode::<T>(bytes)?;
-        meaning(&header).filter(|_| payload == b"payload")
-    });
+    check_messages(
+        name,
+        &encode_all(|header: &T| message::encode(header, b"payload")),
+        |bytes| {
+            let (header, payload) = message::decode::<T>(bytes)?;
+            meaning(&header).filter(|_| payload == b"payload")
+        },
+    );
 }
 
 #[test]
 fn requests_and_responses_are_frozen() {
-    check_messages("hello", &encode_all(PeerHello::encode), |bytes| meaning(&PeerHello::decode(bytes).ok()?));
+    check_messages("hello", &encode_all(PeerHello::encode), |bytes| {
+        meaning(&PeerHello::decode(bytes).ok()?)
+    });
     check_rpc::<RpcRequest>("rpc-request");
     check_rpc::<RpcResponse>("rpc-response");
     check_postcard::<RaftMessage>("raft-message");
@@ -73,12 +84,16 @@ fn requests_and_responses_are_frozen() {
 fn an_abridged_slot_table_is_frozen() {
     let mut table = all_variants::<SlotTable>().remove(0);
     for settings in table.settings.values_mut().map(Arc::make_mut) {
-        settings.entries.insert("large".to_owned(), vec![0; 4096].into());
+        settings
+            .entries
+            .insert("large".to_owned(), vec![0; 4096].into());
         settings.version = table.version;
     }
-    check_messages("slot-table-abridged", &[abridged::encode(&table, Some(table.full_version()))], |bytes| {
-        meaning(&postcard::from_bytes::<(SlotTable, Vec<String>)>(bytes).ok()?)
-    });
+    check_messages(
+        "slot-table-abridged",
+        &[abridged::encode(&table, Some(table.full_version()))],
+        |bytes| meaning(&postcard::from_bytes::<(SlotTable, Vec<String>)>(bytes).ok()?),
+    );
 }
 
 /// The files of a real cluster have only some of the variants.
@@ -90,12 +105,18 @@ fn the_contents_of_files_are_frozen() {
     check_postcard::<SavedNode>("file-snapshot-node");
 }
 
-/// An opening has a new random key each time, so only its acceptance counts. That covers the greeting, the derivation of the
-/// key from the secret, and the ciphers.
+/// An opening has a new random key each time, so only its acceptance counts. That covers the
+/// greeting, the derivation of the key from the secret, and the ciphers.
 #[test]
 fn a_frozen_handshake_is_accepted() {
     let key = noise::stretch("the secret of the samples", CLUSTER_NAME);
-    let secret = ClusterSecret::new(Secrets { own: &key, accepted: None }, CLUSTER_NAME);
+    let secret = ClusterSecret::new(
+        Secrets {
+            own: &key,
+            accepted: None,
+        },
+        CLUSTER_NAME,
+    );
     let traffic = Arc::default();
     let mut opening = vec![0; OPENING_BYTES];
     block_on(async {
@@ -109,7 +130,9 @@ fn a_frozen_handshake_is_accepted() {
         block_on(async {
             let (mut initiator, responder) = duplex(opening.len());
             initiator.write_all(opening).await.ok()?;
-            noise::respond(Box::new(responder), &secret, &traffic).await.ok()?;
+            noise::respond(Box::new(responder), &secret, &traffic)
+                .await
+                .ok()?;
             Some("an opening with the right secret".to_owned())
         })
     });
@@ -123,14 +146,20 @@ fn the_headers_of_messages_are_frozen() {
     for number in 0..=u8::MAX {
         let mut empty = [0; HEADER_BYTES];
         empty[0] = number;
-        let Some(message) = decode(&empty) else { continue };
+        let Some(message) = decode(&empty) else {
+            continue;
+        };
         for body in [&b""[..], b"body"] {
-            let (header, part) = fragments(message.kind, 0x0102_0304, body).next().expect("a fragment");
+            let (header, part) = fragments(message.kind, 0x0102_0304, body)
+                .next()
+                .expect("a fragment");
             let fragment = [&header.expect("a header"), part].concat();
             written.extend(decode(&fragment).map(|_| fragment));
         }
     }
-    check_messages("header", &written, |fragment| Some(format!("{:?}", decode(fragment)?)));
+    check_messages("header", &written, |fragment| {
+        Some(format!("{:?}", decode(fragment)?))
+    });
 }
 
 #[test]
@@ -153,19 +182,33 @@ fn the_metadata_of_a_node_is_frozen() {
         table_version: 7,
         cluster: ClusterId(8),
         cannot_vote: true,
-        memory: NodeMemory { used_bytes: 9, limit_bytes: 10 },
-        key_count: KeyCount { keys: 11, slots: 12 },
+        memory: NodeMemory {
+            used_bytes: 9,
+            limit_bytes: 10,
+        },
+        key_count: KeyCount {
+            keys: 11,
+            slots: 12,
+        },
         database_keys: [(1, 14), (15, 16)].into(),
         clock_step: None,
     };
-    let new_node = NodeMetadata { levels: FormatLevels::of_release(1), ..NodeMetadata::default() };
+    let new_node = NodeMetadata {
+        levels: FormatLevels::of_release(1),
+        ..NodeMetadata::default()
+    };
     let written = [node, new_node].map(|node| {
-        let lines =
-            node.encode(NodeId([0xab; 20]), 13).into_iter().map(|(key, value)| format!("{key}={value}\n"));
+        let lines = node
+            .encode(NodeId([0xab; 20]), 13)
+            .into_iter()
+            .map(|(key, value)| format!("{key}={value}\n"));
         String::from_iter(lines).into_bytes()
     });
     check_messages("gossip-metadata", &written, |bytes| {
-        let pairs = str::from_utf8(bytes).ok()?.lines().filter_map(|line| line.split_once('='));
+        let pairs = str::from_utf8(bytes)
+            .ok()?
+            .lines()
+            .filter_map(|line| line.split_once('='));
         Some(format!("{:?}", metadata::decode(pairs).ok()?))
     });
 }
@@ -191,10 +234,21 @@ async fn gossip_messages(address: SocketAddr) -> anyhow::Result<Vec<ChitchatMess
         catchup_callback: None,
         extra_liveness_predicate: None,
     };
-    let _node = spawn_chitchat(config, vec![("zone".to_owned(), "north".to_owned())], &transport).await?;
+    let _node = spawn_chitchat(
+        config,
+        vec![("zone".to_owned(), "north".to_owned())],
+        &transport,
+    )
+    .await?;
     let mut messages = vec![socket.recv().await?.1];
-    let syn = |name: &str| ChitchatMessage::Syn { cluster_id: name.to_owned(), digest: Default::default() };
-    let syn_ack = ChitchatMessage::SynAck { digest: Default::default(), delta: Default::default() };
+    let syn = |name: &str| ChitchatMessage::Syn {
+        cluster_id: name.to_owned(),
+        digest: Default::default(),
+    };
+    let syn_ack = ChitchatMessage::SynAck {
+        digest: Default::default(),
+        delta: Default::default(),
+    };
     for request in [syn(CLUSTER_NAME), syn_ack, syn("another")] {
         socket.send(address, request).await?;
         messages.push(socket.recv().await?.1);
@@ -206,10 +260,17 @@ async fn gossip_messages(address: SocketAddr) -> anyhow::Result<Vec<ChitchatMess
 fn gossip_is_frozen() {
     let mut written = Vec::new();
     for address in ["10.0.0.1:16379", "[fd00::1]:16379"] {
-        let messages = block_on(gossip_messages(address.parse().expect("an address"))).expect("messages");
-        written.extend(messages.iter().map(|message| codec::encode(message).expect("bytes")));
+        let messages =
+            block_on(gossip_messages(address.parse().expect("an address"))).expect("messages");
+        written.extend(
+            messages
+                .iter()
+                .map(|message| codec::encode(message).expect("bytes")),
+        );
     }
-    check_messages("gossip", &written, |bytes| Some(format!("{:?}", codec::decode(bytes, |_| true).ok()?)));
+    check_messages("gossip", &written, |bytes| {
+        Some(format!("{:?}", codec::decode(bytes, |_| true).ok()?))
+    });
 }
 
 #[test]
@@ -218,12 +279,16 @@ fn published_messages_are_frozen() {
     queues.set_peers(true, true);
     queues.publish(b"news", b"first");
     queues.publish(b"weather", b"");
-    check_messages("publish", &[block_on(queues.next_outgoing()).records], |records| {
-        let text = |(channel, message): (&[u8], &[u8])| {
-            format!("{}: {}", channel.escape_ascii(), message.escape_ascii())
-        };
-        meaning(&Vec::from_iter(Records::new(records).map(text)))
-    });
+    check_messages(
+        "publish",
+        &[block_on(queues.next_outgoing()).records],
+        |records| {
+            let text = |(channel, message): (&[u8], &[u8])| {
+                format!("{}: {}", channel.escape_ascii(), message.escape_ascii())
+            };
+            meaning(&Vec::from_iter(Records::new(records).map(text)))
+        },
+    );
 }
 
 #[test]
@@ -235,8 +300,12 @@ fn the_protocol_of_gateway_links_is_frozen() {
     });
     check_messages("link-request", &requests, |mut bytes| {
         let request = Frame::read(&mut bytes, &mut Vec::new()).ok()?;
-        let [Frame::Bulk(name), Frame::Bulk(fields)] = request.items() else { return None };
-        meaning(&LinkMessage::decode(OwnedArgs::from_slices(&[name, fields]).as_args())?)
+        let [Frame::Bulk(name), Frame::Bulk(fields)] = request.items() else {
+            return None;
+        };
+        meaning(&LinkMessage::decode(
+            OwnedArgs::from_slices(&[name, fields]).as_args(),
+        )?)
     });
     let mut replies = encode_all(|refusal: &Refusal| {
         let mut reply = Reply::new(Proto::Resp2);

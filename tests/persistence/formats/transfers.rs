@@ -1,4 +1,5 @@
-//! Replication and migration: records, the changesets around them, and the checksums by which nodes compare their copies.
+//! Replication and migration: records, the changesets around them, and the checksums by which nodes
+//! compare their copies.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,10 @@ use support::sample_data::{create_keys, describe_key, key_names};
 use crate::persistence::formats::{block_on, check_messages};
 
 fn new_server() -> EmbeddedServer {
-    EmbeddedServer::with_manual_clock(Config { shards: 1, ..Config::default() })
+    EmbeddedServer::with_manual_clock(Config {
+        shards: 1,
+        ..Config::default()
+    })
 }
 
 fn encode(record: &Record<'_>) -> Vec<u8> {
@@ -62,24 +66,62 @@ fn all_kinds_of_records_are_frozen() {
         frequency: 1,
         access_clock: 0x0304,
     };
-    let simple = EntryMeta { raw: false, expires_at_ms: None, queue: Queue::Small, ..meta };
+    let simple = EntryMeta {
+        raw: false,
+        expires_at_ms: None,
+        queue: Queue::Small,
+        ..meta
+    };
     let records = [
-        Record::Entry { meta: simple, attributes: Default::default(), key: b"k", value: b"vv" },
-        Record::Entry { meta, attributes, key: b"k", value: b"vv" },
+        Record::Entry {
+            meta: simple,
+            attributes: Default::default(),
+            key: b"k",
+            value: b"vv",
+        },
+        Record::Entry {
+            meta,
+            attributes,
+            key: b"k",
+            value: b"vv",
+        },
         Record::Absent { key: b"k" },
         Record::Clear { slot },
-        Record::FirstPart { meta, attributes, slot, key_bytes: 1, value_bytes: 300_000, part: b"kv" },
+        Record::FirstPart {
+            meta,
+            attributes,
+            slot,
+            key_bytes: 1,
+            value_bytes: 300_000,
+            part: b"kv",
+        },
         Record::Part { part: b"v" },
-        Record::Patch { key: b"k", offset: 200, bytes: b"vv" },
-        Record::Expiry { key: b"k", expires_at_ms: meta.expires_at_ms },
-        Record::Expiry { key: b"k", expires_at_ms: None },
+        Record::Patch {
+            key: b"k",
+            offset: 200,
+            bytes: b"vv",
+        },
+        Record::Expiry {
+            key: b"k",
+            expires_at_ms: meta.expires_at_ms,
+        },
+        Record::Expiry {
+            key: b"k",
+            expires_at_ms: None,
+        },
     ];
     let mut written = Vec::from_iter(records.iter().map(encode));
 
-    // The decoder tells which kinds of records exist, by their first byte, and which kinds of bodies, by the third.
-    let kinds = (0..=u8::MAX).filter(|kind| Record::decode(&[*kind]) == Err(RecordError::Truncated));
+    // The decoder tells which kinds of records exist, by their first byte, and which kinds of
+    // bodies, by the third.
+    let kinds =
+        (0..=u8::MAX).filter(|kind| Record::decode(&[*kind]) == Err(RecordError::Truncated));
     let sampled = BTreeSet::from_iter(written.iter().map(|record| record[0]));
-    assert_eq!(BTreeSet::from_iter(kinds), sampled, "a kind of record has no sample in this test\n{ADVICE}");
+    assert_eq!(
+        BTreeSet::from_iter(kinds),
+        sampled,
+        "a kind of record has no sample in this test\n{ADVICE}"
+    );
     let mut entry = written[0].clone();
     for body in 1..=u8::MAX {
         entry[2] = body;
@@ -99,11 +141,15 @@ fn copies_of_keys_and_their_checksums_are_frozen() {
         export.end(&source.hub.keyspace);
     }
     check_messages("copy", &written, |bytes| {
-        let (Record::Entry { key, .. }, _) = Record::decode(bytes).ok()? else { return None };
+        let (Record::Entry { key, .. }, _) = Record::decode(bytes).ok()? else {
+            return None;
+        };
         let mut target = new_server();
         let hub = &target.hub;
         let slot = slot_of(key);
-        IncomingSlots::begin(&hub.keyspace, &[slot]).apply(&hub.keyspace, bytes, hub.clock.wall_ms()).ok()?;
+        IncomingSlots::begin(&hub.keyspace, &[slot])
+            .apply(&hub.keyspace, bytes, hub.clock.wall_ms())
+            .ok()?;
         hub.keyspace.show_slot(slot);
         let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1))[0];
         let description = describe_key(str::from_utf8(key).ok()?, |line| target.line(line));
@@ -111,7 +157,8 @@ fn copies_of_keys_and_their_checksums_are_frozen() {
     });
 }
 
-/// A collection that was copied in parts is not sent again after a change, but only its changed elements.
+/// A collection that was copied in parts is not sent again after a change, but only its changed
+/// elements.
 #[test]
 fn changes_of_large_collections_are_frozen() {
     let mut written = Vec::new();
@@ -123,9 +170,14 @@ fn changes_of_large_collections_are_frozen() {
         ("XADD k * @ 1", "XDEL k 1800000000000-0"),
     ] {
         let mut server = new_server();
-        // Lists and streams send whole nodes. A long element fills one, which keeps those at the ends small.
+        // Lists and streams send whole nodes. A long element fills one, which keeps those at the
+        // ends small.
         let long = (0..100).map(|number| format!("{number:09000}"));
-        for element in ["first", "second"].map(String::from).into_iter().chain(long).chain(["end".to_owned()])
+        for element in ["first", "second"]
+            .map(String::from)
+            .into_iter()
+            .chain(long)
+            .chain(["end".to_owned()])
         {
             server.line(&add.replace('@', &element));
         }
@@ -149,11 +201,22 @@ fn changesets_are_frozen() {
     );
     let written = [false, true].map(|ends_batch| {
         let mut payload = Vec::new();
-        ChangesetPart { shard: 3, ends_batch, number: 0x0405, changes: &changes }.encode_into(&mut payload);
+        ChangesetPart {
+            shard: 3,
+            ends_batch,
+            number: 0x0405,
+            changes: &changes,
+        }
+        .encode_into(&mut payload);
         payload
     });
     check_messages("changeset", &written, |payload| {
-        let ChangesetPart { shard, ends_batch, number, changes } = changesets::parts(payload).next()??;
+        let ChangesetPart {
+            shard,
+            ends_batch,
+            number,
+            changes,
+        } = changesets::parts(payload).next()??;
         let (slot, record) = changesets::changes(changes).next()??;
         Some(format!(
             "shard {shard}, changeset {number}, ends batch: {ends_batch}, {slot:?}, {}",

@@ -1,8 +1,10 @@
-//! Makes values of any type that serde decodes, so that each variant of each enum within it occurs at least once.
+//! Makes values of any type that serde decodes, so that each variant of each enum within it occurs
+//! at least once.
 //!
-//! The variants come from serde's own lists, so a new one cannot be forgotten. Options are present, and collections have
-//! one element. Each field gets another number, which needs the width of its type. So the bytes change if a field is added,
-//! removed or widened, and the meaning changes if two fields swap their places.
+//! The variants come from serde's own lists, so a new one cannot be forgotten. Options are present,
+//! and collections have one element. Each field gets another number, which needs the width of its
+//! type. So the bytes change if a field is added, removed or widened, and the meaning changes if
+//! two fields swap their places.
 
 use std::any::type_name;
 use std::collections::{BTreeSet, VecDeque};
@@ -10,25 +12,32 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::Deserialize;
 use serde::de::value::Error;
 use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor,
+    DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
 
 /// Values that cover all variants within `T`.
 pub fn all_variants<T: Deserialize<'static>>() -> Vec<T> {
-    let mut maker = Maker { plans: VecDeque::from([Vec::new()]), ..Maker::default() };
+    let mut maker = Maker {
+        plans: VecDeque::from([Vec::new()]),
+        ..Maker::default()
+    };
     let mut values = Vec::new();
     while let Some(plan) = maker.plans.pop_front() {
         maker.plan = plan;
         maker.enums = 0;
         maker.fields = 0;
-        values.push(T::deserialize(&mut maker).unwrap_or_else(|why| panic!("{}: {why}", type_name::<T>())));
+        values.push(
+            T::deserialize(&mut maker).unwrap_or_else(|why| panic!("{}: {why}", type_name::<T>())),
+        );
     }
     values
 }
 
 #[derive(Default)]
 struct Maker {
-    /// The variant for each enum of the present value, in the order in which they occur. Further ones get their first.
+    /// The variant for each enum of the present value, in the order in which they occur. Further
+    /// ones get their first.
     plan: Vec<u32>,
     /// The plans of the values that remain.
     plans: VecDeque<Vec<u32>>,
@@ -53,7 +62,9 @@ impl Maker {
     /// Chooses the variant of an enum. At its first occurrence, each other variant gets a plan.
     fn next_variant(&mut self, name: &'static str, variants: u32) -> u32 {
         if self.planned.insert(name) {
-            self.plans.extend((1..variants).map(|variant| [&self.plan[..self.enums], &[variant]].concat()));
+            self.plans.extend(
+                (1..variants).map(|variant| [&self.plan[..self.enums], &[variant]].concat()),
+            );
         }
         if self.enums == self.plan.len() {
             self.plan.push(0);
@@ -63,7 +74,8 @@ impl Maker {
     }
 }
 
-/// Methods for numbers. Each adds the number of the field to a base that the next smaller type cannot hold.
+/// Methods for numbers. Each adds the number of the field to a base that the next smaller type
+/// cannot hold.
 macro_rules! numbers {
     ($($method:ident $visit:ident $base:expr;)*) => {$(
         fn $method<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -115,7 +127,11 @@ impl Deserializer<'static> for &mut Maker {
         visitor.visit_unit()
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'static>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'static>>(
+        self,
+        _: &str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -123,12 +139,24 @@ impl Deserializer<'static> for &mut Maker {
         self.deserialize_tuple(1, visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'static>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Elements { maker: self, left, restart_at: None })
+    fn deserialize_tuple<V: Visitor<'static>>(
+        self,
+        left: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_seq(Elements {
+            maker: self,
+            left,
+            restart_at: None,
+        })
     }
 
     fn deserialize_map<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Elements { maker: self, left: 1, restart_at: None })
+        visitor.visit_map(Elements {
+            maker: self,
+            left: 1,
+            restart_at: None,
+        })
     }
 
     fn deserialize_struct<V: Visitor<'static>>(
@@ -137,9 +165,14 @@ impl Deserializer<'static> for &mut Maker {
         fields: &[&str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        // openraft refuses a membership unless its voter, in the first field, is also its node, in the second.
+        // openraft refuses a membership unless its voter, in the first field, is also its node, in
+        // the second.
         let restart_at = (name == "Membership").then_some(self.fields);
-        visitor.visit_seq(Elements { maker: self, left: fields.len(), restart_at })
+        visitor.visit_seq(Elements {
+            maker: self,
+            left: fields.len(),
+            restart_at,
+        })
     }
 
     fn deserialize_enum<V: Visitor<'static>>(
@@ -149,7 +182,10 @@ impl Deserializer<'static> for &mut Maker {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let variant = self.next_variant(type_name::<V::Value>(), variants.len() as u32);
-        visitor.visit_enum(Variant { maker: self, variant })
+        visitor.visit_enum(Variant {
+            maker: self,
+            variant,
+        })
     }
 
     fn deserialize_any<V: Visitor<'static>>(self, _: V) -> Result<V::Value, Error> {
@@ -173,8 +209,13 @@ struct Elements<'a> {
 impl SeqAccess<'static> for Elements<'_> {
     type Error = Error;
 
-    fn next_element_seed<S: DeserializeSeed<'static>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+    fn next_element_seed<S: DeserializeSeed<'static>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         if let Some(number) = self.restart_at {
             self.maker.fields = number;
@@ -186,7 +227,10 @@ impl SeqAccess<'static> for Elements<'_> {
 impl MapAccess<'static> for Elements<'_> {
     type Error = Error;
 
-    fn next_key_seed<S: DeserializeSeed<'static>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+    fn next_key_seed<S: DeserializeSeed<'static>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
         self.next_element_seed(seed)
     }
 
@@ -206,7 +250,10 @@ impl EnumAccess<'static> for Variant<'_> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'static>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        Ok((seed.deserialize(IntoDeserializer::<Error>::into_deserializer(self.variant))?, self))
+        Ok((
+            seed.deserialize(IntoDeserializer::<Error>::into_deserializer(self.variant))?,
+            self,
+        ))
     }
 }
 
@@ -221,11 +268,19 @@ impl VariantAccess<'static> for Variant<'_> {
         seed.deserialize(self.maker)
     }
 
-    fn tuple_variant<V: Visitor<'static>>(self, fields: usize, visitor: V) -> Result<V::Value, Error> {
+    fn tuple_variant<V: Visitor<'static>>(
+        self,
+        fields: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.maker.deserialize_tuple(fields, visitor)
     }
 
-    fn struct_variant<V: Visitor<'static>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+    fn struct_variant<V: Visitor<'static>>(
+        self,
+        fields: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.maker.deserialize_tuple(fields.len(), visitor)
     }
 }
@@ -233,5 +288,8 @@ impl VariantAccess<'static> for Variant<'_> {
 #[test]
 fn nested_variants_are_found() {
     let found = all_variants::<(Result<u8, Result<bool, u16>>, u8)>();
-    assert_eq!(found, [(Ok(1), 2), (Err(Ok(true)), 2), (Err(Err(1_001)), 2)]);
+    assert_eq!(
+        found,
+        [(Ok(1), 2), (Err(Ok(true)), 2), (Err(Err(1_001)), 2)]
+    );
 }

@@ -1,4 +1,5 @@
-//! The examples of the caching guide work: on one server, through the gateway and with a cluster client.
+//! The examples of the caching guide work: on one server, through the gateway and with a cluster
+//! client.
 //!
 //! The files beside this one check the examples of each language, and print `ok`.
 
@@ -16,7 +17,12 @@ use support::tool;
 pub const PAGE: &str = "docs/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;
 /// The flags that the guide recommends.
-const FLAGS: &[&str] = &["--guard", "yes", "--prefix-rule", "page: REFRESH yes JITTER 10"];
+const FLAGS: &[&str] = &[
+    "--guard",
+    "yes",
+    "--prefix-rule",
+    "page: REFRESH yes JITTER 10",
+];
 
 fn examples(language: &str) -> String {
     blocks(&read(PAGE), language).join("\n")
@@ -33,15 +39,22 @@ fn succeed(command: &mut Command, input: &str) -> String {
 #[track_caller]
 fn check(program: impl AsRef<Path>, script: &str) {
     let server = Server::start(FLAGS);
-    let cluster = Cluster::start(3, &[FLAGS, &["--gateway-port", &GATEWAY_PORT.to_string()]].concat());
+    let cluster = Cluster::start(
+        3,
+        &[FLAGS, &["--gateway-port", &GATEWAY_PORT.to_string()]].concat(),
+    );
     cluster.wait_ok();
     let gateway = SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT);
-    for (kind, address) in
-        [("single", server.address()), ("single", gateway), ("cluster", cluster.address(0))]
-    {
+    for (kind, address) in [
+        ("single", server.address()),
+        ("single", gateway),
+        ("cluster", cluster.address(0)),
+    ] {
         let mut command = Command::new(program.as_ref());
         // The first argument makes an interpreter read its input.
-        command.args(["-", kind]).env("CACHE_URL", format!("redis://{address}"));
+        command
+            .args(["-", kind])
+            .env("CACHE_URL", format!("redis://{address}"));
         assert_eq!(succeed(&mut command, script), "ok\n");
     }
 }
@@ -50,14 +63,20 @@ fn check(program: impl AsRef<Path>, script: &str) {
 fn python_examples_work() {
     let python = env::var("LARDER_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     if tool::is_installed(&python, &["-c", "import redis"]) {
-        check(python, &(examples("python") + &read("tests/repo/guide/check.py")));
+        check(
+            python,
+            &(examples("python") + &read("tests/repo/guide/check.py")),
+        );
     }
 }
 
 #[test]
 fn node_examples_work() {
     if tool::is_installed("node", &["-e", "require('ioredis')"]) {
-        check("node", &(examples("js") + &read("tests/repo/guide/check.js")));
+        check(
+            "node",
+            &(examples("js") + &read("tests/repo/guide/check.js")),
+        );
     }
 }
 
@@ -69,14 +88,21 @@ fn go_examples_work() {
     }
     let folder = tempfile::tempdir().expect("a folder");
     fs::write(folder.path().join("guide.go"), examples("go")).expect("a file");
-    fs::write(folder.path().join("check.go"), read("tests/repo/guide/check.go")).expect("a file");
-    // The module and the settings are those of the Go clients, so `.ci/run nightly` has compiled go-redis already.
+    fs::write(
+        folder.path().join("check.go"),
+        read("tests/repo/guide/check.go"),
+    )
+    .expect("a file");
+    // The module and the settings are those of the Go clients, so `.ci/run nightly` has compiled
+    // go-redis already.
     let mut build = Command::new("go");
     build
         .current_dir(in_repository("tests/cluster/clients/go"))
         .env("CGO_ENABLED", "0")
         .env("GOTOOLCHAIN", "auto");
-    build.args(["build", "-o"]).args(["check", "guide.go", "check.go"].map(|name| folder.path().join(name)));
+    build
+        .args(["build", "-o"])
+        .args(["check", "guide.go", "check.go"].map(|name| folder.path().join(name)));
     succeed(&mut build, "");
     check(folder.path().join("check"), "");
 }

@@ -26,7 +26,12 @@ const BANS: &[Ban] = &[
         instead: "take random numbers from base::rng, so that a seed repeats them",
     },
     Ban {
-        words: &["std::sync::Mutex", "std::sync::RwLock", "std::sync::Condvar", "parking_lot"],
+        words: &[
+            "std::sync::Mutex",
+            "std::sync::RwLock",
+            "std::sync::Condvar",
+            "parking_lot",
+        ],
         within: &["src/"],
         except: &["src/base/lock.rs"],
         instead: "use base::lock",
@@ -41,7 +46,10 @@ const BANS: &[Ban] = &[
         words: &["for_each"],
         within: &["src/", "tests/"],
         // A method of mlua's tables, which saves the allocations of their iterator.
-        except: &["src/script/stdlib/cjson/write.rs", "src/script/stdlib/cmsgpack/write.rs"],
+        except: &[
+            "src/script/stdlib/cjson/write.rs",
+            "src/script/stdlib/cmsgpack/write.rs",
+        ],
         instead: "write a for loop, or if let for an Option",
     },
     Ban {
@@ -76,7 +84,12 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["println!", "print!", "eprintln!", "eprint!"],
         within: &["src/"],
-        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs", "src/base/invariant.rs"],
+        except: &[
+            "src/main.rs",
+            "src/cli/lib.rs",
+            "src/build.rs",
+            "src/base/invariant.rs",
+        ],
         instead: "log with tracing, or return the text to main",
     },
     Ban {
@@ -87,7 +100,14 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["async", "await"],
-        within: &["src/base/", "src/cluster", "src/command", "src/store", "src/resp", "src/config"],
+        within: &[
+            "src/base/",
+            "src/cluster",
+            "src/command",
+            "src/store",
+            "src/resp",
+            "src/config",
+        ],
         except: &[],
         instead: "these crates are synchronous; sockets and tasks live in server",
     },
@@ -166,8 +186,13 @@ const OS_WORDS: &[&str] = &[
 /// Paths that only Linux has.
 const OS_PATHS: &[&str] = &["/proc", "/sys", "/dev/shm"];
 
-/// Marks of unfinished work, banned in comments, too. They are split, or this file would contain them.
-const UNFINISHED: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:")];
+/// Marks of unfinished work, banned in comments, too. They are split, or this file would contain
+/// them.
+const UNFINISHED: &[&str] = &[
+    concat!("TO", "DO"),
+    concat!("FIX", "ME"),
+    concat!("XX", "X:"),
+];
 
 #[test]
 fn banned_words_are_not_used() {
@@ -184,7 +209,10 @@ fn one_module_creates_all_files() {
 #[test]
 fn one_module_knows_the_operating_system() {
     let found = sources().iter().flat_map(os_faults).collect();
-    assert_none("add a method to base::os, so that the program still works on macOS:", found);
+    assert_none(
+        "add a method to base::os, so that the program still works on macOS:",
+        found,
+    );
 }
 
 #[test]
@@ -198,34 +226,75 @@ fn violations_are_found() {
     let count = |path: &str, text: &str| ban_faults(&Source::new(path, text)).len();
     assert_eq!(count("src/hub/a.rs", "let now = Instant::now();"), 1);
     assert_eq!(count("src/hub/a.rs", "use std::sync::{Arc, Mutex};"), 1);
-    assert_eq!(count("src/hub/a.rs", "use std::sync::{Arc, atomic::AtomicU64};"), 0);
-    assert_eq!(count("src/base/lock.rs", "type M = parking_lot::Mutex<()>;"), 0);
+    assert_eq!(
+        count("src/hub/a.rs", "use std::sync::{Arc, atomic::AtomicU64};"),
+        0
+    );
+    assert_eq!(
+        count("src/base/lock.rs", "type M = parking_lot::Mutex<()>;"),
+        0
+    );
     assert_eq!(count("src/command/a.rs", "async fn f() {}"), 1);
-    assert_eq!(count("src/server/a.rs", "let operand = 1; async fn f() {}"), 0);
-    assert_eq!(count("src/hub/a.rs", "log.into_iter().for_each(Log::seal);"), 1);
+    assert_eq!(
+        count("src/server/a.rs", "let operand = 1; async fn f() {}"),
+        0
+    );
+    assert_eq!(
+        count("src/hub/a.rs", "log.into_iter().for_each(Log::seal);"),
+        1
+    );
     assert_eq!(count("src/hub/a.rs", "self.for_each_shard(seal);"), 0);
-    assert_eq!(count("tests/server/a.rs", "let rng = Rng::from_entropy();"), 1);
+    assert_eq!(
+        count("tests/server/a.rs", "let rng = Rng::from_entropy();"),
+        1
+    );
     let files = |text: &str| file_faults(&Source::new("src/hub/a.rs", text)).len();
     assert_eq!(files("fn f() { File::create(path); }"), 1);
-    assert_eq!(files("#[cfg(test)]\nmod tests { fn f() { fs::write(path, text); } }"), 0);
+    assert_eq!(
+        files("#[cfg(test)]\nmod tests { fn f() { fs::write(path, text); } }"),
+        0
+    );
     let systems = |path: &str, text: &str| os_faults(&Source::new(path, text)).len();
     assert_eq!(
-        systems("src/hub/a.rs", "#[cfg(target_os = \"linux\")]\nfn f() { read(\"/proc/self/stat\"); }"),
+        systems(
+            "src/hub/a.rs",
+            "#[cfg(target_os = \"linux\")]\nfn f() { read(\"/proc/self/stat\"); }"
+        ),
         2
     );
-    assert_eq!(systems("src/hub/a.rs", "// As in /proc.\nfn f() { read(\"/system/a/proc\"); }"), 0);
-    assert_eq!(systems("src/base/os/linux.rs", "fn f() { read(\"/sys/fs\"); }"), 0);
-    assert_eq!(unfinished_faults(&Source::new("src/a.rs", &format!("// {}: later", UNFINISHED[0]))).len(), 1);
+    assert_eq!(
+        systems(
+            "src/hub/a.rs",
+            "// As in /proc.\nfn f() { read(\"/system/a/proc\"); }"
+        ),
+        0
+    );
+    assert_eq!(
+        systems("src/base/os/linux.rs", "fn f() { read(\"/sys/fs\"); }"),
+        0
+    );
+    assert_eq!(
+        unfinished_faults(&Source::new(
+            "src/a.rs",
+            &format!("// {}: later", UNFINISHED[0])
+        ))
+        .len(),
+        1
+    );
 }
 
 fn ban_faults(source: &Source) -> Vec<String> {
-    let mut lines: Vec<(usize, String)> =
-        numbered(&source.code).map(|(at, line)| (at, line.to_owned())).collect();
+    let mut lines: Vec<(usize, String)> = numbered(&source.code)
+        .map(|(at, line)| (at, line.to_owned()))
+        .collect();
     lines.extend(paths(&source.code));
     let searched: String = lines.iter().map(|(_, text)| text.as_str()).collect();
     let mut found = BTreeSet::new();
     for ban in BANS {
-        let applies = ban.within.iter().any(|prefix| source.path.starts_with(prefix));
+        let applies = ban
+            .within
+            .iter()
+            .any(|prefix| source.path.starts_with(prefix));
         if !applies || ban.except.contains(&source.path.as_str()) {
             continue;
         }
@@ -249,7 +318,10 @@ fn file_faults(source: &Source) -> Vec<String> {
     for word in occurring(&source.code, FILE_CREATION) {
         for at in word_positions(&source.code, word) {
             if !tests.iter().any(|item| item.contains(&at)) {
-                found.push(format!("{path}:{} {word}", source.code[..at].matches('\n').count() + 1));
+                found.push(format!(
+                    "{path}:{} {word}",
+                    source.code[..at].matches('\n').count() + 1
+                ));
             }
         }
     }

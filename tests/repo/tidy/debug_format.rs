@@ -34,10 +34,26 @@ fn violations_are_found() {
     let debug = |text: &str| debug_faults(&Source::new("src/a.rs", text)).len();
     assert_eq!(debug("fn f() { warn!(\"lost: {why:?}\"); }"), 1);
     assert_eq!(debug("fn f() { write!(out, \"{:#?}\", why) }"), 1);
-    assert_eq!(debug("fn f() { info!(\n    reason = ?why,\n    \"lost\"\n); }"), 1);
-    assert_eq!(debug("fn f() { debug!(?why, \"lost {why:?}\"); panic!(\n    \"{why:?}\"\n); }"), 0);
-    assert_eq!(debug("#[cfg(test)]\nmod tests { fn f() { format!(\"{why:?}\"); } }"), 0);
-    assert_eq!(debug_faults(&Source::new("src/a/tests.rs", "fn f() { format!(\"{why:?}\"); }")).len(), 0);
+    assert_eq!(
+        debug("fn f() { info!(\n    reason = ?why,\n    \"lost\"\n); }"),
+        1
+    );
+    assert_eq!(
+        debug("fn f() { debug!(?why, \"lost {why:?}\"); panic!(\n    \"{why:?}\"\n); }"),
+        0
+    );
+    assert_eq!(
+        debug("#[cfg(test)]\nmod tests { fn f() { format!(\"{why:?}\"); } }"),
+        0
+    );
+    assert_eq!(
+        debug_faults(&Source::new(
+            "src/a/tests.rs",
+            "fn f() { format!(\"{why:?}\"); }"
+        ))
+        .len(),
+        0
+    );
 }
 
 /// Rust's debug format in strings outside of tests, unless only developers read them.
@@ -52,28 +68,51 @@ fn debug_faults(source: &Source) -> Vec<String> {
     let is_within = |at: usize, macros: &[&str]| {
         macro_around(&source.code, at).is_some_and(|name| macros.contains(&name))
     };
-    let strings = texts(&source.text).into_iter().filter(|text| !text.is_comment && text.text.contains("?}"));
-    let strings = strings.map(|text| text.at).filter(|at| !is_within(*at, MACROS_FOR_DEVELOPERS));
+    let strings = texts(&source.text)
+        .into_iter()
+        .filter(|text| !text.is_comment && text.text.contains("?}"));
+    let strings = strings
+        .map(|text| text.at)
+        .filter(|at| !is_within(*at, MACROS_FOR_DEVELOPERS));
     let fields = source.code.match_indices('?').map(|(at, _)| at);
     let fields = fields.filter(|at| source.code[..*at].trim_end().ends_with(['=', ',', '(']));
     let fields = fields.filter(|at| is_within(*at, LOG_MACROS));
     strings
         .chain(fields)
         .filter(|at| !tests.iter().any(|item| item.contains(at)))
-        .map(|at| format!("{}:{}", source.path, source.code[..at].matches('\n').count() + 1))
+        .map(|at| {
+            format!(
+                "{}:{}",
+                source.path,
+                source.code[..at].matches('\n').count() + 1
+            )
+        })
         .collect()
 }
 
 /// The innermost macro whose arguments contain the position `at`.
 fn macro_around(code: &str, at: usize) -> Option<&str> {
     let mut depth = 0;
-    for (index, byte) in code.bytes().enumerate().take(at).collect::<Vec<_>>().into_iter().rev() {
+    for (index, byte) in code
+        .bytes()
+        .enumerate()
+        .take(at)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .rev()
+    {
         match byte {
             b')' | b']' | b'}' => depth += 1,
             b'(' | b'[' | b'{' if depth > 0 => depth -= 1,
             b'(' | b'[' | b'{' => {
-                let head = code[..index].trim_end().strip_suffix('!').unwrap_or_default();
-                let name = head.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+                let head = code[..index]
+                    .trim_end()
+                    .strip_suffix('!')
+                    .unwrap_or_default();
+                let name = head
+                    .rsplit(|c: char| !c.is_alphanumeric() && c != '_')
+                    .next()
+                    .unwrap_or_default();
                 if !name.is_empty() {
                     return Some(name);
                 }

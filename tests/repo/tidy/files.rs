@@ -1,4 +1,5 @@
-//! Lengths of files, functions and folders, the heads of files, and the top level of the repository.
+//! Lengths of files, functions and folders, the heads of files, and the top level of the
+//! repository.
 
 use super::scan::functions;
 use super::{Source, assert_none, repository, sources};
@@ -39,14 +40,20 @@ const TOP_LEVEL: &[&str] = &[
 #[test]
 fn functions_are_short() {
     let found = sources().iter().flat_map(long_functions).collect();
-    assert_none(&format!("functions with more than {FUNCTION_LINES_MAX} lines of code:"), found);
+    assert_none(
+        &format!("functions with more than {FUNCTION_LINES_MAX} lines of code:"),
+        found,
+    );
 }
 
 fn long_functions(source: &Source) -> Vec<String> {
     let lines: Vec<&str> = source.text.lines().collect();
     let mut found = Vec::new();
     for (name, first, length) in functions(&source.code) {
-        let count = lines[first - 1..][..length].iter().filter(|line| is_code(line)).count();
+        let count = lines[first - 1..][..length]
+            .iter()
+            .filter(|line| is_code(line))
+            .count();
         if count > FUNCTION_LINES_MAX {
             found.push(format!("{}:{first} {name}: {count} lines", source.path));
         }
@@ -57,7 +64,10 @@ fn long_functions(source: &Source) -> Vec<String> {
 #[test]
 fn files_are_short() {
     let found = sources().iter().filter_map(long_file).collect();
-    assert_none(&format!("files with more than {FILE_LINES_MAX} lines of code:"), found);
+    assert_none(
+        &format!("files with more than {FILE_LINES_MAX} lines of code:"),
+        found,
+    );
 }
 
 fn long_file(source: &Source) -> Option<String> {
@@ -81,12 +91,22 @@ fn folders_have_few_files() {
 
 fn large_folders(sources: &[Source]) -> Vec<String> {
     let mut files: BTreeMap<&str, usize> = BTreeMap::new();
-    for source in sources.iter().filter(|source| source.path.starts_with("src/")) {
-        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+    for source in sources
+        .iter()
+        .filter(|source| source.path.starts_with("src/"))
+    {
+        let folder = source
+            .path
+            .rsplit_once('/')
+            .map_or("", |(folder, _)| folder);
         *files.entry(folder).or_default() += 1;
     }
-    let large = files.into_iter().filter(|(_, count)| *count > FOLDER_FILES_MAX);
-    large.map(|(folder, count)| format!("{folder}: {count} files")).collect()
+    let large = files
+        .into_iter()
+        .filter(|(_, count)| *count > FOLDER_FILES_MAX);
+    large
+        .map(|(folder, count)| format!("{folder}: {count} files"))
+        .collect()
 }
 
 #[test]
@@ -112,10 +132,17 @@ fn the_top_level_of_the_repository_has_no_other_names() {
 #[test]
 fn violations_are_found() {
     let files = |folder: &str, count: usize| -> Vec<Source> {
-        (0..count).map(|number| Source::new(&format!("{folder}/{number}.rs"), "")).collect()
+        (0..count)
+            .map(|number| Source::new(&format!("{folder}/{number}.rs"), ""))
+            .collect()
     };
-    assert_eq!(large_folders(&files("src/store", 16)), ["src/store: 16 files"]);
-    assert!(large_folders(&[files("src/store", 15), files("src/store/value", 15)].concat()).is_empty());
+    assert_eq!(
+        large_folders(&files("src/store", 16)),
+        ["src/store: 16 files"]
+    );
+    assert!(
+        large_folders(&[files("src/store", 15), files("src/store/value", 15)].concat()).is_empty()
+    );
     assert!(large_folders(&files("tests/commands", 16)).is_empty());
 
     let function = |code_lines: usize| {
@@ -125,9 +152,13 @@ fn violations_are_found() {
     };
     let too_many = FUNCTION_LINES_MAX + 1;
     assert!(function(FUNCTION_LINES_MAX).is_empty());
-    assert_eq!(function(too_many), [format!("src/a.rs:3 long: {too_many} lines")]);
+    assert_eq!(
+        function(too_many),
+        [format!("src/a.rs:3 long: {too_many} lines")]
+    );
 
-    let file = |code_lines: usize| Source::new("src/a.rs", &"/// A.\nmod a;\n\n".repeat(code_lines));
+    let file =
+        |code_lines: usize| Source::new("src/a.rs", &"/// A.\nmod a;\n\n".repeat(code_lines));
     assert!(long_file(&file(FILE_LINES_MAX)).is_none());
     assert!(long_file(&file(FILE_LINES_MAX + 1)).is_some());
 }

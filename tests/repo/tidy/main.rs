@@ -1,4 +1,5 @@
-//! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and the links of the pages.
+//! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and
+//! the links of the pages.
 //!
 //! Every rule reads raw text and knows neither macros nor types.
 //! Each rule also has a test with a violation that it must find.
@@ -34,7 +35,11 @@ struct Source {
 
 impl Source {
     fn new(path: &str, text: &str) -> Source {
-        Source { path: path.to_owned(), text: text.to_owned(), code: scan::blank(text) }
+        Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+            code: scan::blank(text),
+        }
     }
 }
 
@@ -60,8 +65,13 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
 }
 
 fn read(file: &Path) -> Source {
-    let text = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let path = file.strip_prefix(repository()).unwrap_or(file).to_string_lossy().replace('\\', "/");
+    let text =
+        fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    let path = file
+        .strip_prefix(repository())
+        .unwrap_or(file)
+        .to_string_lossy()
+        .replace('\\', "/");
     Source::new(&path, &text)
 }
 

@@ -3,7 +3,9 @@
 use std::ops::Range;
 
 pub fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    text.lines().enumerate().map(|(index, line)| (index + 1, line))
+    text.lines()
+        .enumerate()
+        .map(|(index, line)| (index + 1, line))
 }
 
 pub fn is_name(byte: u8) -> bool {
@@ -14,7 +16,8 @@ pub fn has_word(text: &str, word: &str) -> bool {
     word_positions(text, word).next().is_some()
 }
 
-/// The words that occur in `text`, also within other words. That is much faster than a search in each line.
+/// The words that occur in `text`, also within other words. That is much faster than a search in
+/// each line.
 pub fn occurring<'a>(text: &str, words: &[&'a str]) -> Vec<&'a str> {
     let occurs = |word: &&str| text.contains(*word);
     words.iter().copied().filter(occurs).collect()
@@ -23,15 +26,18 @@ pub fn occurring<'a>(text: &str, words: &[&'a str]) -> Vec<&'a str> {
 /// The positions of `word` without a letter, digit or underscore next to it.
 pub fn word_positions<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     let bytes = text.as_bytes();
-    text.match_indices(word).map(|(at, _)| at).filter(move |at| {
-        let before = at.checked_sub(1).map(|index| bytes[index]);
-        let after = bytes.get(at + word.len()).copied();
-        let ends_open = word.as_bytes().last().copied().is_some_and(is_name);
-        !(before.is_some_and(is_name) || ends_open && after.is_some_and(is_name))
-    })
+    text.match_indices(word)
+        .map(|(at, _)| at)
+        .filter(move |at| {
+            let before = at.checked_sub(1).map(|index| bytes[index]);
+            let after = bytes.get(at + word.len()).copied();
+            let ends_open = word.as_bytes().last().copied().is_some_and(is_name);
+            !(before.is_some_and(is_name) || ends_open && after.is_some_and(is_name))
+        })
 }
 
-/// Every imported path, and every path written out from a crate root, with its line. Groups are split.
+/// Every imported path, and every path written out from a crate root, with its line. Groups are
+/// split.
 pub fn paths(code: &str) -> Vec<(usize, String)> {
     paths_from(code, &["crate::", "larder::"])
 }
@@ -43,13 +49,20 @@ pub fn paths_from(code: &str, starts: &[&str]) -> Vec<(usize, String)> {
     for at in word_positions(code, "use") {
         let rest = &code[at + 3..];
         let mut flat = Vec::new();
-        flatten("", &without_renames(&rest[..rest.find(';').unwrap_or(0)]), &mut flat);
+        flatten(
+            "",
+            &without_renames(&rest[..rest.find(';').unwrap_or(0)]),
+            &mut flat,
+        );
         found.extend(flat.into_iter().map(|path| (line_at(at), path)));
     }
     for start in starts {
         for at in word_positions(code, start).filter(|at| !code[..*at].ends_with(':')) {
             let path = |byte: &u8| is_name(*byte) || *byte == b':';
-            let length = code.as_bytes()[at..].iter().take_while(|byte| path(byte)).count();
+            let length = code.as_bytes()[at..]
+                .iter()
+                .take_while(|byte| path(byte))
+                .count();
             if !code[at..at + length].ends_with(':') {
                 found.push((line_at(at), code[at..at + length].to_owned()));
             }
@@ -104,8 +117,11 @@ fn flatten(prefix: &str, tree: &str, flat: &mut Vec<String>) {
 pub fn functions(code: &str) -> Vec<(String, usize, usize)> {
     let mut found = Vec::new();
     for at in word_positions(code, "fn") {
-        let name: String =
-            code[at + 2..].trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+        let name: String = code[at + 2..]
+            .trim_start()
+            .chars()
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect();
         if name.is_empty() {
             continue;
         }
@@ -142,10 +158,16 @@ fn body_end(code: &[u8], start: usize) -> Option<usize> {
 /// The byte ranges of all items behind `#[cfg(test)]`.
 pub fn test_items(code: &str) -> Vec<Range<usize>> {
     let end = |at: usize| {
-        let declaration = || code[at..].find(';').map_or(code.len(), |length| at + length + 1);
+        let declaration = || {
+            code[at..]
+                .find(';')
+                .map_or(code.len(), |length| at + length + 1)
+        };
         body_end(code.as_bytes(), at).unwrap_or_else(declaration)
     };
-    code.match_indices("#[cfg(test)]").map(|(at, _)| at..end(at)).collect()
+    code.match_indices("#[cfg(test)]")
+        .map(|(at, _)| at..end(at))
+        .collect()
 }
 
 /// A comment or a string literal.
@@ -158,7 +180,8 @@ pub struct Text {
     pub is_comment: bool,
 }
 
-/// All comments and string literals. Comments on consecutive lines are one text, without their marks.
+/// All comments and string literals. Comments on consecutive lines are one text, without their
+/// marks.
 pub fn texts(source: &str) -> Vec<Text> {
     let bytes = source.as_bytes();
     let mut found: Vec<Text> = Vec::new();
@@ -181,12 +204,22 @@ pub fn texts(source: &str) -> Vec<Text> {
                     last.text.push('\n');
                     last.text.push_str(comment);
                 }
-                _ => found.push(Text { at, line, text: comment.to_owned(), is_comment: true }),
+                _ => found.push(Text {
+                    at,
+                    line,
+                    text: comment.to_owned(),
+                    is_comment: true,
+                }),
             }
             last_comment_line = line;
         } else if literal.len() > 1 && !literal.starts_with('\'') {
             let is_comment = literal.starts_with("/*");
-            found.push(Text { at, line, text: literal.replace("\\\n", "\n"), is_comment });
+            found.push(Text {
+                at,
+                line,
+                text: literal.replace("\\\n", "\n"),
+                is_comment,
+            });
         }
         line += literal.matches('\n').count();
         at = end;
@@ -222,7 +255,11 @@ fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
         return None;
     }
     let rest = &bytes[at..];
-    let line = |rest: &[u8]| rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
+    let line = |rest: &[u8]| {
+        rest.iter()
+            .position(|byte| *byte == b'\n')
+            .unwrap_or(rest.len())
+    };
     match rest[0] {
         b'/' if rest.starts_with(b"//") => Some(at + line(rest)),
         b'/' if rest.starts_with(b"/*") => Some(block_comment_end(bytes, at)),
@@ -231,12 +268,17 @@ fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
             let prefix = at.checked_sub(1).map(|before| bytes[before]);
             let hashes = rest[1..].iter().take_while(|byte| **byte == b'#').count();
             let opens = rest.get(1 + hashes) == Some(&b'"');
-            let inside_name = prefix.is_some_and(|byte| is_name(byte) && byte != b'b' && byte != b'c');
+            let inside_name =
+                prefix.is_some_and(|byte| is_name(byte) && byte != b'b' && byte != b'c');
             (opens && !inside_name).then(|| raw_end(bytes, at + 2 + hashes, hashes))
         }
         b'\'' if rest.get(1) == Some(&b'\\') => Some(escaped_end(bytes, at + 1, b'\'')),
         b'\'' => {
-            let width = rest.iter().skip(2).take_while(|byte| **byte & 0xC0 == 0x80).count();
+            let width = rest
+                .iter()
+                .skip(2)
+                .take_while(|byte| **byte & 0xC0 == 0x80)
+                .count();
             (rest.get(2 + width) == Some(&b'\'')).then_some(at + 3 + width)
         }
         _ => None,
@@ -273,7 +315,9 @@ fn escaped_end(bytes: &[u8], start: usize, quote: u8) -> usize {
 
 fn raw_end(bytes: &[u8], start: usize, hashes: usize) -> usize {
     let closing = format!("\"{}", "#".repeat(hashes));
-    let length = bytes[start..].windows(closing.len()).position(|window| window == closing.as_bytes());
+    let length = bytes[start..]
+        .windows(closing.len())
+        .position(|window| window == closing.as_bytes());
     length.map_or(bytes.len(), |length| start + length + closing.len())
 }
 
@@ -293,13 +337,20 @@ fn blanking_keeps_only_code() {
 #[test]
 fn texts_are_comments_and_strings() {
     let found = texts("//! a\n//! b\n\nf(\"c\", 'd'); // e\n");
-    let shown: Vec<_> = found.iter().map(|text| (text.line, text.text.as_str(), text.is_comment)).collect();
-    assert_eq!(shown, [(1, " a\n b", true), (4, "\"c\"", false), (4, " e", true)]);
+    let shown: Vec<_> = found
+        .iter()
+        .map(|text| (text.line, text.text.as_str(), text.is_comment))
+        .collect();
+    assert_eq!(
+        shown,
+        [(1, " a\n b", true), (4, "\"c\"", false), (4, " e", true)]
+    );
 }
 
 #[test]
 fn paths_are_complete() {
-    let found = |code: &str| -> Vec<String> { paths(code).into_iter().map(|(_, path)| path).collect() };
+    let found =
+        |code: &str| -> Vec<String> { paths(code).into_iter().map(|(_, path)| path).collect() };
     assert_eq!(
         found("use crate::a::{b as c, d::{self, e}};"),
         ["crate::a::b", "crate::a::d::e", "crate::a::d::self"]

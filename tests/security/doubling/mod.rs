@@ -1,7 +1,7 @@
 //! Twice the input costs each command at most 2.5 times the instructions, which callgrind counts.
 //!
-//! The requests come from the command table, so a new command is covered. Everything doubles at once: repeated
-//! arguments, counts, strings and the stored data.
+//! The requests come from the command table, so a new command is covered. Everything doubles at
+//! once: repeated arguments, counts, strings and the stored data.
 
 mod prepared;
 mod requests;
@@ -18,7 +18,8 @@ use tempfile::TempDir;
 
 use crate::security::doubling::requests::{Case, Keys};
 
-/// The smaller input. Collections of this size have left their compact encodings, whose cost is bounded.
+/// The smaller input. Collections of this size have left their compact encodings, whose cost is
+/// bounded.
 const SIZE: usize = 260;
 const GROWTH_MAX: f64 = 2.5;
 /// Instructions that a request may need by chance, for example for a new slab of memory.
@@ -67,13 +68,20 @@ impl Counter {
              --zero-before=larder_command::admin::server::time --dump-before=larder_command::admin::server::lolwut",
             dir.path().display()
         );
-        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", larder_path());
+        let script = format!(
+            "#!/bin/sh\nexec valgrind {options} {} \"$@\"\n",
+            larder_path()
+        );
         let path = dir.path().join("larder");
         tool::write_script(&path, &script);
         let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128 \
                      --hll-sparse-max-bytes 100";
         let flags: Vec<&str> = flags.split(' ').collect();
-        Self { server: Server::start_program(&path.to_string_lossy(), &flags), dir, files: 0 }
+        Self {
+            server: Server::start_program(&path.to_string_lossy(), &flags),
+            dir,
+            files: 0,
+        }
     }
 
     /// Returns the instructions of a request, and whether it has succeeded.
@@ -83,27 +91,40 @@ impl Counter {
         self.count_requests(client, &[case.request(size)])
     }
 
-    fn count_requests<A: AsRef<[u8]>>(&mut self, mut client: Client, requests: &[Vec<A>]) -> (u64, bool) {
+    fn count_requests<A: AsRef<[u8]>>(
+        &mut self,
+        mut client: Client,
+        requests: &[Vec<A>],
+    ) -> (u64, bool) {
         client.line("TIME");
         let has_succeeded = exchange(&mut client, requests);
         client.line("LOLWUT");
         self.files += 1;
         let path = self.dir.path().join(format!("out.{}", self.files));
-        let profile =
-            fs::read_to_string(&path).unwrap_or_else(|error| panic!("{error}\n{}", self.server.output()));
+        let profile = fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("{error}\n{}", self.server.output()));
         fs::remove_file(path).expect("a file");
-        let total = profile.lines().find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
-        (total.filter(|total| *total > 0).expect("instructions"), has_succeeded)
+        let total = profile
+            .lines()
+            .find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
+        (
+            total.filter(|total| *total > 0).expect("instructions"),
+            has_succeeded,
+        )
     }
 }
 
 /// Sends requests and reads all replies. Returns whether none is an error.
 fn exchange<A: AsRef<[u8]>>(client: &mut Client, requests: &[Vec<A>]) -> bool {
-    let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
+    let bytes: Vec<u8> = requests
+        .iter()
+        .flat_map(|request| encode(request))
+        .collect();
     client.send_raw(&[bytes, encode(&["ECHO", "the end"])].concat());
     let replies = std::iter::repeat_with(|| client.receive());
-    let errors =
-        replies.take_while(|reply| reply.to_string() != "\"the end\"").filter(|reply| reply.is_error());
+    let errors = replies
+        .take_while(|reply| reply.to_string() != "\"the end\"")
+        .filter(|reply| reply.is_error());
     errors.count() == 0
 }
 
@@ -114,7 +135,9 @@ fn is_linear(small: u64, large: u64) -> bool {
 fn is_measured(command: &&Command) -> bool {
     let container = command.full_name.split('|').next().unwrap_or_default();
     command.spec.subcommands.is_empty()
-        && !LEFT_OUT.iter().any(|name| [&*command.full_name, container].contains(name))
+        && !LEFT_OUT
+            .iter()
+            .any(|name| [&*command.full_name, container].contains(name))
 }
 
 #[test]
@@ -132,19 +155,30 @@ fn no_command_is_quadratic() {
         for case in Case::all_of(command) {
             let (small, is_ok) = counter.count(&case, SIZE);
             let (mut large, _) = counter.count(&case, 2 * SIZE);
-            // The statistics sample the keys of some requests, which costs more. Quadratic work would be in both counts.
-            // Other commands count only once, because their second run may find its work done.
+            // The statistics sample the keys of some requests, which costs more. Quadratic work
+            // would be in both counts. Other commands count only once, because their second run may
+            // find its work done.
             if command.spec.has_keys() {
                 large = large.min(counter.count(&case, 2 * SIZE).0);
             }
             has_succeeded |= is_ok && case.keys != Keys::Absent;
             if !is_linear(small, large) {
-                faults.push(format!("{:?} with {:?} keys: {small} and {large}", case.request(2), case.keys));
+                faults.push(format!(
+                    "{:?} with {:?} keys: {small} and {large}",
+                    case.request(2),
+                    case.keys
+                ));
             }
         }
         // An error costs little, so it would hide the cost of a command on data.
-        if !has_succeeded && command.spec.has_keys() && !requests::FAILING.contains(&&*command.full_name) {
-            faults.push(format!("no request succeeds, such as {:?}", Case::all_of(command)[0].request(2)));
+        if !has_succeeded
+            && command.spec.has_keys()
+            && !requests::FAILING.contains(&&*command.full_name)
+        {
+            faults.push(format!(
+                "no request succeeds, such as {:?}",
+                Case::all_of(command)[0].request(2)
+            ));
         }
     }
     for (name, prepare) in prepared::all() {

@@ -1,4 +1,5 @@
-//! Requests that the command table cannot generate: payloads, loaded scripts, transactions and long patterns.
+//! Requests that the command table cannot generate: payloads, loaded scripts, transactions and long
+//! patterns.
 
 use support::client::Client;
 use support::frame::Frame;
@@ -10,7 +11,8 @@ type Prepare = Box<dyn Fn(&mut Client, usize) -> Vec<Request>>;
 
 /// Reads each key that it gets.
 const SCRIPT: &str = "for _, key in ipairs(KEYS) do redis.call('get', key) end";
-/// Commands that take a pattern. The data stays the same, because a match costs the product of both lengths.
+/// Commands that take a pattern. The data stays the same, because a match costs the product of both
+/// lengths.
 const MATCHING: [&str; 8] = [
     "KEYS",
     "SCAN 0 MATCH",
@@ -23,19 +25,30 @@ const MATCHING: [&str; 8] = [
 ];
 
 fn request(line: &str) -> Request {
-    line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+    line.split(' ')
+        .map(|word| word.as_bytes().to_vec())
+        .collect()
 }
 
 fn names(size: usize) -> String {
-    (0..size).map(|number| format!("key:{number}")).collect::<Vec<_>>().join(" ")
+    (0..size)
+        .map(|number| format!("key:{number}"))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn restore(add: &'static str) -> Prepare {
     Box::new(move |client, size| {
         for number in 1..=size {
-            assert!(!client.line(&add.replace('#', &number.to_string())).is_error());
+            assert!(
+                !client
+                    .line(&add.replace('#', &number.to_string()))
+                    .is_error()
+            );
         }
-        let Frame::Bulk(payload) = client.line("DUMP key") else { panic!("no payload") };
+        let Frame::Bulk(payload) = client.line("DUMP key") else {
+            panic!("no payload")
+        };
         vec![[request("RESTORE other 0"), vec![payload]].concat()]
     })
 }
@@ -49,8 +62,9 @@ fn evalsha(command: &'static str) -> Prepare {
 
 fn fcall(command: &'static str) -> Prepare {
     Box::new(move |client, size| {
-        let function =
-            format!("function_name='read', flags={{'no-writes'}}, callback=function(KEYS) {SCRIPT} end");
+        let function = format!(
+            "function_name='read', flags={{'no-writes'}}, callback=function(KEYS) {SCRIPT} end"
+        );
         client.cmd(&[
             "FUNCTION",
             "LOAD",
@@ -63,8 +77,13 @@ fn fcall(command: &'static str) -> Prepare {
 
 fn transaction(_: &mut Client, size: usize) -> Vec<Request> {
     let writes = (0..size).map(|number| format!("SET key:{number} value"));
-    let lines = [format!("WATCH {}", names(size)), "MULTI".to_owned()].into_iter().chain(writes);
-    lines.chain(["EXEC".to_owned()]).map(|line| request(&line)).collect()
+    let lines = [format!("WATCH {}", names(size)), "MULTI".to_owned()]
+        .into_iter()
+        .chain(writes);
+    lines
+        .chain(["EXEC".to_owned()])
+        .map(|line| request(&line))
+        .collect()
 }
 
 fn matching(command: &'static str, repeated: &'static str) -> Prepare {
@@ -79,13 +98,21 @@ fn matching(command: &'static str, repeated: &'static str) -> Prepare {
 
 /// All cases with their names.
 pub fn all() -> Vec<(String, Prepare)> {
-    let adds = ["RPUSH key #.5", "SADD key #.5", "HSET key #.5 1", "ZADD key 1 #.5", "XADD key #-1 a b"];
+    let adds = [
+        "RPUSH key #.5",
+        "SADD key #.5",
+        "HSET key #.5 1",
+        "ZADD key 1 #.5",
+        "XADD key #-1 a b",
+    ];
     let mut cases = vec![("EXEC".to_owned(), Box::new(transaction) as Prepare)];
     cases.extend(adds.map(|add| (format!("RESTORE after {add}"), restore(add))));
     cases.extend(["EVALSHA", "EVALSHA_RO"].map(|command| (command.to_owned(), evalsha(command))));
     cases.extend(["FCALL", "FCALL_RO"].map(|command| (command.to_owned(), fcall(command))));
     for repeated in ["a", "*a", "[a-c]"] {
-        cases.extend(MATCHING.map(|command| (format!("{command} {repeated}"), matching(command, repeated))));
+        cases.extend(
+            MATCHING.map(|command| (format!("{command} {repeated}"), matching(command, repeated))),
+        );
     }
     cases
 }

@@ -1,13 +1,22 @@
-//! Generates requests of a given size from a command's argument specification, and the keys that they need.
+//! Generates requests of a given size from a command's argument specification, and the keys that
+//! they need.
 
 use larder::command::core::registry::Command;
 use larder::command::core::spec::CommandGroup;
 use larder::command::core::spec::arg::{Arg, ArgType};
 
-/// Commands with keys whose generated requests are all refused: they need a payload, a script, a policy or another server.
-/// [`super::prepared`] has requests for most of them.
-pub const FAILING: &[&str] =
-    &["restore", "restore-asking", "migrate", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "object|freq"];
+/// Commands with keys whose generated requests are all refused: they need a payload, a script, a
+/// policy or another server. [`super::prepared`] has requests for most of them.
+pub const FAILING: &[&str] = &[
+    "restore",
+    "restore-asking",
+    "migrate",
+    "evalsha",
+    "evalsha_ro",
+    "fcall",
+    "fcall_ro",
+    "object|freq",
+];
 
 /// The keys of a repeated argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +37,8 @@ pub struct Case {
 }
 
 fn repeats_key(arg: &Arg) -> bool {
-    let has_key = arg.kind == ArgType::Key || arg.args.iter().any(|inner| inner.kind == ArgType::Key);
+    let has_key =
+        arg.kind == ArgType::Key || arg.args.iter().any(|inner| inner.kind == ArgType::Key);
     arg.multiple && has_key || arg.args.iter().any(repeats_key)
 }
 
@@ -41,11 +51,22 @@ impl Case {
     pub fn all_of(command: &'static Command) -> Vec<Self> {
         let args = command.spec.args;
         let is_worth = |at: &usize| args[*at].optional && args[*at].kind != ArgType::PureToken;
-        let options = [None].into_iter().chain((0..args.len()).filter(is_worth).map(Some));
-        let mut cases: Vec<Self> =
-            options.map(|option| Self { command, option, keys: Keys::Distinct }).collect();
+        let options = [None]
+            .into_iter()
+            .chain((0..args.len()).filter(is_worth).map(Some));
+        let mut cases: Vec<Self> = options
+            .map(|option| Self {
+                command,
+                option,
+                keys: Keys::Distinct,
+            })
+            .collect();
         if let Some(at) = args.iter().position(repeats_key) {
-            cases.extend([Keys::Same, Keys::Absent].map(|keys| Self { command, option: Some(at), keys }));
+            cases.extend([Keys::Same, Keys::Absent].map(|keys| Self {
+                command,
+                option: Some(at),
+                keys,
+            }));
         }
         cases
     }
@@ -56,7 +77,8 @@ impl Case {
 
     fn given(&self) -> impl Iterator<Item = &'static Arg> {
         let args = self.command.spec.args.iter().enumerate();
-        args.filter(|(at, arg)| !arg.optional || self.option == Some(*at)).map(|(_, arg)| arg)
+        args.filter(|(at, arg)| !arg.optional || self.option == Some(*at))
+            .map(|(_, arg)| arg)
     }
 
     fn is(&self, part: &str) -> bool {
@@ -82,13 +104,20 @@ impl Case {
         // A small collection shares no element with the large one.
         let numbers = || (0..size).map(|number| number + usize::from(size == 1) * 9_999);
         let add = |start: &str, element: &dyn Fn(usize) -> String| {
-            vec![words(&format!("{start} {key} {}", numbers().map(element).collect::<Vec<_>>().join(" ")))]
+            vec![words(&format!(
+                "{start} {key} {}",
+                numbers().map(element).collect::<Vec<_>>().join(" ")
+            ))]
         };
         match self.command.spec.group {
-            _ if self.is("incr") && self.command.spec.group == CommandGroup::String || self.is("decr") => {
+            _ if self.is("incr") && self.command.spec.group == CommandGroup::String
+                || self.is("decr") =>
+            {
                 Vec::new()
             }
-            CommandGroup::List | CommandGroup::Generic => add("RPUSH", &|number| format!("{number}.5")),
+            CommandGroup::List | CommandGroup::Generic => {
+                add("RPUSH", &|number| format!("{number}.5"))
+            }
             CommandGroup::Set => add("SADD", &|number| format!("{number}.5")),
             CommandGroup::Hash => add("HSET", &|number| format!("{number}.5 1")),
             CommandGroup::SortedSet => add("ZADD", &|number| format!("1 {number}.5")),
@@ -102,12 +131,20 @@ impl Case {
                 ];
                 entries.chain(group).map(|line| words(&line)).collect()
             }
-            _ => vec![words(&format!("SET {key} {}", "x".repeat(size * if size > 1 { 100 } else { 1 })))],
+            _ => vec![words(&format!(
+                "SET {key} {}",
+                "x".repeat(size * if size > 1 { 100 } else { 1 })
+            ))],
         }
     }
 
     pub fn request(&self, size: usize) -> Vec<String> {
-        let mut request: Vec<String> = self.command.full_name.split('|').map(str::to_owned).collect();
+        let mut request: Vec<String> = self
+            .command
+            .full_name
+            .split('|')
+            .map(str::to_owned)
+            .collect();
         for arg in self.given() {
             self.push(arg, size, None, &mut request);
         }
@@ -128,10 +165,9 @@ impl Case {
                 ArgType::PureToken => {}
                 ArgType::OneOf => self.push(&arg.args[0], size, index, request),
                 ArgType::Block => {
-                    let needed = arg
-                        .args
-                        .iter()
-                        .filter(|inner| !inner.optional || inner.name == "count" && inner.token != "LIMIT");
+                    let needed = arg.args.iter().filter(|inner| {
+                        !inner.optional || inner.name == "count" && inner.token != "LIMIT"
+                    });
                     for inner in needed {
                         self.push(inner, size, index, request);
                     }
@@ -147,11 +183,16 @@ impl Case {
         let fixed = match (arg.name.to_ascii_lowercase().as_str(), arg.kind) {
             ("destination" | "destkey" | "dst" | "newkey", ArgType::Key) => "other",
             (_, ArgType::Key) => {
-                return format!("key:{}", index.filter(|_| self.keys != Keys::Same).unwrap_or(0));
+                return format!(
+                    "key:{}",
+                    index.filter(|_| self.keys != Keys::Same).unwrap_or(0)
+                );
             }
             ("numkeys", _) if !self.has_many_keys() => "0",
             ("timeout", ArgType::Double) => "0.001",
-            ("cursor" | "start" | "min-idle-time" | "numreplicas" | "index", ArgType::Integer) => "0",
+            ("cursor" | "start" | "min-idle-time" | "numreplicas" | "index", ArgType::Integer) => {
+                "0"
+            }
             ("timeout" | "db" | "destination-db" | "bit" | "rank", _) => "1",
             ("milliseconds" | "value", ArgType::Integer) if is_stream || self.is("bit") => "1",
             ("seconds" | "milliseconds", _) | (_, ArgType::UnixTime) => "9999999999",

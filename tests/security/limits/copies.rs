@@ -1,4 +1,5 @@
-//! Commands, links and replicas copy large values. Clients that read their replies stay connected, and the bound holds.
+//! Commands, links and replicas copy large values. Clients that read their replies stay connected,
+//! and the bound holds.
 
 use support::compression::NEVER;
 use support::limits::copies::{FLAGS, check_peaks, check_pipelines};
@@ -22,7 +23,10 @@ fn a_reply_cannot_take_the_memory_that_keys_have_just_taken() {
     client.send(&["EVAL", script, "0"]);
     let mut observer = server.connect();
     wait_until("the script has run", || {
-        observer.line("INFO commandstats").to_string().contains("cmdstat_eval")
+        observer
+            .line("INFO commandstats")
+            .to_string()
+            .contains("cmdstat_eval")
     });
     check_peaks(&[server.pid()], "a reply after fast writes");
 }

@@ -1,5 +1,6 @@
-//! Values of each type give way to larger ones, and scattered survivors keep their slabs in use. Resident memory still peaks within
-//! 1.25 times `maxmemory` and 32 MB, and settles within 1.15 times and 32 MB.
+//! Values of each type give way to larger ones, and scattered survivors keep their slabs in use.
+//! Resident memory still peaks within 1.25 times `maxmemory` and 32 MB, and settles within 1.15
+//! times and 32 MB.
 
 use std::thread;
 
@@ -28,12 +29,36 @@ struct Kind {
 
 const KINDS: [Kind; 6] = [
     // A long key keeps its string outside of the store's own slabs.
-    Kind { name: "strings", request: "SET key element", key_bytes: 300 },
-    Kind { name: "hashes", request: "HSET key element 1", key_bytes: 10 },
-    Kind { name: "lists", request: "RPUSH key element", key_bytes: 10 },
-    Kind { name: "sets", request: "SADD key element", key_bytes: 10 },
-    Kind { name: "sorted sets", request: "ZADD key 1 element", key_bytes: 10 },
-    Kind { name: "streams", request: "XADD key * field element", key_bytes: 10 },
+    Kind {
+        name: "strings",
+        request: "SET key element",
+        key_bytes: 300,
+    },
+    Kind {
+        name: "hashes",
+        request: "HSET key element 1",
+        key_bytes: 10,
+    },
+    Kind {
+        name: "lists",
+        request: "RPUSH key element",
+        key_bytes: 10,
+    },
+    Kind {
+        name: "sets",
+        request: "SADD key element",
+        key_bytes: 10,
+    },
+    Kind {
+        name: "sorted sets",
+        request: "ZADD key 1 element",
+        key_bytes: 10,
+    },
+    Kind {
+        name: "streams",
+        request: "XADD key * field element",
+        key_bytes: 10,
+    },
 ];
 
 struct Writer<'a> {
@@ -47,7 +72,11 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn key(&self, round: usize, number: usize) -> String {
-        format!("{}:{round}:{number}{}", self.number, "k".repeat(self.kind.key_bytes))
+        format!(
+            "{}:{round}:{number}{}",
+            self.number,
+            "k".repeat(self.kind.key_bytes)
+        )
     }
 
     /// Adds elements until the memory is full. Returns the number of keys.
@@ -71,7 +100,10 @@ impl Writer<'_> {
             elements += BATCH_REQUESTS;
             for _ in 0..BATCH_REQUESTS {
                 let reply = self.client.reply();
-                assert!(!reply.is_error() || reply.to_string().contains("OOM"), "{reply}");
+                assert!(
+                    !reply.is_error() || reply.to_string().contains("OOM"),
+                    "{reply}"
+                );
                 is_full |= reply.is_error();
             }
         }
@@ -84,10 +116,17 @@ impl Writer<'_> {
             self.old_keys = self.fill(round, OLD_ELEMENT_BYTES);
             return;
         }
-        let keys: Vec<_> =
-            (round..self.old_keys).step_by(SURVIVOR_SHARE).map(|number| self.key(0, number)).collect();
+        let keys: Vec<_> = (round..self.old_keys)
+            .step_by(SURVIVOR_SHARE)
+            .map(|number| self.key(0, number))
+            .collect();
         for batch in keys.chunks(BATCH_REQUESTS) {
-            assert!(!self.client.cmd(&[&["DEL".to_owned()], batch].concat()).is_error());
+            assert!(
+                !self
+                    .client
+                    .cmd(&[&["DEL".to_owned()], batch].concat())
+                    .is_error()
+            );
         }
         self.fill(round, NEW_ELEMENT_BYTES);
     }
@@ -102,7 +141,13 @@ fn check_bounds(kinds: &[Kind], keys_max: usize) {
         );
         let server = Server::start(&flags.split(' ').collect::<Vec<_>>());
         let mut writers: Vec<_> = (0..WRITERS)
-            .map(|number| Writer { client: server.connect(), kind, number, keys_max, old_keys: 0 })
+            .map(|number| Writer {
+                client: server.connect(),
+                kind,
+                number,
+                keys_max,
+                old_keys: 0,
+            })
             .collect();
         for round in 0..SURVIVOR_SHARE {
             thread::scope(|scope| {
@@ -118,9 +163,10 @@ fn check_bounds(kinds: &[Kind], keys_max: usize) {
             faults.push(outcome);
             continue;
         }
-        wait_until(&format!("the resident memory of {} settles", kind.name), || {
-            status_bytes(server.pid(), "RssAnon:") + CODE_MAX_BYTES <= SETTLED_MAX_BYTES
-        });
+        wait_until(
+            &format!("the resident memory of {} settles", kind.name),
+            || status_bytes(server.pid(), "RssAnon:") + CODE_MAX_BYTES <= SETTLED_MAX_BYTES,
+        );
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }

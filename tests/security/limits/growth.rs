@@ -1,28 +1,36 @@
-//! Transactions and scripts fail at a hard bound through their own writes, and never because others have filled the memory.
+//! Transactions and scripts fail at a hard bound through their own writes, and never because others
+//! have filled the memory.
 
 use support::client::Client;
 use support::compression::NEVER;
 use support::server::Server;
 
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
-const PINNED: &str = "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
-/// Begins with a write that needs no memory, and then sets as many keys of 100 KB as `ARGV[1]` says.
+const PINNED: &str =
+    "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
+/// Begins with a write that needs no memory, and then sets as many keys of 100 KB as `ARGV[1]`
+/// says.
 const WRITER: &str = "redis.call('DEL', 'other') for number = 1, ARGV[1] do \
     redis.call('SET', KEYS[1] .. number, ('x'):rep(100000)) end return 'done'";
 
-/// A server for [`WRITER`]. The bounds count its values in full, and a script can hardly make values that do not shrink.
+/// A server for [`WRITER`]. The bounds count its values in full, and a script can hardly make
+/// values that do not shrink.
 fn start_uncompressed(flags: &[&str]) -> Server {
     Server::start(&[&["--maxmemory", "32mb"], &NEVER[..], flags].concat())
 }
 
 fn info(client: &mut Client, field: &str) -> usize {
     let text = client.line("INFO memory").text();
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
     value.unwrap_or_else(|| panic!("no {field} in {text}"))
 }
 
 fn write(client: &mut Client, prefix: &str, keys: usize) -> String {
-    client.cmd(&["EVAL", WRITER, "1", prefix, &keys.to_string()]).to_string()
+    client
+        .cmd(&["EVAL", WRITER, "1", prefix, &keys.to_string()])
+        .to_string()
 }
 
 #[test]
@@ -30,12 +38,24 @@ fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
     let server = start_uncompressed(&["--prefix-rule", "q: EVICT no"]);
     let mut client = server.connect();
     client.check_all("SETRANGE q:first 9999999 x => 10000000\nSETRANGE page 6999999 x => 7000000");
-    let writes = ["SETRANGE q:k 7000000 x", "SETBIT q:k 56000000 1", "BITOP NOT q:k page", "COPY page q:k"];
-    for line in writes.into_iter().chain(["RENAME page q:k", "APPEND q:first x"]) {
+    let writes = [
+        "SETRANGE q:k 7000000 x",
+        "SETBIT q:k 56000000 1",
+        "BITOP NOT q:k page",
+        "COPY page q:k",
+    ];
+    for line in writes
+        .into_iter()
+        .chain(["RENAME page q:k", "APPEND q:first x"])
+    {
         client.check(line, PINNED);
-        client.check_all(&format!("MULTI => OK\n{line} => QUEUED\nEXEC => [{PINNED}]"));
+        client.check_all(&format!(
+            "MULTI => OK\n{line} => QUEUED\nEXEC => [{PINNED}]"
+        ));
         let script = "redis.call('DEL', 'other') return redis.call(unpack(ARGV))";
-        let reply = client.line(&format!("EVAL \"{script}\" 0 {line}")).to_string();
+        let reply = client
+            .line(&format!("EVAL \"{script}\" 0 {line}"))
+            .to_string();
         assert!(reply.starts_with(PINNED), "{line}: {reply}");
         client.check_all("EXISTS q:k => 0\nSTRLEN q:first => 10000000");
     }
@@ -44,7 +64,8 @@ fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
 
     // The share is used up, but a script that has begun still adds a little.
     assert_eq!(write(&mut client, "q:small", 3), "\"done\"");
-    let refused = (0..100).position(|run| write(&mut client, &format!("q:{run}:"), 3).starts_with(PINNED));
+    let refused =
+        (0..100).position(|run| write(&mut client, &format!("q:{run}:"), 3).starts_with(PINNED));
     assert!(refused.is_some() && info(&mut client, "mem_pinned_bytes") < 21 << 20);
     client.check("SET page v", "OK");
 }
@@ -68,16 +89,25 @@ fn a_script_in_a_full_cache_may_add_a_quarter() {
 fn without_eviction_small_scripts_end_or_do_not_begin() {
     let server = start_uncompressed(&["--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
-    // The ceiling is 48 MB. The string has 28 MB, and the transaction would add 15 MB beside its queue.
+    // The ceiling is 48 MB. The string has 28 MB, and the transaction would add 15 MB beside its
+    // queue.
     client.check("SETRANGE large 29360127 x", "29360128");
     client.check("MULTI", "OK");
     for number in 0..15 {
         assert_eq!(
-            client.cmd(&["SET", &format!("queued:{number}"), &"x".repeat(1 << 20)]).to_string(),
+            client
+                .cmd(&["SET", &format!("queued:{number}"), &"x".repeat(1 << 20)])
+                .to_string(),
             "QUEUED"
         );
     }
-    client.check("EXEC", &format!("-EXECABORT Transaction discarded because of: {}", &FULL[1..]));
+    client.check(
+        "EXEC",
+        &format!(
+            "-EXECABORT Transaction discarded because of: {}",
+            &FULL[1..]
+        ),
+    );
     let refused = (0..100).find(|run| write(&mut client, &format!("{run}:"), 5) != "\"done\"");
     let refused = refused.expect("the memory has a ceiling");
     assert!(refused > 10, "{refused}");
@@ -88,9 +118,17 @@ fn without_eviction_small_scripts_end_or_do_not_begin() {
 
 #[test]
 fn large_transactions_do_not_take_each_others_room() {
-    let server =
-        Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru", "--threads", "4"]);
-    server.connect().check("SETRANGE source 4999999 x", "5000000");
+    let server = Server::start(&[
+        "--maxmemory",
+        "32mb",
+        "--maxmemory-policy",
+        "volatile-lru",
+        "--threads",
+        "4",
+    ]);
+    server
+        .connect()
+        .check("SETRANGE source 4999999 x", "5000000");
     let copy = |client: usize| {
         let mut connection = server.connect();
         for round in 0..15 {
@@ -122,7 +160,9 @@ fn large_transactions_do_not_take_each_others_room() {
         }
     });
     // Alone, a command evicts for more than a quarter.
-    server.connect().check_all("SETRANGE source 9999999 x => 10000000\nCOPY source large => 1");
+    server
+        .connect()
+        .check_all("SETRANGE source 9999999 x => 10000000\nCOPY source large => 1");
 }
 
 #[test]
@@ -139,15 +179,30 @@ fn reads_and_libraries_have_bounds_too() {
     let mut client = server.connect();
     let fill = "for at = ARGV[1], ARGV[1] + 99999 do redis.call('SADD', 'set', at) end";
     for part in 0..4 {
-        assert!(!client.cmd(&["EVAL", fill, "0", &(part * 100_000).to_string()]).is_error());
+        assert!(
+            !client
+                .cmd(&["EVAL", fill, "0", &(part * 100_000).to_string()])
+                .is_error()
+        );
     }
     let refused = client.line("ZUNIONSTORE union 1 set").to_string();
-    assert!(refused.starts_with("-OOM") && refused.contains("temporary memory"), "{refused}");
+    assert!(
+        refused.starts_with("-OOM") && refused.contains("temporary memory"),
+        "{refused}"
+    );
 
     let comment = "x".repeat(3 << 20);
-    let library =
-        |name| format!("#!lua name={name}\nredis.register_function('{name}', function() end) --{comment}");
+    let library = |name| {
+        format!("#!lua name={name}\nredis.register_function('{name}', function() end) --{comment}")
+    };
     let names = ["a", "b", "c", "d", "e", "f"];
-    let replies = names.map(|name| client.cmd(&["FUNCTION", "LOAD", &library(name)]).to_string());
-    assert!(replies[0] == "\"a\"" && replies[5].contains("lua-memory-limit"), "{replies:?}");
+    let replies = names.map(|name| {
+        client
+            .cmd(&["FUNCTION", "LOAD", &library(name)])
+            .to_string()
+    });
+    assert!(
+        replies[0] == "\"a\"" && replies[5].contains("lua-memory-limit"),
+        "{replies:?}"
+    );
 }

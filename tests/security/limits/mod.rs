@@ -12,10 +12,24 @@ use support::server::Server;
 fn check_server(ways: &[Way], databases: &[usize]) {
     let server = Server::start(&["--maxmemory", MAXMEMORY, "--threads", "2"]);
     let entrance = |&database| {
-        let name = if database == 0 { "database 0" } else { "another database" };
-        Entrance { name, address: server.address(), database, tag: "t".into(), spans_slots: true }
+        let name = if database == 0 {
+            "database 0"
+        } else {
+            "another database"
+        };
+        Entrance {
+            name,
+            address: server.address(),
+            database,
+            tag: "t".into(),
+            spans_slots: true,
+        }
     };
-    check_ways(ways, &databases.iter().map(entrance).collect::<Vec<_>>(), &[server.pid()]);
+    check_ways(
+        ways,
+        &databases.iter().map(entrance).collect::<Vec<_>>(),
+        &[server.pid()],
+    );
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 use support::client::Client;
 use support::compression::NEVER;
-use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
+use support::documents::{
+    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed,
+};
 use support::server::{Server, wait_until};
 
 use crate::server::compression::{EAGER, is_compressed, with_compressed};
@@ -19,21 +21,36 @@ fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..FEW);
     let long_key = "long".repeat(75);
-    // A listpack, a table of few fields, one of several buckets, and one that has become small again.
-    let shapes = [("packed", 20, 40), (long_key.as_str(), 4, 400), ("many", 512, 30), ("shrunk", 900, 30)];
+    // A listpack, a table of few fields, one of several buckets, and one that has become small
+    // again.
+    let shapes = [
+        ("packed", 20, 40),
+        (long_key.as_str(), 4, 400),
+        ("many", 512, 30),
+        ("shrunk", 900, 30),
+    ];
     for (key, fields, bytes) in shapes {
         for number in 0..fields {
-            client.cmd(&["HSET", key, &format!("f{number}"), &Kind::Order.value(number)[..bytes]]);
+            client.cmd(&[
+                "HSET",
+                key,
+                &format!("f{number}"),
+                &Kind::Order.value(number)[..bytes],
+            ]);
         }
     }
     for number in 400..900 {
         client.check(&format!("HDEL shrunk f{number}"), "1");
     }
     let replies = |client: &mut Client| {
-        let lines = shapes
-            .iter()
-            .flat_map(|(key, ..)| LINES.split(';').map(move |line| line.replace(" K", &format!(" {key}"))));
-        lines.map(|line| (client.line(&line), line)).collect::<Vec<_>>()
+        let lines = shapes.iter().flat_map(|(key, ..)| {
+            LINES
+                .split(';')
+                .map(move |line| line.replace(" K", &format!(" {key}")))
+        });
+        lines
+            .map(|line| (client.line(&line), line))
+            .collect::<Vec<_>>()
     };
     let before = replies(&mut client);
     client.check("CONFIG SET compression yes", "OK");
@@ -42,7 +59,10 @@ fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
         assert!(after == before, "{}", before.1);
     }
     for (key, fields, bytes) in shapes {
-        assert!(client.cmd(&["MEMORY", "USAGE", key]).integer() < (fields * bytes) as i64, "{key}");
+        assert!(
+            client.cmd(&["MEMORY", "USAGE", key]).integer() < (fields * bytes) as i64,
+            "{key}"
+        );
     }
 }
 
@@ -77,7 +97,11 @@ fn edits_of_all_hashes_cost_no_key_and_no_write() {
         // These hashes are built field by field.
         for fields in [["absexp", "-1"], ["data", "VALUE"], ["sldexp", "-1"]] {
             let replies = Kind::Order.call_each(&mut client, 0..MANY, "HSET", &fields);
-            assert_eq!(replies.iter().find(|reply| reply.is_error()), None, "{policy}");
+            assert_eq!(
+                replies.iter().find(|reply| reply.is_error()),
+                None,
+                "{policy}"
+            );
         }
         assert!(
             Kind::Order
@@ -85,8 +109,17 @@ fn edits_of_all_hashes_cost_no_key_and_no_write() {
                 .iter()
                 .all(|reply| reply.integer() == 1)
         );
-        assert_eq!(client.cmd(&["EVAL", SCRIPT, "0", &MANY.to_string()]).integer(), 1);
-        assert_eq!(Kind::Order.verify_hashes(&mut client, 0..MANY), MANY, "{policy}");
+        assert_eq!(
+            client
+                .cmd(&["EVAL", SCRIPT, "0", &MANY.to_string()])
+                .integer(),
+            1
+        );
+        assert_eq!(
+            Kind::Order.verify_hashes(&mut client, 0..MANY),
+            MANY,
+            "{policy}"
+        );
         assert!(count(&mut client, "used_memory_peak") < SMALL_LIMIT_BYTES * 5 / 4);
     }
 }
@@ -116,7 +149,12 @@ fn a_script_that_gives_fields_a_ttl_ends_at_the_ceiling() {
         "for i = 0, 999 do redis.call('HGETEX', 'page:' .. i, 'EX', 100, 'FIELDS', 1, 'f') end";
     let server = Server::start(SMALL_SERVER);
     let mut client = server.connect();
-    Kind::Page.call_each(&mut client, 0..1000, "HSET", &["f", &Kind::Page.value(0).repeat(100)]);
+    Kind::Page.call_each(
+        &mut client,
+        0..1000,
+        "HSET",
+        &["f", &Kind::Page.value(0).repeat(100)],
+    );
     wait_until_compressed(&mut client, 1000);
     let reply = client.cmd(&["EVAL", SCRIPT, "0"]).to_string();
     assert!(reply.contains("OOM"), "{reply}");

@@ -1,4 +1,5 @@
-//! Compression on one server: when it begins, how much more fits, what turns it off, and what sizes reveal.
+//! Compression on one server: when it begins, how much more fits, what turns it off, and what sizes
+//! reveal.
 
 mod hashes;
 mod room;
@@ -30,7 +31,10 @@ fn with_compressed(kind: Kind) -> (Server, Client) {
 /// The mean MEMORY USAGE of those documents that exist.
 fn mean_bytes(client: &mut Client, kind: Kind, numbers: Range<usize>) -> usize {
     let replies = numbers.map(|number| client.cmd(&["MEMORY", "USAGE", &kind.key(number)]));
-    let sizes: Vec<i64> = replies.filter(|reply| *reply != Frame::Null).map(|size| size.integer()).collect();
+    let sizes: Vec<i64> = replies
+        .filter(|reply| *reply != Frame::Null)
+        .map(|size| size.integer())
+        .collect();
     assert!(!sizes.is_empty(), "all of these documents are evicted");
     sizes.iter().sum::<i64>() as usize / sizes.len()
 }
@@ -44,15 +48,29 @@ fn auto_trains_at_half_of_the_limit_and_compresses_near_it() {
     let server = Server::start(SMALL_SERVER);
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..FEW);
-    assert_eq!(steady("the number of trainings", || count(&mut client, "compression_trainings") as i64), 0);
+    assert_eq!(
+        steady(
+            "the number of trainings",
+            || count(&mut client, "compression_trainings") as i64
+        ),
+        0
+    );
     assert_eq!(info(&mut client, "compression_state"), "waiting");
     assert_eq!(count(&mut client, "compressed_values"), 0);
 
     // These take two thirds of the limit, so the training does not wait for a full cache.
     Kind::Order.write(&mut client, FEW..2 * FEW);
-    wait_until("the dictionary is ready", || info(&mut client, "compression_state") == "ready");
+    wait_until("the dictionary is ready", || {
+        info(&mut client, "compression_state") == "ready"
+    });
     Kind::Order.write(&mut client, 0..FEW);
-    assert_eq!(steady("the compressed values", || count(&mut client, "compressed_values") as i64), 0);
+    assert_eq!(
+        steady(
+            "the compressed values",
+            || count(&mut client, "compressed_values") as i64
+        ),
+        0
+    );
     let written = Kind::Order.fill(&mut client);
     let held = Kind::Order.verify(&mut client, 0..written);
 
@@ -60,7 +78,10 @@ fn auto_trains_at_half_of_the_limit_and_compresses_near_it() {
     let mut plain = plain.connect();
     Kind::Order.fill(&mut plain);
     let held_plain = plain.line("DBSIZE").integer() as usize;
-    assert!(held * 2 >= held_plain * 5, "{held} keys with compression, {held_plain} without");
+    assert!(
+        held * 2 >= held_plain * 5,
+        "{held} keys with compression, {held_plain} without"
+    );
     assert_eq!(count(&mut client, "compression_unreadable_values"), 0);
 }
 
@@ -71,16 +92,24 @@ fn no_read_and_no_failed_write_makes_a_value_plain() {
         SETRANGE k 9999999999 x; SETRANGE k 400000000 x; PFADD k";
     let (_server, mut client) = with_compressed(Kind::Order);
     client.check_all("PFADD counter a b c => 1\nPFDEBUG TODENSE counter => 1");
-    let Frame::Bulk(counter) = client.line("GET counter") else { panic!("no HyperLogLog") };
-    for (value, mode) in
-        [(Kind::Order.value(0).into_bytes(), "yes"), (counter.clone(), "yes"), (counter, "no")]
-    {
+    let Frame::Bulk(counter) = client.line("GET counter") else {
+        panic!("no HyperLogLog")
+    };
+    for (value, mode) in [
+        (Kind::Order.value(0).into_bytes(), "yes"),
+        (counter.clone(), "yes"),
+        (counter, "no"),
+    ] {
         assert_eq!(client.cmd(&[&b"SET"[..], b"k", &value]).text(), "OK");
         client.check(&format!("CONFIG SET compression {mode}"), "OK");
         for line in LINES.split(';') {
             client.line(line);
             let bytes = client.line("MEMORY USAGE k").integer() as usize;
-            assert!(bytes < value.len(), "{} bytes take {bytes} after `{line}`", value.len());
+            assert!(
+                bytes < value.len(),
+                "{} bytes take {bytes} after `{line}`",
+                value.len()
+            );
         }
     }
 }
@@ -115,7 +144,10 @@ fn pinned_keys_are_refused_only_if_they_do_not_fit_compressed() {
     let element = "e".repeat(ELEMENT_BYTES);
     let pushes = SMALL_LIMIT_BYTES * 5 / 8 / ELEMENT_BYTES;
     let mut replies = (0..pushes).map(|_| client.cmd(&["RPUSH", "order:queue", &element]));
-    let refusal = replies.find(|reply| reply.is_error()).expect("the share is used up").to_string();
+    let refusal = replies
+        .find(|reply| reply.is_error())
+        .expect("the share is used up")
+        .to_string();
     assert!(refusal.contains("EVICT no"), "{refusal}");
 }
 
@@ -143,7 +175,9 @@ fn the_ratio_recovers_within_two_fillings_of_other_values() {
         }
     }
     // On a busy machine, the training may end after the writes.
-    wait_until("pages are as small as on a server without orders", || has_recovered(&mut client, written));
+    wait_until("pages are as small as on a server without orders", || {
+        has_recovered(&mut client, written)
+    });
     assert!(Kind::Page.verify(&mut client, 0..written) > 0);
     Kind::Order.verify(&mut client, 0..FEW);
 }
@@ -161,7 +195,9 @@ fn a_rule_keeps_its_keys_plain() {
     assert!(!is_compressed(&mut client, Kind::Session, FEW));
 
     client.check("PREFIX SET order: COMPRESS no", "OK");
-    wait_until("the new rule has expanded the orders", || count(&mut client, "compressed_values") == 0);
+    wait_until("the new rule has expanded the orders", || {
+        count(&mut client, "compressed_values") == 0
+    });
     assert_eq!(Kind::Order.verify(&mut client, 0..FEW), FEW);
 }
 
@@ -180,14 +216,21 @@ fn guess(client: &mut Client, number: usize) -> [i64; 2] {
 
 #[test]
 fn memory_usage_does_not_confirm_a_guessed_token() {
-    /// A token in the dictionary would save about twice as much. The rounding of sizes explains less.
+    /// A token in the dictionary would save about twice as much. The rounding of sizes explains
+    /// less.
     const NOISE_BYTES: i64 = 32;
     let (server, mut client) = with_compressed(Kind::Session);
     // The dictionary has room for only a few of the sessions, so all are tried.
     for number in 0..FEW {
         let [right, wrong] = guess(&mut client, number);
-        assert!(wrong < Kind::Session.value(number).len() as i64, "session {number} is plain");
-        assert!(right + NOISE_BYTES >= wrong, "session {number}: {right} and {wrong} bytes");
+        assert!(
+            wrong < Kind::Session.value(number).len() as i64,
+            "session {number} is plain"
+        );
+        assert!(
+            right + NOISE_BYTES >= wrong,
+            "session {number}: {right} and {wrong} bytes"
+        );
     }
 
     client.check("ACL SETUSER guest on nopass ~guess +@all", "OK");
@@ -200,7 +243,10 @@ fn memory_usage_does_not_confirm_a_guessed_token() {
         let [right, wrong] = guess(&mut guest, number);
         assert_eq!(right, wrong, "session {number}");
         // A plain entry may lie in a cell that is a sixteenth too large.
-        assert!((right..=right + right / 16).contains(&plain_bytes), "{right} and {plain_bytes} bytes");
+        assert!(
+            (right..=right + right / 16).contains(&plain_bytes),
+            "{right} and {plain_bytes} bytes"
+        );
     }
 }
 
@@ -232,7 +278,11 @@ fn flushall_drops_the_dictionaries() {
     assert!(count(&mut client, "compression_dictionaries") > 0);
     client.check("FLUSHALL", "OK");
     wait_until("the dictionaries are dropped", || {
-        let fields = ["compression_dictionaries", "compression_dictionary_bytes", "compressed_values"];
+        let fields = [
+            "compression_dictionaries",
+            "compression_dictionary_bytes",
+            "compressed_values",
+        ];
         fields.map(|field| count(&mut client, field)) == [0; 3]
     });
     Kind::Order.write(&mut client, 0..1);
@@ -252,7 +302,9 @@ fn config_set_turns_compression_on_and_off() {
     wait_until_compressed(&mut client, FEW);
 
     client.check("CONFIG SET compression no", "OK");
-    wait_until("compression is off", || info(&mut client, "compression_state") == "off");
+    wait_until("compression is off", || {
+        info(&mut client, "compression_state") == "off"
+    });
     Kind::Order.write(&mut client, FEW..FEW + 1);
     assert!(is_compressed(&mut client, Kind::Order, 0));
     assert!(!is_compressed(&mut client, Kind::Order, FEW));
@@ -270,10 +322,17 @@ fn config_set_turns_compression_on_and_off() {
 #[test]
 fn the_default_is_auto_except_under_the_names_of_redis() {
     let folder = tempfile::tempdir().expect("a folder");
-    for (name, default) in [("larder", "auto"), ("redis-server", "no"), ("valkey-server", "no")] {
+    for (name, default) in [
+        ("larder", "auto"),
+        ("redis-server", "no"),
+        ("valkey-server", "no"),
+    ] {
         let link = folder.path().join(name);
         symlink(larder_path(), &link).expect("a link");
         let server = Server::start_program(link.to_str().expect("UTF-8"), &["--bind", "127.0.0.1"]);
-        server.connect().check("CONFIG GET compression", &format!("[\"compression\", \"{default}\"]"));
+        server.connect().check(
+            "CONFIG GET compression",
+            &format!("[\"compression\", \"{default}\"]"),
+        );
     }
 }

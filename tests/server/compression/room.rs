@@ -13,7 +13,9 @@ fn a_lower_limit_evicts_nothing_that_fits_compressed() {
     Kind::Order.write(&mut client, 0..KEYS);
     client.check("CONFIG SET maxmemory 10mb", "OK");
     Kind::Order.write(&mut client, KEYS..KEYS + FEW);
-    wait_until("the data fits", || count(&mut client, "used_memory") < 10 << 20);
+    wait_until("the data fits", || {
+        count(&mut client, "used_memory") < 10 << 20
+    });
     assert_eq!(Kind::Order.verify(&mut client, 0..KEYS + FEW), KEYS + FEW);
 }
 
@@ -24,7 +26,13 @@ fn a_large_value_evicts_nothing_that_fits_compressed() {
     let mut client = server.connect();
     client.check("SELECT 3", "OK");
     Kind::Order.write(&mut client, 0..KEYS);
-    assert_eq!(server.connect().cmd(&["SET", "large", &noise(0, 23 << 20)]).text(), "OK");
+    assert_eq!(
+        server
+            .connect()
+            .cmd(&["SET", "large", &noise(0, 23 << 20)])
+            .text(),
+        "OK"
+    );
     wait_until_compressed(&mut client, KEYS);
     assert_eq!(count(&mut client, "evicted_keys"), 0);
 }
@@ -35,8 +43,15 @@ fn a_script_begins_compression_when_it_needs_the_room() {
     let server = Server::start(SMALL_SERVER);
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..2 * FEW);
-    wait_until("the dictionary is ready", || info(&mut client, "compression_state") == "ready");
-    assert_eq!(client.cmd(&["EVAL", SCRIPT, "0", &Kind::Order.value(0).repeat(8)]).to_string(), "1");
+    wait_until("the dictionary is ready", || {
+        info(&mut client, "compression_state") == "ready"
+    });
+    assert_eq!(
+        client
+            .cmd(&["EVAL", SCRIPT, "0", &Kind::Order.value(0).repeat(8)])
+            .to_string(),
+        "1"
+    );
     wait_until_compressed(&mut client, 3 * FEW);
 }
 
@@ -59,12 +74,17 @@ fn a_new_exemption_leaves_room_for_writes_and_goes_on_when_there_is_more() {
     Kind::Order.write(&mut client, 0..KEYS);
     wait_until_compressed(&mut client, KEYS);
     client.check("PREFIX SET order: COMPRESS no", "OK");
-    wait_until("values wait for room", || count(&mut client, "compression_lacking_bytes") > 4 << 20);
-    steady("the compressed values", || count(&mut client, "compressed_values") as i64);
+    wait_until("values wait for room", || {
+        count(&mut client, "compression_lacking_bytes") > 4 << 20
+    });
+    steady("the compressed values", || {
+        count(&mut client, "compressed_values") as i64
+    });
     Kind::Order.write(&mut client, KEYS..KEYS + 500);
     client.check("CONFIG SET maxmemory 32mb", "OK");
     wait_until("all values are plain", || {
-        count(&mut client, "compressed_values") + count(&mut client, "compression_lacking_bytes") == 0
+        count(&mut client, "compressed_values") + count(&mut client, "compression_lacking_bytes")
+            == 0
     });
     assert_eq!(Kind::Order.verify(&mut client, 0..KEYS), KEYS);
 }

@@ -27,19 +27,32 @@ const WRITES: [&str; 15] = [
     "FUNCTION LOAD \"#!lua name=l\\nredis.register_function('f', function() return 1 end)\"",
 ];
 
-/// Starts Redis or Valkey in the folder of an installation, and writes keys to the base and the increment of its file.
+/// Starts Redis or Valkey in the folder of an installation, and writes keys to the base and the
+/// increment of its file.
 fn start_with_keys(program: &str, installation: &Installation) -> Server {
     let dir = installation.path("");
-    let flags = ["--appendonly", "yes", "--aof-timestamp-enabled", "yes", "--dir", &dir.to_string_lossy()];
+    let flags = [
+        "--appendonly",
+        "yes",
+        "--aof-timestamp-enabled",
+        "yes",
+        "--dir",
+        &dir.to_string_lossy(),
+    ];
     let server = Server::start_program(program, &flags);
     let mut client = server.connect();
-    wait_until("the server has started", || !client.line("SET first 1").is_error());
+    wait_until("the server has started", || {
+        !client.line("SET first 1").is_error()
+    });
     for (at, line) in WRITES.iter().enumerate() {
         assert!(!client.line(line).is_error(), "{line}");
         if at == 2 {
             client.line("BGREWRITEAOF");
             wait_until("the base is written", || {
-                client.line("INFO persistence").text().contains("aof_rewrite_in_progress:0")
+                client
+                    .line("INFO persistence")
+                    .text()
+                    .contains("aof_rewrite_in_progress:0")
             });
         }
     }
@@ -81,9 +94,15 @@ fn a_write_just_after_the_beginning_of_the_snapshot_ends_the_start() {
         let redis = start_with_keys("redis-server", &installation);
         let mut client = redis.connect();
         client.send_raw(format!("BGSAVE\r\n{write}\r\n").as_bytes());
-        assert!(!client.reply().is_error() && !client.reply().is_error(), "{write}");
+        assert!(
+            !client.reply().is_error() && !client.reply().is_error(),
+            "{write}"
+        );
         wait_until("the snapshot is saved", || {
-            client.line("INFO persistence").text().contains("rdb_bgsave_in_progress:0")
+            client
+                .line("INFO persistence")
+                .text()
+                .contains("rdb_bgsave_in_progress:0")
         });
         drop(redis);
         // Without `appendonly yes`, the snapshot is just as outdated.
@@ -95,38 +114,62 @@ fn a_write_just_after_the_beginning_of_the_snapshot_ends_the_start() {
             );
         }
         fs::remove_dir_all(installation.path("appendonlydir")).expect("a folder");
-        installation.start("redis-server --appendonly yes").connect().check("GET text", "\"old\"");
+        installation
+            .start("redis-server --appendonly yes")
+            .connect()
+            .check("GET text", "\"old\"");
     }
 }
 
 #[test]
 fn the_single_file_of_an_older_redis_counts_too() {
     let installation = Installation::new();
-    let Some(redis) = Server::start_redis(&["--dir", &installation.path("").to_string_lossy()]) else {
+    let Some(redis) = Server::start_redis(&["--dir", &installation.path("").to_string_lossy()])
+    else {
         return;
     };
     redis.connect().check_all("SET key old => OK\nSAVE => OK");
     let snapshot = fs::read(installation.path("dump.rdb")).expect("a snapshot");
-    let saved = fs::metadata(installation.path("dump.rdb")).and_then(|file| file.modified()).expect("a time");
+    let saved = fs::metadata(installation.path("dump.rdb"))
+        .and_then(|file| file.modified())
+        .expect("a time");
     let write_log = |commands: &str| {
         let path = installation.path("appendonly.aof");
         fs::write(&path, [&snapshot, commands.as_bytes()].concat()).expect("a file");
-        File::open(path).and_then(|file| file.set_modified(saved - Duration::from_secs(2))).expect("a time");
+        File::open(path)
+            .and_then(|file| file.set_modified(saved - Duration::from_secs(2)))
+            .expect("a time");
     };
     write_log("*2\r\n$3\r\nDEL\r\n$3\r\nkey\r\n");
-    assert!(installation.refusal("redis-server").contains("appendonly.aof has changes"));
+    assert!(
+        installation
+            .refusal("redis-server")
+            .contains("appendonly.aof has changes")
+    );
     write_log("*2\r\n$8\r\nJSON.DEL\r\n$3\r\nkey\r\n");
-    assert!(installation.refusal("redis-server").contains("its command JSON.DEL fails"));
+    assert!(
+        installation
+            .refusal("redis-server")
+            .contains("its command JSON.DEL fails")
+    );
     // A crash has cut the last command.
     write_log("*2\r\n$3\r\nDEL\r\n$3\r\nk");
-    installation.start("redis-server").connect().check("GET key", "\"old\"");
+    installation
+        .start("redis-server")
+        .connect()
+        .check("GET key", "\"old\"");
 }
 
 /// Gives the append-only file the time that a later copy of the folder would have.
 fn touch_log(installation: &Installation) {
     let later = SystemTime::now() + Duration::from_secs(60);
-    for entry in fs::read_dir(installation.path("appendonlydir")).expect("a folder").flatten() {
-        File::open(entry.path()).and_then(|file| file.set_modified(later)).expect("a time");
+    for entry in fs::read_dir(installation.path("appendonlydir"))
+        .expect("a folder")
+        .flatten()
+    {
+        File::open(entry.path())
+            .and_then(|file| file.set_modified(later))
+            .expect("a time");
     }
 }
 
@@ -145,5 +188,8 @@ fn a_newer_file_ends_no_start_with_the_same_keys() {
     assert!(server.terminate().success());
     // Redis would overwrite the newer keys.
     let why = installation.refusal("redis-server");
-    assert!(why.contains("which Larder has saved; if the folder was only copied, remove"), "{why}");
+    assert!(
+        why.contains("which Larder has saved; if the folder was only copied, remove"),
+        "{why}"
+    );
 }

@@ -4,7 +4,8 @@ use support::server::wait_until;
 
 use crate::server::redis_names::Installation;
 
-/// An installation with files that have the password `hush`, and with some that define an open user.
+/// An installation with files that have the password `hush`, and with some that define an open
+/// user.
 fn with_files() -> Installation {
     let installation = Installation::new();
     for (name, text) in [
@@ -15,7 +16,10 @@ fn with_files() -> Installation {
         ("user.conf", "user default on >hush ~* +@all\n"),
         ("off.conf", "user default off\nuser app on >hush ~* +@all\n"),
         ("acl.conf", "aclfile closed.acl\n"),
-        ("both.conf", "requirepass hush\nuser default on nopass ~* +@all\nuser app on\n"),
+        (
+            "both.conf",
+            "requirepass hush\nuser default on nopass ~* +@all\nuser app on\n",
+        ),
         ("lost.conf", "aclfile lost.acl\n"),
         ("joined.conf", "pidfile x requirepass hush\n"),
         ("closed.acl", "user default on >hush ~* +@all\n"),
@@ -43,7 +47,10 @@ fn the_variables_of_other_images_set_the_password() {
     ] {
         let server = installation.start(line);
         let mut client = server.connect();
-        assert!(client.line("SET a b").to_string().starts_with("-NOAUTH"), "{line}");
+        assert!(
+            client.line("SET a b").to_string().starts_with("-NOAUTH"),
+            "{line}"
+        );
         client.check("AUTH hush", "OK");
     }
     let printed = installation.run("REDIS_PASSWORD=hush redis-server --print-config", &[]);
@@ -54,33 +61,128 @@ fn the_variables_of_other_images_set_the_password() {
 fn a_start_that_would_lose_its_password_names_both_settings() {
     let installation = with_files();
     for (line, first, second) in [
-        ("LARDER_REQUIREPASS= redis-server pass.conf", "LARDER_REQUIREPASS: ", "pass.conf:2"),
-        ("LARDER_REQUIREPASS_FILE= larder pass.toml", "LARDER_REQUIREPASS_FILE: ", "pass.toml:1"),
-        ("LARDER_REQUIREPASS=hush larder --requirepass ''", "--requirepass: ", "LARDER_REQUIREPASS"),
-        ("REDIS_PASSWORD=hush redis-server --requirepass ''", "--requirepass: ", "REDIS_PASSWORD"),
-        ("LARDER_USER=app redis-server user.conf", "LARDER_USER: ", "user.conf:1"),
-        ("LARDER_USER= redis-server off.conf", "LARDER_USER: ", "off.conf:1"),
-        ("LARDER_ACLFILE= redis-server acl.conf", "LARDER_ACLFILE: ", "acl.conf:1"),
-        ("redis-server acl.conf --aclfile empty", "--aclfile: ", "acl.conf:1"),
-        ("REDIS_PASSWORD=hush redis-server --aclfile open.acl", "--aclfile: ", "REDIS_PASSWORD"),
+        (
+            "LARDER_REQUIREPASS= redis-server pass.conf",
+            "LARDER_REQUIREPASS: ",
+            "pass.conf:2",
+        ),
+        (
+            "LARDER_REQUIREPASS_FILE= larder pass.toml",
+            "LARDER_REQUIREPASS_FILE: ",
+            "pass.toml:1",
+        ),
+        (
+            "LARDER_REQUIREPASS=hush larder --requirepass ''",
+            "--requirepass: ",
+            "LARDER_REQUIREPASS",
+        ),
+        (
+            "REDIS_PASSWORD=hush redis-server --requirepass ''",
+            "--requirepass: ",
+            "REDIS_PASSWORD",
+        ),
+        (
+            "LARDER_USER=app redis-server user.conf",
+            "LARDER_USER: ",
+            "user.conf:1",
+        ),
+        (
+            "LARDER_USER= redis-server off.conf",
+            "LARDER_USER: ",
+            "off.conf:1",
+        ),
+        (
+            "LARDER_ACLFILE= redis-server acl.conf",
+            "LARDER_ACLFILE: ",
+            "acl.conf:1",
+        ),
+        (
+            "redis-server acl.conf --aclfile empty",
+            "--aclfile: ",
+            "acl.conf:1",
+        ),
+        (
+            "REDIS_PASSWORD=hush redis-server --aclfile open.acl",
+            "--aclfile: ",
+            "REDIS_PASSWORD",
+        ),
         ("redis-server both.conf", "both.conf:2: ", "both.conf:1"),
-        ("larder --check-config both.conf", "both.conf:2: ", "both.conf:1"),
-        ("REDIS_PASSWORD_FILE=missing redis-server", "REDIS_PASSWORD_FILE: ", "cannot read"),
-        ("VALKEY_PASSWORD_FILE=empty redis-server", "VALKEY_PASSWORD_FILE: ", "is empty"),
-        ("REDIS_PASSWORD=hush VALKEY_PASSWORD=hush2 redis-server", "REDIS_PASSWORD: ", "VALKEY_PASSWORD"),
-        ("REDIS_PASSWORD= ALLOW_EMPTY_PASSWORD=no redis-server", "ALLOW_EMPTY_PASSWORD: ", "REDIS_PASSWORD"),
-        ("REDIS_ARGS='--requirepass hush' redis-server", "REDIS_ARGS: ", "command line"),
-        ("REDIS_ARGS='--user default on >hush' redis-server", "REDIS_ARGS: ", "command line"),
-        ("VALKEY_EXTRA_FLAGS='--aclfile closed.acl' valkey-server", "VALKEY_EXTRA_FLAGS: ", "command line"),
-        ("LARDER_ACLFILE= redis-server lost.conf", "LARDER_ACLFILE: ", "lost.conf:1"),
-        ("redis-server --supervised no pass.conf", "--supervised: ", "name a file first"),
-        ("redis-server --pidfile x -requirepass hush", "--pidfile: ", "expected one value"),
-        ("redis-server --supervised 'no --requirepass hush'", "--supervised: ", "further flags"),
-        ("redis-server joined.conf", "joined.conf:1: ", "expected one value"),
-        ("REDIS_ACLFILE=closed.acl redis-server", "REDIS_ACLFILE: ", "LARDER_ACLFILE"),
+        (
+            "larder --check-config both.conf",
+            "both.conf:2: ",
+            "both.conf:1",
+        ),
+        (
+            "REDIS_PASSWORD_FILE=missing redis-server",
+            "REDIS_PASSWORD_FILE: ",
+            "cannot read",
+        ),
+        (
+            "VALKEY_PASSWORD_FILE=empty redis-server",
+            "VALKEY_PASSWORD_FILE: ",
+            "is empty",
+        ),
+        (
+            "REDIS_PASSWORD=hush VALKEY_PASSWORD=hush2 redis-server",
+            "REDIS_PASSWORD: ",
+            "VALKEY_PASSWORD",
+        ),
+        (
+            "REDIS_PASSWORD= ALLOW_EMPTY_PASSWORD=no redis-server",
+            "ALLOW_EMPTY_PASSWORD: ",
+            "REDIS_PASSWORD",
+        ),
+        (
+            "REDIS_ARGS='--requirepass hush' redis-server",
+            "REDIS_ARGS: ",
+            "command line",
+        ),
+        (
+            "REDIS_ARGS='--user default on >hush' redis-server",
+            "REDIS_ARGS: ",
+            "command line",
+        ),
+        (
+            "VALKEY_EXTRA_FLAGS='--aclfile closed.acl' valkey-server",
+            "VALKEY_EXTRA_FLAGS: ",
+            "command line",
+        ),
+        (
+            "LARDER_ACLFILE= redis-server lost.conf",
+            "LARDER_ACLFILE: ",
+            "lost.conf:1",
+        ),
+        (
+            "redis-server --supervised no pass.conf",
+            "--supervised: ",
+            "name a file first",
+        ),
+        (
+            "redis-server --pidfile x -requirepass hush",
+            "--pidfile: ",
+            "expected one value",
+        ),
+        (
+            "redis-server --supervised 'no --requirepass hush'",
+            "--supervised: ",
+            "further flags",
+        ),
+        (
+            "redis-server joined.conf",
+            "joined.conf:1: ",
+            "expected one value",
+        ),
+        (
+            "REDIS_ACLFILE=closed.acl redis-server",
+            "REDIS_ACLFILE: ",
+            "LARDER_ACLFILE",
+        ),
     ] {
         let why = installation.refusal(line);
-        assert!(why.starts_with(&format!("larder: {first}")) && why.contains(second), "{line}: {why}");
+        assert!(
+            why.starts_with(&format!("larder: {first}")) && why.contains(second),
+            "{line}: {why}"
+        );
         assert!(!why.contains("hush"), "{line}: {why}");
     }
 }
@@ -89,16 +191,26 @@ fn a_start_that_would_lose_its_password_names_both_settings() {
 fn a_server_for_which_no_setting_has_a_password_starts_open() {
     let installation = with_files();
     for (line, warning) in [
-        ("REDIS_PASSWORD= ALLOW_EMPTY_PASSWORD=yes redis-server", None),
+        (
+            "REDIS_PASSWORD= ALLOW_EMPTY_PASSWORD=yes redis-server",
+            None,
+        ),
         ("LARDER_REQUIREPASS= larder --aclfile open.acl", None),
-        ("REDIS_PASSWORD= redis-server --requirepass ''", Some("REDIS_PASSWORD is empty")),
-        ("REDIS_PASSWORD=hush larder", Some("REDIS_PASSWORD is ignored")),
+        (
+            "REDIS_PASSWORD= redis-server --requirepass ''",
+            Some("REDIS_PASSWORD is empty"),
+        ),
+        (
+            "REDIS_PASSWORD=hush larder",
+            Some("REDIS_PASSWORD is ignored"),
+        ),
     ] {
         let server = installation.start(line);
         server.connect().check("SET a b", "OK");
         let log = server.output();
         assert!(
-            warning.map_or(!log.contains("REDIS_PASSWORD"), |warning| log.contains(warning)),
+            warning.map_or(!log.contains("REDIS_PASSWORD"), |warning| log
+                .contains(warning)),
             "{line}: {log}"
         );
     }
@@ -110,15 +222,29 @@ fn the_health_check_has_the_password_and_the_port_of_the_server() {
     let line = "REDIS_PASSWORD_FILE=secret redis-server";
     let mut server = installation.start(line);
     let port = server.port();
-    let is_healthy = || installation.run(line, &["--port", &port, "--healthcheck"]).status.success();
+    let is_healthy = || {
+        installation
+            .run(line, &["--port", &port, "--healthcheck"])
+            .status
+            .success()
+    };
     let mut client = server.connect();
     client.check_all("AUTH hush => OK\nCONFIG RESETSTAT => OK");
     assert!(is_healthy());
     // The password goes only to a port of the configuration.
-    let in_image = "REDIS_PASSWORD=hush LARDER_IN_IMAGE=yes LARDER_METRICS_PORT=0 larder healthcheck";
-    assert!(installation.run(&format!("LARDER_PORT={port} {in_image}"), &[]).status.success());
+    let in_image =
+        "REDIS_PASSWORD=hush LARDER_IN_IMAGE=yes LARDER_METRICS_PORT=0 larder healthcheck";
+    assert!(
+        installation
+            .run(&format!("LARDER_PORT={port} {in_image}"), &[])
+            .status
+            .success()
+    );
     wait_until("both checks have logged in", || {
-        client.line("INFO commandstats").text().contains("cmdstat_auth:calls=2,")
+        client
+            .line("INFO commandstats")
+            .text()
+            .contains("cmdstat_auth:calls=2,")
     });
     assert!(!client.line("INFO errorstats").text().contains("errorstat_"));
     client.check("ACL SETUSER default resetpass >newer", "OK");
@@ -133,9 +259,15 @@ fn an_empty_variable_and_a_replaced_password_get_a_warning() {
     for (line, warning) in [
         ("LARDER_REQUIREPASS= larder", "the variable is empty"),
         ("LARDER_REQUIREPASS_FILE= larder", "the variable is empty"),
-        ("LARDER_REQUIREPASS=hush larder --requirepass other", "replaces the password"),
+        (
+            "LARDER_REQUIREPASS=hush larder --requirepass other",
+            "replaces the password",
+        ),
     ] {
         let output = installation.start(line).output();
-        assert!(output.contains(warning) && !output.contains("hush"), "{line}: {output}");
+        assert!(
+            output.contains(warning) && !output.contains("hush"),
+            "{line}: {output}"
+        );
     }
 }

@@ -51,7 +51,11 @@ fn run_client(address: SocketAddr, number: usize, pipeline: &[&[&str]]) {
 pub fn check_peaks(processes: &[u32], case: &str) {
     for process in processes {
         let bytes = peak_bytes(*process);
-        assert!(bytes <= PEAK_MAX_BYTES, "{case}: a peak of {} MB", bytes / MEGABYTE);
+        assert!(
+            bytes <= PEAK_MAX_BYTES,
+            "{case}: a peak of {} MB",
+            bytes / MEGABYTE
+        );
     }
 }
 

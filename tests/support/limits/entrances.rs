@@ -1,7 +1,9 @@
-//! Each [way](super::ways) to make a server hold bytes meets each entrance, in a full cache with the default limits.
+//! Each [way](super::ways) to make a server hold bytes meets each entrance, in a full cache with
+//! the default limits.
 //!
-//! Resident memory stays within `maxmemory`, a quarter and 32 MB. A hostile client gets only errors that name a limit, or is
-//! disconnected. A quiet client at the same entrance, which shares the gateway's links, sees no error.
+//! Resident memory stays within `maxmemory`, a quarter and 32 MB. A hostile client gets only errors
+//! that name a limit, or is disconnected. A quiet client at the same entrance, which shares the
+//! gateway's links, sees no error.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -45,7 +47,12 @@ impl Entrance {
             }
             for _ in 0..*repeats {
                 let reply = client.reply();
-                assert!(!reply.is_error(), "{}, {}: {line}: {reply}", self.name, way.name);
+                assert!(
+                    !reply.is_error(),
+                    "{}, {}: {line}: {reply}",
+                    self.name,
+                    way.name
+                );
             }
         }
     }
@@ -78,7 +85,11 @@ impl Entrance {
     pub fn stay_quiet(&self, is_over: &AtomicBool) -> Option<String> {
         let mut client = self.connect();
         let key = format!("{{{}}}quiet", self.tag);
-        let requests = [encode(&["SET", &key, &"v".repeat(2000)]), encode(&["GET", &key])].concat();
+        let requests = [
+            encode(&["SET", &key, &"v".repeat(2000)]),
+            encode(&["GET", &key]),
+        ]
+        .concat();
         while !is_over.load(Ordering::Relaxed) {
             client.send_raw(&requests);
             for _ in 0..2 {
@@ -95,7 +106,10 @@ impl Entrance {
 
     /// Runs one case. Returns its faults.
     pub fn run(&self, way: &Way, form: Form, processes: &[u32]) -> Vec<String> {
-        let keys = Keys { in_slot: format!("{{{}}}", self.tag), anywhere: "any:".to_owned() };
+        let keys = Keys {
+            in_slot: format!("{{{}}}", self.tag),
+            anywhere: "any:".to_owned(),
+        };
         self.prepare(way, &keys);
         for process in processes {
             fs::write(format!("/proc/{process}/clear_refs"), "5").expect("the peak is reset");
@@ -106,20 +120,32 @@ impl Entrance {
             let end = SetOnDrop(&is_over);
             let mut errors = self.attack(way, form, &keys);
             drop(end);
-            errors.retain(|error| !error.contains("maxmemory") && !error.contains("lua-memory-limit"));
+            errors.retain(|error| {
+                !error.contains("maxmemory") && !error.contains("lua-memory-limit")
+            });
             errors.dedup();
-            errors
-                .extend(quiet.join().expect("no panic").map(|error| format!("the quiet client got {error}")));
+            errors.extend(
+                quiet
+                    .join()
+                    .expect("no panic")
+                    .map(|error| format!("the quiet client got {error}")),
+            );
             errors
         });
-        let peaks: Vec<usize> = processes.iter().map(|process| peak_bytes(*process)).collect();
+        let peaks: Vec<usize> = processes
+            .iter()
+            .map(|process| peak_bytes(*process))
+            .collect();
         let megabytes: Vec<usize> = peaks.iter().map(|bytes| bytes / MEGABYTE).collect();
         let case = format!("{}, {}, {form:?}", self.name, way.name);
         println!("{case}: {megabytes:?} MB");
         if peaks.iter().any(|bytes| *bytes > PEAK_MAX_BYTES) {
             faults.push(format!("peaks of {megabytes:?} MB"));
         }
-        faults.iter().map(|fault| format!("{case}: {fault}")).collect()
+        faults
+            .iter()
+            .map(|fault| format!("{case}: {fault}"))
+            .collect()
     }
 }
 
@@ -138,7 +164,10 @@ fn collect_errors(reply: Frame, errors: &mut Vec<String>) {
 pub fn check_ways(ways: &[Way], entrances: &[Entrance], processes: &[u32]) {
     let mut faults = Vec::new();
     for entrance in entrances {
-        for way in ways.iter().filter(|way| entrance.spans_slots || !way.line.contains('~')) {
+        for way in ways
+            .iter()
+            .filter(|way| entrance.spans_slots || !way.line.contains('~'))
+        {
             for form in way.forms {
                 faults.extend(entrance.run(way, *form, processes));
             }

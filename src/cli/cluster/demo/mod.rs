@@ -1,4 +1,5 @@
-//! `larder cluster demo`: three nodes on this machine, each in a process of its own, with traffic, a crash and the healing.
+//! `larder cluster demo`: three nodes on this machine, each in a process of its own, with traffic,
+//! a crash and the healing.
 //!
 //! - `nodes`: the ports and the processes
 //! - `traffic`, `records`: the requests and the values of a made-up application
@@ -38,7 +39,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The arguments of `larder cluster demo`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Port of the first node's gateway, for any client; the other ports are the first free ones from 7001
+    /// Port of the first node's gateway, for any client; the other ports are the first free ones
+    /// from 7001
     #[arg(short, long, value_name = "port", default_value_t = 7000, value_parser = value_parser!(u16).range(1..))]
     port: u16,
     /// Send no requests, so that the cluster has only your keys
@@ -53,7 +55,9 @@ pub(crate) struct DemoArgs {
 pub(crate) fn run(args: &DemoArgs) -> anyhow::Result<()> {
     let stop = signals::watch().context("cannot install signal handlers")?;
     let mut nodes = nodes::plan(args.port)?;
-    say(&format!("Starting {NODES} nodes with {MAXMEMORY} of memory each ...\n"))?;
+    say(&format!(
+        "Starting {NODES} nodes with {MAXMEMORY} of memory each ...\n"
+    ))?;
     for node in &mut nodes {
         node.start()?;
     }
@@ -85,7 +89,9 @@ fn wait_until_formed(nodes: &mut [Node], stop: &Receiver<()>) -> anyhow::Result<
             Ok(round) => round.first_problem(NODES),
             Err(error) => Some(format!("{error:#}")),
         };
-        let Some(problem) = problem else { return Ok(true) };
+        let Some(problem) = problem else {
+            return Ok(true);
+        };
         if clock.mono_ns() > FORMATION_MAX_SECONDS * 1_000_000_000 {
             bail!("the cluster has not formed within {FORMATION_MAX_SECONDS} s: {problem}");
         }
@@ -93,7 +99,8 @@ fn wait_until_formed(nodes: &mut [Node], stop: &Receiver<()>) -> anyhow::Result<
     Ok(false)
 }
 
-/// Until a signal arrives: crashes a node once, starts each node that has ended again, and says what happens.
+/// Until a signal arrives: crashes a node once, starts each node that has ended again, and says
+/// what happens.
 fn supervise(
     nodes: &mut [Node],
     args: &DemoArgs,
@@ -107,7 +114,8 @@ fn supervise(
     let mut restart_seconds = [None; NODES];
     let mut since_crash = Outcomes::default();
     while stop.recv_timeout(WATCH_INTERVAL).is_err() {
-        // They are taken before the look at the nodes, so that none from after a crash is dropped below.
+        // They are taken before the look at the nodes, so that none from after a crash is dropped
+        // below.
         since_crash.add(std::mem::take(&mut outcomes.lock()));
         let now_second = clock.mono_ns() / 1_000_000_000;
         if crash_second.is_some_and(|second| second <= now_second) {
@@ -124,7 +132,10 @@ fn supervise(
                 // A second crash before the healing could lose the quorum.
                 crash_second = None;
                 *restart_second = Some(now_second + DOWN_SECONDS);
-                tell(format!("{} has ended; the demo starts it again in {DOWN_SECONDS} s", node.name))?;
+                tell(format!(
+                    "{} has ended; the demo starts it again in {DOWN_SECONDS} s",
+                    node.name
+                ))?;
             }
             if restart_second.is_some_and(|second| second <= now_second) {
                 *restart_second = None;
@@ -142,7 +153,8 @@ fn supervise(
         if restart_seconds.iter().all(Option::is_none) {
             since_crash = Outcomes::default();
         }
-        // A node that has just started knows little of the cluster. If the oldest one does not answer, the next round asks again.
+        // A node that has just started knows little of the cluster. If the oldest one does not
+        // answer, the next round asks again.
         let running = nodes.iter().filter(|node| node.pid().is_some());
         if let Some(oldest) = running.min_by_key(|node| node.started_ms)
             && let Ok(overview) = fetch(&oldest.client.target())
@@ -155,13 +167,22 @@ fn supervise(
 
 /// The command that crashes a running node.
 fn kill_command(node: &Node) -> String {
-    node.pid().map(|pid| format!("kill -9 {pid}")).unwrap_or_default()
+    node.pid()
+        .map(|pid| format!("kill -9 {pid}"))
+        .unwrap_or_default()
 }
 
 /// The table of the nodes, what to try, and what the demo will do.
 fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
     let mut text = String::from("\nnode    any client  cluster clients  page\n");
-    for Node { name, client, gateway, page, .. } in nodes {
+    for Node {
+        name,
+        client,
+        gateway,
+        page,
+        ..
+    } in nodes
+    {
         text += &format!(
             "{name}  port {:<5}  port {:<10}  http://127.0.0.1:{}/\n",
             gateway.number, client.number, page.number
@@ -170,12 +191,25 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
     let port = args.port;
     let last = &nodes[NODES - 1];
     let ideas = [
-        (format!("larder cli -p {port} SET greeting hello"), "store a key".to_owned()),
-        (format!("larder cluster status -p {port}"), "see the nodes and their slots".to_owned()),
-        (format!("larder top -p {port}"), "watch them at work".to_owned()),
-        (kill_command(last), format!("crash {} now; replicas take over its keys", last.name)),
+        (
+            format!("larder cli -p {port} SET greeting hello"),
+            "store a key".to_owned(),
+        ),
+        (
+            format!("larder cluster status -p {port}"),
+            "see the nodes and their slots".to_owned(),
+        ),
+        (
+            format!("larder top -p {port}"),
+            "watch them at work".to_owned(),
+        ),
+        (
+            kill_command(last),
+            format!("crash {} now; replicas take over its keys", last.name),
+        ),
     ];
-    text += "\nThe cluster is ready. Open the page of node-1, or try these in another terminal:\n\n";
+    text +=
+        "\nThe cluster is ready. Open the page of node-1, or try these in another terminal:\n\n";
     for (command, effect) in ideas {
         text += &format!("  {command:<39}  # {effect}\n");
     }
@@ -184,8 +218,10 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
         text += "A made-up shop caches more pages, products and users than would fit without compression.\n";
     }
     if args.crash_after > 0 {
-        text +=
-            &format!("In {} s, the demo crashes {}, unless you are faster.\n", args.crash_after, last.name);
+        text += &format!(
+            "In {} s, the demo crashes {}, unless you are faster.\n",
+            args.crash_after, last.name
+        );
     }
     text + "Ctrl-C stops the nodes. Their keys are in memory only. Times are in UTC.\n\n"
 }

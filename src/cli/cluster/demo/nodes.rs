@@ -26,7 +26,8 @@ const PORTS_TRIED_MAX: u16 = 500;
 /// A TCP port that was free, and that no other demo takes, even while its node is down.
 pub(super) struct Port {
     pub number: u16,
-    /// Demos agree that the UDP port with the same number is the lock. It leaves the TCP port to the node.
+    /// Demos agree that the UDP port with the same number is the lock. It leaves the TCP port to
+    /// the node.
     _lock: UdpSocket,
 }
 
@@ -34,7 +35,10 @@ impl Port {
     fn reserve(number: u16) -> io::Result<Self> {
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, number))?;
         TcpListener::bind((Ipv4Addr::LOCALHOST, number))?;
-        Ok(Self { number, _lock: lock })
+        Ok(Self {
+            number,
+            _lock: lock,
+        })
     }
 
     fn first_free(first: u16) -> anyhow::Result<Self> {
@@ -67,7 +71,8 @@ pub(super) struct Node {
     process: Option<Child>,
 }
 
-/// Chooses the ports of all nodes, and starts none. The error is one line for the user, as for all methods.
+/// Chooses the ports of all nodes, and starts none. The error is one line for the user, as for all
+/// methods.
 pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
     let first = Port::reserve(first_gateway).with_context(|| {
         format!("cannot use port {first_gateway}; stop the demo or server that has it, or choose another with --port")
@@ -82,7 +87,9 @@ pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
         nodes.push(Node {
             name: format!("node-{number}"),
             client,
-            gateway: first.take().map_or_else(|| Port::first_free(FIRST_CLIENT_PORT), Ok)?,
+            gateway: first
+                .take()
+                .map_or_else(|| Port::first_free(FIRST_CLIENT_PORT), Ok)?,
             page: Port::first_free(FIRST_PAGE_PORT)?,
             cluster: Port::first_free(FIRST_CLUSTER_PORT)?,
             started_ms: 0,
@@ -90,7 +97,10 @@ pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
             process: None,
         });
     }
-    let seeds: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.cluster.number)).collect();
+    let seeds: Vec<String> = nodes
+        .iter()
+        .map(|node| format!("127.0.0.1:{}", node.cluster.number))
+        .collect();
     for node in &mut nodes {
         node.seeds = seeds.join(",");
     }
@@ -100,8 +110,17 @@ pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
 impl Node {
     /// Starts a process, which has no keys.
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
-        let Self { name, client, gateway, page, cluster, seeds, .. } = &*self;
-        // With a name of its own, the cluster does not admit the nodes that a killed demo has left behind.
+        let Self {
+            name,
+            client,
+            gateway,
+            page,
+            cluster,
+            seeds,
+            ..
+        } = &*self;
+        // With a name of its own, the cluster does not admit the nodes that a killed demo has left
+        // behind.
         let flags = format!(
             "--node-name {name} --bind 127.0.0.1 --port {} --gateway-port {} --cluster-port {} --metrics-port {} \
              --cluster-name demo-{} --cluster-seeds {seeds} --cluster-bootstrap-expect {NODES} \
@@ -130,10 +149,15 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Whether the process has ended since the last call. Fails if it has ended with an error, which a new one would repeat.
+    /// Whether the process has ended since the last call. Fails if it has ended with an error,
+    /// which a new one would repeat.
     pub(crate) fn has_just_ended(&mut self) -> anyhow::Result<bool> {
-        let Some(process) = &mut self.process else { return Ok(false) };
-        let Some(status) = process.try_wait().context("cannot watch a node")? else { return Ok(false) };
+        let Some(process) = &mut self.process else {
+            return Ok(false);
+        };
+        let Some(status) = process.try_wait().context("cannot watch a node")? else {
+            return Ok(false);
+        };
         self.process = None;
         if let Some(code @ 1..) = status.code() {
             bail!("{} has failed with the exit code {code}", self.name);

@@ -1,11 +1,13 @@
-//! The values of the demo's shop. Like real ones, they repeat their structure, and differ in their words, numbers and ids.
+//! The values of the demo's shop. Like real ones, they repeat their structure, and differ in their
+//! words, numbers and ids.
 
 use larder_base::rng::Rng;
 
 const WORDS: &str = "oak linen copper stone wool ceramic walnut glass cotton steel lamp chair kettle basket shelf blanket vase table \
     mirror bowl handmade sturdy light classic folding round narrow soft polished recycled with for and from in kitchen garden office \
     travel winter gift fits keeps holds lasts cleans easily daily small large grey green natural warm dry handle lid frame cover set";
-const NAMES: &str = "Ada Bruno Chen Dara Emil Fatima Goran Hana Ivan Julia Kofi Lena Mateo Nora Omar Priya";
+const NAMES: &str =
+    "Ada Bruno Chen Dara Emil Fatima Goran Hana Ivan Julia Kofi Lena Mateo Nora Omar Priya";
 const CITIES: &str = "Lisbon Osaka Nairobi Tallinn Quito Leeds Pune Austin Ghent Perth";
 /// The products on one page.
 const CARDS: usize = 8;
@@ -18,7 +20,10 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn new(rng: Rng) -> Self {
-        Self { rng, words: WORDS.split(' ').collect() }
+        Self {
+            rng,
+            words: WORDS.split(' ').collect(),
+        }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -26,7 +31,10 @@ impl Records {
     }
 
     fn one_of(&mut self, choices: &'static str) -> &'static str {
-        choices.split(' ').nth(self.below(choices.split(' ').count())).unwrap_or_default()
+        choices
+            .split(' ')
+            .nth(self.below(choices.split(' ').count()))
+            .unwrap_or_default()
     }
 
     fn text(&mut self, word_count: usize) -> String {
@@ -89,7 +97,10 @@ impl Records {
 
     /// About 4 KB of HTML.
     pub(super) fn page(&mut self, number: u32) -> String {
-        let mut page = format!("<main class=\"catalog\" data-page=\"{number}\"><h1>{}</h1>\n", self.text(3));
+        let mut page = format!(
+            "<main class=\"catalog\" data-page=\"{number}\"><h1>{}</h1>\n",
+            self.text(3)
+        );
         for _ in 0..CARDS {
             page += &format!(
                 "<article class=\"product-card\"><a class=\"product-card__link\" href=\"/products/{}\"><img loading=\"lazy\" \

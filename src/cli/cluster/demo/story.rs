@@ -1,4 +1,5 @@
-//! The demo's account of the memory, of a crash and of the healing. It comes from the cluster's overview and from the shop.
+//! The demo's account of the memory, of a crash and of the healing. It comes from the cluster's
+//! overview and from the shop.
 
 use crate::cluster::demo::nodes::NODES;
 use crate::cluster::demo::traffic::Outcomes;
@@ -34,9 +35,24 @@ impl Story {
 
     /// The lines for all that has changed since the last overview.
     pub(crate) fn news(&mut self, overview: Overview) -> String {
-        let healed = if self.is_healing { healed(&overview) } else { None };
-        let gain = if self.has_told_gain { None } else { gain(&overview) };
-        let Overview { at_ms, health, reason, next_step, mut events, .. } = overview;
+        let healed = if self.is_healing {
+            healed(&overview)
+        } else {
+            None
+        };
+        let gain = if self.has_told_gain {
+            None
+        } else {
+            gain(&overview)
+        };
+        let Overview {
+            at_ms,
+            health,
+            reason,
+            next_step,
+            mut events,
+            ..
+        } = overview;
         events.retain(|event| event.at_ms >= self.formed_ms);
         let mut text: String = self.events.keep_new(events).iter().map(line).collect();
         if let Some(gain) = gain {
@@ -72,7 +88,8 @@ pub(super) fn cost_of_crash(outcomes: Outcomes) -> String {
     )
 }
 
-/// The sentence on compression, once the plain keys would need one and a half times the memory of all nodes.
+/// The sentence on compression, once the plain keys would need one and a half times the memory of
+/// all nodes.
 fn gain(overview: &Overview) -> Option<String> {
     let used_bytes = overview.total.used_bytes;
     let plain_bytes = used_bytes + overview.compression.saved_bytes;
@@ -86,12 +103,20 @@ fn gain(overview: &Overview) -> Option<String> {
     })
 }
 
-/// The sentence for a cluster in which all nodes have their share and their replicas; otherwise `None`.
+/// The sentence for a cluster in which all nodes have their share and their replicas; otherwise
+/// `None`.
 fn healed(overview: &Overview) -> Option<String> {
     if overview.stop_obstacle.is_some() || overview.nodes.len() < NODES {
         return None;
     }
-    let slots: Vec<String> = overview.nodes.iter().map(|node| count(node.slots.into())).collect();
+    let slots: Vec<String> = overview
+        .nodes
+        .iter()
+        .map(|node| count(node.slots.into()))
+        .collect();
     let keys = counted(overview.total.keys, "key");
-    Some(format!("the cluster has healed: it has {keys}, and its nodes own {} slots", slots.join(" + ")))
+    Some(format!(
+        "the cluster has healed: it has {keys}, and its nodes own {} slots",
+        slots.join(" + ")
+    ))
 }

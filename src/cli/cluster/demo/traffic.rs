@@ -1,4 +1,5 @@
-//! The demo's application: a shop that warms its cache through a gateway, reads keys, and stores those that it misses.
+//! The demo's application: a shop that warms its cache through a gateway, reads keys, and stores
+//! those that it misses.
 //!
 //! It repeats no request, so each failure counts.
 
@@ -17,7 +18,8 @@ use larder_base::rng::Rng;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
 
-/// Reads of each kind in one pipeline, and the pause after it. Together they make at most 3,000 reads a second.
+/// Reads of each kind in one pipeline, and the pause after it. Together they make at most 3,000
+/// reads a second.
 const READS_PER_KIND: usize = 100;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,11 +30,24 @@ struct Kind {
     value: fn(&mut Records, u32) -> String,
 }
 
-/// All values together have about 100 MB, and the nodes keep two copies. They fit only with compression.
+/// All values together have about 100 MB, and the nodes keep two copies. They fit only with
+/// compression.
 const KINDS: [Kind; 3] = [
-    Kind { prefix: "page:", keys: 12_000, value: Records::page },
-    Kind { prefix: "product:", keys: 50_000, value: Records::product },
-    Kind { prefix: "user:", keys: 40_000, value: Records::user },
+    Kind {
+        prefix: "page:",
+        keys: 12_000,
+        value: Records::page,
+    },
+    Kind {
+        prefix: "product:",
+        keys: 50_000,
+        value: Records::product,
+    },
+    Kind {
+        prefix: "user:",
+        keys: 40_000,
+        value: Records::user,
+    },
 ];
 const TTL_SECONDS: &str = "86400";
 /// Each of the first rounds stores this part of all keys, apart from the least popular ones.
@@ -66,16 +81,24 @@ struct Shop {
 
 /// Starts the thread, which adds to `outcomes` until the program ends.
 pub(super) fn start(gateways: Vec<ServerTarget>, outcomes: Arc<Mutex<Outcomes>>) -> io::Result<()> {
-    thread::Builder::new().name("larder-traffic".to_owned()).spawn(move || {
-        let records = Records::new(Rng::from_entropy());
-        let mut shop =
-            Shop { rng: Rng::from_entropy(), records, clock: Clock::system(), warmed_rounds: 0, outcomes };
-        for gateway in gateways.iter().cycle() {
-            // A failure means that this node is down. The demo reports that, and the shop goes on at the next one.
-            let _ = shop.use_gateway(gateway);
-            thread::sleep(PAUSE);
-        }
-    })?;
+    thread::Builder::new()
+        .name("larder-traffic".to_owned())
+        .spawn(move || {
+            let records = Records::new(Rng::from_entropy());
+            let mut shop = Shop {
+                rng: Rng::from_entropy(),
+                records,
+                clock: Clock::system(),
+                warmed_rounds: 0,
+                outcomes,
+            };
+            for gateway in gateways.iter().cycle() {
+                // A failure means that this node is down. The demo reports that, and the shop goes
+                // on at the next one.
+                let _ = shop.use_gateway(gateway);
+                thread::sleep(PAUSE);
+            }
+        })?;
     Ok(())
 }
 
@@ -86,11 +109,18 @@ impl Shop {
         connection.call_status(&["CLIENT", "SETNAME", "demo-shop"])?;
         loop {
             for kind in &KINDS {
-                let numbers: Vec<u32> = (0..READS_PER_KIND).map(|_| kind.choose(&mut self.rng)).collect();
-                let reads: Vec<_> =
-                    numbers.iter().map(|number| vec!["GET".into(), kind.key(*number)]).collect();
+                let numbers: Vec<u32> = (0..READS_PER_KIND)
+                    .map(|_| kind.choose(&mut self.rng))
+                    .collect();
+                let reads: Vec<_> = numbers
+                    .iter()
+                    .map(|number| vec!["GET".into(), kind.key(*number)])
+                    .collect();
                 let replies = self.pipeline(&mut connection, &reads)?;
-                let misses = numbers.into_iter().zip(replies).filter(|(_, reply)| *reply == OwnedFrame::Null);
+                let misses = numbers
+                    .into_iter()
+                    .zip(replies)
+                    .filter(|(_, reply)| *reply == OwnedFrame::Null);
                 // A second fill of a key would look like a stampede.
                 let mut wanted: BTreeSet<u32> = misses.map(|(number, _)| number).collect();
                 if self.warmed_rounds < WARMING_ROUNDS {
@@ -100,7 +130,13 @@ impl Shop {
                 let mut fills = Vec::new();
                 for number in wanted {
                     let value = (kind.value)(&mut self.records, number);
-                    fills.push(vec!["SET".into(), kind.key(number), value, "EX".into(), TTL_SECONDS.into()]);
+                    fills.push(vec![
+                        "SET".into(),
+                        kind.key(number),
+                        value,
+                        "EX".into(),
+                        TTL_SECONDS.into(),
+                    ]);
                 }
                 self.pipeline(&mut connection, &fills)?;
             }
@@ -121,7 +157,10 @@ impl Shop {
         while result.is_ok() && replies.len() < commands.len() {
             result = connection.reply().map(|reply| replies.push(reply));
         }
-        let served = replies.iter().filter(|reply| !matches!(reply, OwnedFrame::Error(_))).count();
+        let served = replies
+            .iter()
+            .filter(|reply| !matches!(reply, OwnedFrame::Error(_)))
+            .count();
         self.outcomes.lock().add(Outcomes {
             requests: commands.len() as u64,
             failed: (commands.len() - served) as u64,
@@ -132,7 +171,8 @@ impl Shop {
 }
 
 impl Kind {
-    /// A key by Zipf's law: the key with the number n is read about 1/n times as often as the first.
+    /// A key by Zipf's law: the key with the number n is read about 1/n times as often as the
+    /// first.
     fn choose(&self, rng: &mut Rng) -> u32 {
         let share = rng.next_u64() as f64 / u64::MAX as f64;
         f64::from(self.keys).powf(share) as u32

@@ -1,4 +1,5 @@
-//! The commands and settings in use at a source that would not work with Larder. Each function fails if a server refuses to tell.
+//! The commands and settings in use at a source that would not work with Larder. Each function
+//! fails if a server refuses to tell.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +16,28 @@ use larder_config::redis::parameters::{Effect, effect};
 pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
     let mut lacking: BTreeMap<String, u64> = BTreeMap::new();
     for server in servers {
-        for (field, line) in ServerConnection::open(server)?.call_fields(&["INFO", "commandstats"])? {
-            let Some(name) = field.strip_prefix("cmdstat_") else { continue };
-            let calls =
-                line.split(',').find_map(|part| part.strip_prefix("calls=")?.parse().ok()).unwrap_or(0);
+        for (field, line) in
+            ServerConnection::open(server)?.call_fields(&["INFO", "commandstats"])?
+        {
+            let Some(name) = field.strip_prefix("cmdstat_") else {
+                continue;
+            };
+            let calls = line
+                .split(',')
+                .find_map(|part| part.strip_prefix("calls=")?.parse().ok())
+                .unwrap_or(0);
             if calls > 0 && families::table().find_full(name.as_bytes()).is_none() {
-                let sum =
-                    lacking.entry(printable(name.to_uppercase().replace('|', " ").as_bytes())).or_default();
+                let sum = lacking
+                    .entry(printable(name.to_uppercase().replace('|', " ").as_bytes()))
+                    .or_default();
                 *sum = sum.saturating_add(calls);
             }
         }
     }
     if lacking.is_empty() {
         return Ok(
-            "Larder has all commands that the source has run. Their options are not checked.\n".to_owned()
+            "Larder has all commands that the source has run. Their options are not checked.\n"
+                .to_owned(),
         );
     }
     let mut text = "Larder lacks these commands, which the source has run:\n".to_owned();
@@ -42,7 +51,9 @@ pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
 pub(super) fn settings(servers: &[ServerTarget]) -> anyhow::Result<String> {
     let mut lines = BTreeSet::new();
     for server in servers {
-        let OwnedFrame::Array(words) = ServerConnection::open(server)?.call(&["CONFIG", "GET", "*"])? else {
+        let OwnedFrame::Array(words) =
+            ServerConnection::open(server)?.call(&["CONFIG", "GET", "*"])?
+        else {
             bail!("invalid reply to CONFIG GET");
         };
         for pair in words.chunks_exact(2) {
@@ -58,7 +69,10 @@ pub(super) fn settings(servers: &[ServerTarget]) -> anyhow::Result<String> {
     if lines.is_empty() {
         return Ok("Larder accepts the settings of the source.\n".to_owned());
     }
-    Ok(format!("These settings of the source would not work in the same way:\n{}", String::from_iter(lines)))
+    Ok(format!(
+        "These settings of the source would not work in the same way:\n{}",
+        String::from_iter(lines)
+    ))
 }
 
 fn difference(name: &str, value: &str) -> Option<String> {
@@ -71,7 +85,8 @@ fn difference(name: &str, value: &str) -> Option<String> {
     }
     if name == "maxmemory-policy" && value == "noeviction" {
         return Some(
-            "must be set if no key may be evicted, because Larder's default is allkeys-lru".to_owned(),
+            "must be set if no key may be evicted, because Larder's default is allkeys-lru"
+                .to_owned(),
         );
     }
     match effect(name, value) {

@@ -1,6 +1,8 @@
-//! `larder estimate`: the memory that Larder would need for the keys of a Redis, and what else would change.
+//! `larder estimate`: the memory that Larder would need for the keys of a Redis, and what else
+//! would change.
 //!
-//! It reads keys as an import does, and measures them in a store of its own process, with the real compressor.
+//! It reads keys as an import does, and measures them in a store of its own process, with the real
+//! compressor.
 //!
 //! - `scale`: measures keys
 //! - `sampler`: reads some keys of running servers
@@ -40,8 +42,8 @@ const INCOMPLETE_EXIT_CODE: u8 = 2;
 /// The arguments of `larder estimate`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct EstimateArgs {
-    /// An RDB file, or redis://user:password@host:port of a server or of a node of a cluster; rediss:// for TLS.
-    /// A final /N reads only database N
+    /// An RDB file, or redis://user:password@host:port of a server or of a node of a cluster;
+    /// rediss:// for TLS. A final /N reads only database N
     #[arg(value_name = "SOURCE")]
     source: String,
     /// Certificate of the CA of a rediss:// source [default: those of the system]
@@ -53,17 +55,27 @@ pub(crate) struct EstimateArgs {
     seconds: u64,
 }
 
-/// Returns the report. A part that cannot be found out is replaced by the reason. `config` has the files for TLS.
+/// Returns the report. A part that cannot be found out is replaced by the reason. `config` has the
+/// files for TLS.
 ///
 /// # Errors
 /// The source cannot be reached or read.
-pub(crate) fn run(args: &EstimateArgs, config: &Config, report: Report<'_>) -> anyhow::Result<Output> {
-    let origin = Origin::parse(slice::from_ref(&args.source), args.source_cacert.as_ref(), config);
+pub(crate) fn run(
+    args: &EstimateArgs,
+    config: &Config,
+    report: Report<'_>,
+) -> anyhow::Result<Output> {
+    let origin = Origin::parse(
+        slice::from_ref(&args.source),
+        args.source_cacert.as_ref(),
+        config,
+    );
     let (sample, checks) = match origin.context("estimate")? {
         Origin::File(path) => {
-            let sample =
-                read_file(&path, report).with_context(|| format!("cannot read {}", path.display()))?;
-            let hint = "A file has no settings or commands. To check them, name the running server.\n";
+            let sample = read_file(&path, report)
+                .with_context(|| format!("cannot read {}", path.display()))?;
+            let hint =
+                "A file has no settings or commands. To check them, name the running server.\n";
             (Ok(sample), vec![Ok(hint.to_owned())])
         }
         Origin::Servers { seeds, only_db } => {
@@ -72,16 +84,30 @@ pub(crate) fn run(args: &EstimateArgs, config: &Config, report: Report<'_>) -> a
                 differences::commands(&topology.primaries).context("The commands are not checked"),
                 differences::settings(&topology.primaries).context("The settings are not checked"),
             ];
-            (sampler::sample(&topology, only_db, args.seconds, report), checks)
+            (
+                sampler::sample(&topology, only_db, args.seconds, report),
+                checks,
+            )
         }
     };
     let skipped = sample.as_ref().ok().and_then(Sample::skipped_line).map(Ok);
-    let memory = sample.and_then(|sample| sample.summary()).context("There is no estimate of the memory");
+    let memory = sample
+        .and_then(|sample| sample.summary())
+        .context("There is no estimate of the memory");
     let parts: Vec<_> = [memory].into_iter().chain(skipped).chain(checks).collect();
-    let exit_code = if parts.iter().all(Result::is_ok) { 0 } else { INCOMPLETE_EXIT_CODE };
-    let texts: Vec<String> =
-        parts.into_iter().map(|part| part.unwrap_or_else(|why| format!("{why:#}\n"))).collect();
-    Ok(Output { text: texts.join("\n"), exit_code })
+    let exit_code = if parts.iter().all(Result::is_ok) {
+        0
+    } else {
+        INCOMPLETE_EXIT_CODE
+    };
+    let texts: Vec<String> = parts
+        .into_iter()
+        .map(|part| part.unwrap_or_else(|why| format!("{why:#}\n")))
+        .collect();
+    Ok(Output {
+        text: texts.join("\n"),
+        exit_code,
+    })
 }
 
 /// Measures all keys of a file.
@@ -101,16 +127,29 @@ fn read_file(path: &Path, report: Report<'_>) -> anyhow::Result<Sample> {
                     scale.skip("expired since the file was saved")
                 }
                 Item::Key(key) => {
-                    let value =
-                        FetchedValue { value: key.dump_body(), expires_at_ms: key.meta.expires_at_ms };
-                    scale.add(SampledKey { stratum: 0, db, name: key.name.into(), source_bytes: 0 }, &value);
+                    let value = FetchedValue {
+                        value: key.dump_body(),
+                        expires_at_ms: key.meta.expires_at_ms,
+                    };
+                    scale.add(
+                        SampledKey {
+                            stratum: 0,
+                            db,
+                            name: key.name.into(),
+                            source_bytes: 0,
+                        },
+                        &value,
+                    );
                 }
                 Item::Unsupported(name) => scale.skip(&format!("type {name}")),
                 _ => {}
             }
         }
         if timer.has_elapsed(clock.wall_ms()) {
-            report(&format!("{} % of the file", reader.position() * 100 / file_bytes.max(reader.position())));
+            report(&format!(
+                "{} % of the file",
+                reader.position() * 100 / file_bytes.max(reader.position())
+            ));
         }
     }
     Ok(Sample {

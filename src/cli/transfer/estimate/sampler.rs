@@ -1,7 +1,7 @@
 //! Reads some keys of running servers, with commands that change nothing, and at a bounded rate.
 //!
-//! SCAN returns keys in the order of their hashes, so its first ones are a random sample. Each database of each server is a
-//! *stratum*, and all strata are read to the same share.
+//! SCAN returns keys in the order of their hashes, so its first ones are a random sample. Each
+//! database of each server is a *stratum*, and all strata are read to the same share.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -26,9 +26,11 @@ const KEYS_PER_SECOND: u64 = 5_000;
 const BYTES_PER_SECOND: u64 = 10 << 20;
 /// Keys of one pipeline.
 const BATCH_KEYS: u64 = 50;
-/// The most bytes that one pipeline asks for, unless a single value is larger. A full Redis evicts keys to buffer replies.
+/// The most bytes that one pipeline asks for, unless a single value is larger. A full Redis evicts
+/// keys to buffer replies.
 const BATCH_BYTES: u64 = 64 << 10;
-/// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than this part of it.
+/// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than
+/// this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
 /// A larger value is not read, because its DUMP would delay the source's clients.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
@@ -67,7 +69,8 @@ struct Sampler {
 /// Samples all primaries of a source for about this time, or until all keys are read.
 ///
 /// # Errors
-/// A server does not answer, or refuses INFO, SELECT, SCAN, MEMORY USAGE, DUMP or PTTL. Or the sample is not random.
+/// A server does not answer, or refuses INFO, SELECT, SCAN, MEMORY USAGE, DUMP or PTTL. Or the
+/// sample is not random.
 pub(super) fn sample(
     topology: &Topology,
     only_db: Option<u64>,
@@ -89,10 +92,18 @@ pub(super) fn sample(
         source_bytes = source_bytes.saturating_add(sampler.add_server(server)?);
     }
     let all_strata = sampler.strata.len();
-    sampler.strata.retain(|stratum| only_db.is_none_or(|db| db == stratum.db));
+    sampler
+        .strata
+        .retain(|stratum| only_db.is_none_or(|db| db == stratum.db));
     sampler.run(seconds, report)?;
-    let is_partial = sampler.strata.iter().any(|stratum| stratum.cursor.is_some());
-    let keys_before = sampler.strata.iter().fold(0_u64, |sum, stratum| sum.saturating_add(stratum.keys));
+    let is_partial = sampler
+        .strata
+        .iter()
+        .any(|stratum| stratum.cursor.is_some());
+    let keys_before = sampler
+        .strata
+        .iter()
+        .fold(0_u64, |sum, stratum| sum.saturating_add(stratum.keys));
     if !is_partial && sampler.scanned_keys() < keys_before / 2 {
         bail!("the source has lost most of its keys meanwhile; try again when the cache is warm");
     }
@@ -113,7 +124,11 @@ pub(super) fn sample(
     }
     if is_partial && topology.is_cluster {
         let keys_max = TAG_SHARE_MAX * sampler.scanned_keys() as f64;
-        if sampler.tagged_keys.values().any(|keys| *keys as f64 > keys_max) {
+        if sampler
+            .tagged_keys
+            .values()
+            .any(|keys| *keys as f64 > keys_max)
+        {
             bail!("too many of the sampled keys share one hash tag; {LARGER_SAMPLE}");
         }
         notes.push(
@@ -137,8 +152,15 @@ impl Sampler {
         // Before Redis 7.2, the sampled keys count as used.
         let _ = connection.call_status(&["CLIENT", "NO-TOUCH", "ON"]);
         for (name, line) in connection.call_fields(&["INFO", "keyspace"])? {
-            let Some(db) = name.strip_prefix("db").and_then(|number| number.parse().ok()) else { continue };
-            let keys = line.split(',').find_map(|field| field.strip_prefix("keys=")?.parse().ok());
+            let Some(db) = name
+                .strip_prefix("db")
+                .and_then(|number| number.parse().ok())
+            else {
+                continue;
+            };
+            let keys = line
+                .split(',')
+                .find_map(|field| field.strip_prefix("keys=")?.parse().ok());
             self.strata.push(Stratum {
                 server: self.connections.len(),
                 db,
@@ -149,14 +171,21 @@ impl Sampler {
         }
         let memory = connection.call_fields(&["INFO", "memory"])?;
         self.connections.push(connection);
-        Ok(memory.get("used_memory_dataset").and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
+        Ok(memory
+            .get("used_memory_dataset")
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(0))
     }
 
     fn run(&mut self, seconds: u64, report: Report<'_>) -> anyhow::Result<()> {
         let end_ms = self.clock.mono_ms() + seconds * 1000;
         let mut timer = ProgressTimer::new(self.clock.mono_ms());
         while self.clock.mono_ms() < end_ms {
-            let open = self.strata.iter().enumerate().filter(|(_, stratum)| stratum.cursor.is_some());
+            let open = self
+                .strata
+                .iter()
+                .enumerate()
+                .filter(|(_, stratum)| stratum.cursor.is_some());
             let Some((number, _)) =
                 open.max_by(|(_, left), (_, right)| left.weight().total_cmp(&right.weight()))
             else {
@@ -183,12 +212,15 @@ impl Sampler {
     }
 
     fn wait_until(&self, due_ms: u64) {
-        thread::sleep(Duration::from_millis(due_ms.saturating_sub(self.clock.mono_ms())));
+        thread::sleep(Duration::from_millis(
+            due_ms.saturating_sub(self.clock.mono_ms()),
+        ));
     }
 
     /// Selects the database of a stratum, and returns its next names.
     fn scan(&mut self, number: usize) -> anyhow::Result<Vec<Vec<u8>>> {
-        // A connection begins in database 0. If that is the only one, the user needs no permission for SELECT.
+        // A connection begins in database 0. If that is the only one, the user needs no permission
+        // for SELECT.
         let must_select = self.strata.iter().any(|stratum| stratum.db != 0);
         let stratum = &mut self.strata[number];
         let connection = &mut self.connections[stratum.server];
@@ -211,8 +243,10 @@ impl Sampler {
     fn read(&mut self, stratum: usize, names: Vec<Vec<u8>>) -> anyhow::Result<()> {
         let Stratum { server, db, .. } = self.strata[stratum];
         let connection = &mut self.connections[server];
-        let requests: Vec<[&[u8]; 3]> =
-            names.iter().map(|name| ["MEMORY".as_bytes(), b"USAGE", name]).collect();
+        let requests: Vec<[&[u8]; 3]> = names
+            .iter()
+            .map(|name| ["MEMORY".as_bytes(), b"USAGE", name])
+            .collect();
         connection.send_commands(&requests)?;
         let sizes = read_replies(connection, names.len())?;
         let mut batch = Vec::new();
@@ -227,8 +261,12 @@ impl Sampler {
                 // The key is gone.
                 _ => continue,
             };
-            let key =
-                SampledKey { stratum, db, name: name.into(), source_bytes: size.try_into().unwrap_or(0) };
+            let key = SampledKey {
+                stratum,
+                db,
+                name: name.into(),
+                source_bytes: size.try_into().unwrap_or(0),
+            };
             if key.source_bytes > VALUE_BYTES_MAX {
                 self.unread_keys += 1;
                 self.scale.add_unread(&key);
@@ -248,8 +286,10 @@ impl Sampler {
     fn read_values(&mut self, server: usize, keys: Vec<SampledKey>) -> anyhow::Result<()> {
         let began_ms = self.clock.mono_ms();
         let connection = &mut self.connections[server];
-        let requests: Vec<[&[u8]; 2]> =
-            keys.iter().flat_map(|key| VALUE_COMMANDS.map(|name| [name.as_bytes(), &key.name])).collect();
+        let requests: Vec<[&[u8]; 2]> = keys
+            .iter()
+            .flat_map(|key| VALUE_COMMANDS.map(|name| [name.as_bytes(), &key.name]))
+            .collect();
         connection.send_commands(&requests)?;
         let mut bytes = 0;
         for key in keys {
@@ -265,8 +305,12 @@ impl Sampler {
     }
 }
 
-/// Reads replies. The error for an unknown command loses its arguments, because a key may be a session's token.
-fn read_replies(connection: &mut ServerConnection, count: usize) -> anyhow::Result<Vec<OwnedFrame>> {
+/// Reads replies. The error for an unknown command loses its arguments, because a key may be a
+/// session's token.
+fn read_replies(
+    connection: &mut ServerConnection,
+    count: usize,
+) -> anyhow::Result<Vec<OwnedFrame>> {
     let mut replies = Vec::new();
     for _ in 0..count {
         let mut reply = connection.reply()?;

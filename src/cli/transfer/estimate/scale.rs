@@ -75,7 +75,13 @@ impl Scale {
     pub(super) fn new(now_ms: u64) -> Self {
         let keyspace = Keyspace::new(ShardMap::new(0), Policy::AllkeysLru, 0, 0, now_ms);
         keyspace.set_compression(Mode::Yes);
-        Self { keyspace, now_ms, round: Vec::new(), round_bytes: 0, measured: Measured::default() }
+        Self {
+            keyspace,
+            now_ms,
+            round: Vec::new(),
+            round_bytes: 0,
+            measured: Measured::default(),
+        }
     }
 
     /// Counts a key that Larder would not get.
@@ -86,17 +92,24 @@ impl Scale {
     /// Counts a key with the size that it has at the source.
     pub(super) fn add_unread(&mut self, key: &SampledKey) {
         self.measured.plain_bytes += key.source_bytes;
-        self.measured.count(key, key.source_bytes as f64).unread_bytes += key.source_bytes as f64;
+        self.measured
+            .count(key, key.source_bytes as f64)
+            .unread_bytes += key.source_bytes as f64;
     }
 
     pub(super) fn add(&mut self, key: SampledKey, fetched: &FetchedValue) {
         if key.db >= DATABASES_MAX as u64 {
             return self.skip("a database that Larder lacks");
         }
-        let Ok((value, attributes)) = value_dump::read_body(&fetched.value, &Thresholds::default()) else {
+        let Ok((value, attributes)) = value_dump::read_body(&fetched.value, &Thresholds::default())
+        else {
             return self.skip("a type that Larder lacks");
         };
-        let meta = KeyMeta { expires_at_ms: fetched.expires_at_ms, attributes, ..KeyMeta::default() };
+        let meta = KeyMeta {
+            expires_at_ms: fetched.expires_at_ms,
+            attributes,
+            ..KeyMeta::default()
+        };
         let loaded = LoadedKey {
             db: key.db as usize,
             name: key.name[..].into(),
@@ -130,8 +143,12 @@ impl Scale {
             sizes.push(found.map_or(0, |found| db.entry_bytes(found)));
         }
         // The indexes and queues take more than the share that an entry knows of.
-        let all_bytes: usize = shard.dbs().map(|(_, db)| db.used_bytes() - db.reusable_bytes()).sum();
-        let overhead_bytes = all_bytes.saturating_sub(sizes.iter().sum()) as f64 / sizes.len() as f64;
+        let all_bytes: usize = shard
+            .dbs()
+            .map(|(_, db)| db.used_bytes() - db.reusable_bytes())
+            .sum();
+        let overhead_bytes =
+            all_bytes.saturating_sub(sizes.iter().sum()) as f64 / sizes.len() as f64;
         for (key, bytes) in self.round.drain(..).zip(sizes) {
             self.measured.count(&key, bytes as f64 + overhead_bytes);
         }
@@ -143,7 +160,10 @@ impl Scale {
 
 impl Measured {
     fn count(&mut self, key: &SampledKey, bytes: f64) -> &mut Tally {
-        let mut group = Group { stratum: key.stratum, prefix: Some(prefix_of(&key.name).to_vec()) };
+        let mut group = Group {
+            stratum: key.stratum,
+            prefix: Some(prefix_of(&key.name).to_vec()),
+        };
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&group) {
             group.prefix = None;
         }

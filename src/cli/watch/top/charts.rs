@@ -1,4 +1,5 @@
-//! Charts from block characters: the history of the load with marks for events, and the curve of the advice.
+//! Charts from block characters: the history of the load with marks for events, and the curve of
+//! the advice.
 
 use std::ops::Range;
 
@@ -19,9 +20,15 @@ const VALUE_WIDTH: usize = 12;
 const SCALE_WIDTH: usize = 14;
 /// Width of a bar of the curve for a hit ratio of 100 %.
 const CURVE_WIDTH_MAX: usize = 50;
-/// Lines of the charts for requests, hit ratio, evictions, p99, errors and memory, from small terminals to large ones.
-const HEIGHTS: [[usize; 6]; 5] =
-    [[1, 1, 1, 1, 1, 1], [2, 2, 1, 2, 1, 1], [3, 3, 1, 3, 1, 2], [5, 4, 2, 3, 2, 3], [6, 5, 2, 5, 2, 4]];
+/// Lines of the charts for requests, hit ratio, evictions, p99, errors and memory, from small
+/// terminals to large ones.
+const HEIGHTS: [[usize; 6]; 5] = [
+    [1, 1, 1, 1, 1, 1],
+    [2, 2, 1, 2, 1, 1],
+    [3, 3, 1, 3, 1, 2],
+    [5, 4, 2, 3, 2, 3],
+    [6, 5, 2, 5, 2, 4],
+];
 
 /// The time that the history covers at least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,10 +52,26 @@ struct Chart {
 
 impl Chart {
     /// A chart whose highest value fills it.
-    fn new(name: &'static str, present: f64, values: Vec<Option<f64>>, text: fn(f64) -> String) -> Self {
+    fn new(
+        name: &'static str,
+        present: f64,
+        values: Vec<Option<f64>>,
+        text: fn(f64) -> String,
+    ) -> Self {
         let top = values.iter().flatten().copied().fold(present, f64::max);
-        let scale = if top > 0.0 { format!("max {}", text(top)) } else { String::new() };
-        Self { name, present: text(present), values, top, scale, style: ACCENT }
+        let scale = if top > 0.0 {
+            format!("max {}", text(top))
+        } else {
+            String::new()
+        };
+        Self {
+            name,
+            present: text(present),
+            values,
+            top,
+            scale,
+            style: ACCENT,
+        }
     }
 
     fn lines(&self, height: usize) -> Lines {
@@ -92,16 +115,24 @@ impl<'a> Timeline<'a> {
             Period::Hour => (&overview.hour, 3_600_000),
         };
         let cells = cells as u64;
-        Self { series, cells, cell_ms: period_ms.div_ceil(cells).next_multiple_of(series.step_ms.max(1)) }
+        Self {
+            series,
+            cells,
+            cell_ms: period_ms
+                .div_ceil(cells)
+                .next_multiple_of(series.step_ms.max(1)),
+        }
     }
 
     /// The begin of a step, as a Unix time.
     fn time_of(&self, step: usize) -> u64 {
-        self.series.start_ms.saturating_add(self.series.step_ms.saturating_mul(step as u64))
+        self.series
+            .start_ms
+            .saturating_add(self.series.step_ms.saturating_mul(step as u64))
     }
 
-    /// The cell of a Unix time; `None` if that is too long ago. Cells begin at multiples of their duration, so that a
-    /// bar keeps its height while it moves to the left.
+    /// The cell of a Unix time; `None` if that is too long ago. Cells begin at multiples of their
+    /// duration, so that a bar keeps its height while it moves to the left.
     fn cell_of(&self, at_ms: u64) -> Option<usize> {
         let newest_ms = self.time_of(self.series.requests.len().saturating_sub(1));
         let age = (newest_ms / self.cell_ms).saturating_sub(at_ms / self.cell_ms);
@@ -121,18 +152,31 @@ impl<'a> Timeline<'a> {
 
     fn per_second(&self, counts: &[u64]) -> Vec<Option<f64>> {
         let step_seconds = self.series.step_ms.max(1) as f64 / 1e3;
-        self.values(|steps| Some(sum(counts.get(steps.clone())?) / steps.len() as f64 / step_seconds))
+        self.values(|steps| {
+            Some(sum(counts.get(steps.clone())?) / steps.len() as f64 / step_seconds)
+        })
     }
 
     fn highest(&self, numbers: &[u64]) -> Vec<Option<f64>> {
-        self.values(|steps| numbers.get(steps)?.iter().max().map(|number| *number as f64))
+        self.values(|steps| {
+            numbers
+                .get(steps)?
+                .iter()
+                .max()
+                .map(|number| *number as f64)
+        })
     }
 
     fn hit_ratios(&self) -> Vec<Option<f64>> {
         self.values(|steps| {
             let hits = sum(self.series.hits.get(steps.clone())?);
             let misses = sum(self.series.misses.get(steps)?);
-            Load { hits, misses, ..Load::default() }.hit_ratio()
+            Load {
+                hits,
+                misses,
+                ..Load::default()
+            }
+            .hit_ratio()
         })
     }
 
@@ -147,8 +191,10 @@ impl<'a> Timeline<'a> {
             }
         }
         let start = format!("{} ago", duration(self.cells.saturating_mul(self.cell_ms)));
-        let mut line =
-            Line::from(Span::styled(format!("{:<NAME_WIDTH$}{start:>VALUE_WIDTH$} ", "events"), FAINT));
+        let mut line = Line::from(Span::styled(
+            format!("{:<NAME_WIDTH$}{start:>VALUE_WIDTH$} ", "events"),
+            FAINT,
+        ));
         line.extend(cells);
         line.push_span(Span::styled(" now", FAINT));
         line
@@ -161,11 +207,14 @@ fn sum(numbers: &[u64]) -> f64 {
 
 /// The charts above one axis of time. They grow as far as `height` lines allow, from one line each.
 pub(crate) fn history(overview: &Overview, period: Period, width: usize, height: usize) -> Lines {
-    let cells = width.saturating_sub(NAME_WIDTH + VALUE_WIDTH + SCALE_WIDTH + 2).max(1);
+    let cells = width
+        .saturating_sub(NAME_WIDTH + VALUE_WIDTH + SCALE_WIDTH + 2)
+        .max(1);
     let timeline = Timeline::new(overview, period, cells);
     let series = timeline.series;
     let total = &overview.total;
-    let rates = |name, present, counts| Chart::new(name, present, timeline.per_second(counts), rate);
+    let rates =
+        |name, present, counts| Chart::new(name, present, timeline.per_second(counts), rate);
     let ratios = timeline.hit_ratios();
     let lowest_ratio = ratios.iter().flatten().copied().reduce(f64::min);
     let hit_ratio = Chart {
@@ -173,13 +222,21 @@ pub(crate) fn history(overview: &Overview, period: Period, width: usize, height:
         present: percent(total.hit_ratio()),
         values: ratios,
         top: 1.0,
-        scale: lowest_ratio.map(|ratio| format!("min {}", percent(Some(ratio)))).unwrap_or_default(),
+        scale: lowest_ratio
+            .map(|ratio| format!("min {}", percent(Some(ratio))))
+            .unwrap_or_default(),
         style: GOOD,
     };
-    let p99 =
-        Chart::new("p99", total.p99_us as f64, timeline.highest(&series.p99_us), |us| latency(us as u64));
+    let p99 = Chart::new(
+        "p99",
+        total.p99_us as f64,
+        timeline.highest(&series.p99_us),
+        |us| latency(us as u64),
+    );
     let used = timeline.highest(&series.used_bytes);
-    let mut memory = Chart::new("memory", total.used_bytes as f64, used, |bytes| size(bytes as u64));
+    let mut memory = Chart::new("memory", total.used_bytes as f64, used, |bytes| {
+        size(bytes as u64)
+    });
     if total.limit_bytes > 0 {
         memory.top = memory.top.max(total.limit_bytes as f64);
         memory.scale = format!("limit {}", size(total.limit_bytes));
@@ -187,15 +244,32 @@ pub(crate) fn history(overview: &Overview, period: Period, width: usize, height:
     let charts = [
         rates("requests", total.requests, &series.requests),
         hit_ratio,
-        Chart { style: WARNING, ..rates("evictions", total.evictions, &series.evictions) },
-        Chart { style: Style::new().fg(Color::Magenta), ..p99 },
-        Chart { style: BAD, ..rates("errors", total.errors, &series.errors) },
-        Chart { style: Style::new().fg(Color::Blue), ..memory },
+        Chart {
+            style: WARNING,
+            ..rates("evictions", total.evictions, &series.evictions)
+        },
+        Chart {
+            style: Style::new().fg(Color::Magenta),
+            ..p99
+        },
+        Chart {
+            style: BAD,
+            ..rates("errors", total.errors, &series.errors)
+        },
+        Chart {
+            style: Style::new().fg(Color::Blue),
+            ..memory
+        },
     ];
-    let heights =
-        HEIGHTS.into_iter().rfind(|heights| heights.iter().sum::<usize>() <= height).unwrap_or(HEIGHTS[0]);
-    let mut lines: Lines =
-        charts.iter().zip(heights).flat_map(|(chart, height)| chart.lines(height)).collect();
+    let heights = HEIGHTS
+        .into_iter()
+        .rfind(|heights| heights.iter().sum::<usize>() <= height)
+        .unwrap_or(HEIGHTS[0]);
+    let mut lines: Lines = charts
+        .iter()
+        .zip(heights)
+        .flat_map(|(chart, height)| chart.lines(height))
+        .collect();
     lines.push(timeline.axis(&overview.events));
     lines
 }
@@ -216,19 +290,32 @@ pub(crate) fn curve(points: &[CurvePoint], width: usize) -> Lines {
         .right("memory", |point| size(point.limit_bytes))
         .right("hit ratio", |point| percent(Some(point.hit_ratio)))
         .right("points", change);
-    let rows = lines::table(&table, width, |at| if is_present(&points[at]) { STRONG } else { NORMAL });
+    let rows = lines::table(&table, width, |at| {
+        if is_present(&points[at]) {
+            STRONG
+        } else {
+            NORMAL
+        }
+    });
     let column = rows.first().map_or(0, Line::width) + 2;
     let cells = width.saturating_sub(column).min(CURVE_WIDTH_MAX);
     let mut bars = vec![Line::default()];
     for point in points {
         let filled = (point.hit_ratio.clamp(0.0, 1.0) * cells as f64).round() as usize;
-        let bar = Span::styled("■".repeat(filled), if is_present(point) { GOOD } else { ACCENT });
-        bars.push(Line::from(vec![bar, Span::styled("·".repeat(cells - filled), FAINT)]));
+        let bar = Span::styled(
+            "■".repeat(filled),
+            if is_present(point) { GOOD } else { ACCENT },
+        );
+        bars.push(Line::from(vec![
+            bar,
+            Span::styled("·".repeat(cells - filled), FAINT),
+        ]));
     }
     lines::beside(rows, bars, column)
 }
 
-/// A number per second, as in `12,400/s`. A rare thing has a decimal, so that it does not pass for none.
+/// A number per second, as in `12,400/s`. A rare thing has a decimal, so that it does not pass for
+/// none.
 pub(crate) fn rate(per_second: f64) -> String {
     if per_second > 0.0 && per_second < 0.95 {
         format!("{:.1}/s", per_second.max(0.1))

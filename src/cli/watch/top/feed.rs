@@ -1,4 +1,5 @@
-//! Asks the server for its overview each second. It has its own thread, so that keys work while a request hangs.
+//! Asks the server for its overview each second. It has its own thread, so that keys work while a
+//! request hangs.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver};
@@ -15,14 +16,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Starts the thread, which ends with the receiver. After an error it connects again.
 pub(crate) fn start(target: ServerTarget) -> io::Result<Receiver<anyhow::Result<Overview>>> {
     let (sender, receiver) = mpsc::sync_channel(1);
-    thread::Builder::new().name("larder-feed".to_owned()).spawn(move || {
-        let mut connection = None;
-        loop {
-            thread::sleep(PAUSE);
-            if sender.send(ask(&target, &mut connection)).is_err() {
-                return;
+    thread::Builder::new()
+        .name("larder-feed".to_owned())
+        .spawn(move || {
+            let mut connection = None;
+            loop {
+                thread::sleep(PAUSE);
+                if sender.send(ask(&target, &mut connection)).is_err() {
+                    return;
+                }
             }
-        }
-    })?;
+        })?;
     Ok(receiver)
 }

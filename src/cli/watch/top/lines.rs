@@ -1,7 +1,7 @@
 //! Styled lines: the palette, and ways to wrap, stack and join them.
 //!
-//! The colors are those of the terminal's own theme, so they suit light and dark backgrounds. A color never carries a
-//! meaning alone.
+//! The colors are those of the terminal's own theme, so they suit light and dark backgrounds. A
+//! color never carries a meaning alone.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
@@ -22,7 +22,8 @@ pub(crate) const LABEL_WIDTH: usize = 9;
 /// A part of the screen.
 pub(crate) type Lines = Vec<Line<'static>>;
 
-/// A text in lines of at most `width` cells. The first line begins with `lead`, and the others are indented as far.
+/// A text in lines of at most `width` cells. The first line begins with `lead`, and the others are
+/// indented as far.
 pub(crate) fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usize) -> Lines {
     let indent = Span::raw(" ".repeat(lead.width()));
     // Two cells hold any character, so that each line makes progress.
@@ -34,8 +35,15 @@ pub(crate) fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usiz
         if part.len() < rest.len() && !rest[part.len()..].starts_with(' ') {
             part = part.rsplit_once(' ').map_or(part, |(words, _)| words);
         }
-        let start = if lines.is_empty() { lead.clone() } else { indent.clone() };
-        lines.push(Line::from(vec![start, Span::styled(part.to_owned(), style)]));
+        let start = if lines.is_empty() {
+            lead.clone()
+        } else {
+            indent.clone()
+        };
+        lines.push(Line::from(vec![
+            start,
+            Span::styled(part.to_owned(), style),
+        ]));
         rest = rest[part.len()..].trim_start_matches(' ');
     }
     lines
@@ -43,7 +51,12 @@ pub(crate) fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usiz
 
 /// A wrapped text after a word such as `next`.
 pub(crate) fn labelled(label: &str, text: &str, style: Style, width: usize) -> Lines {
-    wrapped(Span::styled(format!("{label:<LABEL_WIDTH$}"), FAINT), text, style, width)
+    wrapped(
+        Span::styled(format!("{label:<LABEL_WIDTH$}"), FAINT),
+        text,
+        style,
+        width,
+    )
 }
 
 /// A wrapped text.
@@ -58,9 +71,14 @@ pub(crate) fn section(title: &str, mut body: Lines) -> Lines {
 }
 
 /// A table with faint titles. `style_of` gives the style of the item with an index.
-pub(crate) fn table<T>(table: &Table<'_, T>, width: usize, style_of: impl Fn(usize) -> Style) -> Lines {
+pub(crate) fn table<T>(
+    table: &Table<'_, T>,
+    width: usize,
+    style_of: impl Fn(usize) -> Style,
+) -> Lines {
     let rows = table.lines(width).into_iter().enumerate();
-    rows.map(|(row, text)| Span::styled(text, row.checked_sub(1).map_or(FAINT, &style_of)).into()).collect()
+    rows.map(|(row, text)| Span::styled(text, row.checked_sub(1).map_or(FAINT, &style_of)).into())
+        .collect()
 }
 
 /// The parts that are not empty, with an empty line between two.
@@ -79,14 +97,18 @@ pub(crate) fn beside(mut left: Lines, right: Lines, column: usize) -> Lines {
     left
 }
 
-/// As many of the items as fit in `width` cells, and the number of the others. The first one is cut if need be.
+/// As many of the items as fit in `width` cells, and the number of the others. The first one is cut
+/// if need be.
 pub(crate) fn listed(items: &[String], width: usize) -> String {
     let first = |shown: usize| match items.len() - shown {
         0 => items.join(", "),
         others => format!("{} and {others} more", items[..shown].join(", ")),
     };
     let mut text = first(items.len().min(1));
-    for longer in (2..=items.len()).map(first).take_while(|longer| width_of(longer) <= width) {
+    for longer in (2..=items.len())
+        .map(first)
+        .take_while(|longer| width_of(longer) <= width)
+    {
         text = longer;
     }
     cut(&text, width)

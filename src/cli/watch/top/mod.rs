@@ -1,6 +1,7 @@
 //! `larder top`: the overview in a terminal, or once for a script.
 //!
-//! All parts of the screen are lists of lines for a given width. The tabs stack them, and `--once` prints them.
+//! All parts of the screen are lists of lines for a given width. The tabs stack them, and `--once`
+//! prints them.
 //!
 //! ```text
 //! terminal  raw mode, keys and signals
@@ -52,7 +53,8 @@ pub(crate) struct TopArgs {
 /// Runs `larder top`.
 ///
 /// # Errors
-/// One line for the user, if the first request or the terminal fails. Later requests that fail show on the screen.
+/// One line for the user, if the first request or the terminal fails. Later requests that fail show
+/// on the screen.
 pub(crate) fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
     let health = HealthReport::of(&overview);

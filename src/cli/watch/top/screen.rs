@@ -1,4 +1,5 @@
-//! The state of the viewer, and its picture: the health status above, the chosen tab, and the keys below.
+//! The state of the viewer, and its picture: the health status above, the chosen tab, and the keys
+//! below.
 
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::KeyCode;
@@ -10,7 +11,9 @@ use ratatui::widgets::{Paragraph, Widget};
 use crate::table::cut;
 use crate::watch::report;
 use crate::watch::top::charts::Period;
-use crate::watch::top::lines::{BAD, FAINT, GOOD, Lines, NORMAL, STRONG, WARNING, beside, labelled, wrapped};
+use crate::watch::top::lines::{
+    BAD, FAINT, GOOD, Lines, NORMAL, STRONG, WARNING, beside, labelled, wrapped,
+};
 use crate::watch::top::tabs::{TABS, View};
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::endpoint::Endpoint;
@@ -70,13 +73,19 @@ impl Screen {
         match key {
             KeyCode::Char(digit @ '1'..='9') => self.select(digit as usize - '1' as usize),
             KeyCode::Tab | KeyCode::Right => self.select((self.tab + 1) % TABS.len()),
-            KeyCode::BackTab | KeyCode::Left => self.select((self.tab + TABS.len() - 1) % TABS.len()),
+            KeyCode::BackTab | KeyCode::Left => {
+                self.select((self.tab + TABS.len() - 1) % TABS.len())
+            }
             KeyCode::Down | KeyCode::Char('j') => self.scrolled += 1,
             KeyCode::Up | KeyCode::Char('k') => self.scrolled = self.scrolled.saturating_sub(1),
             KeyCode::PageDown | KeyCode::Char(' ') => self.scrolled += self.page_height,
             KeyCode::PageUp => self.scrolled = self.scrolled.saturating_sub(self.page_height),
             KeyCode::Char('h') => {
-                self.period = if self.period == Period::Hour { Period::Minute } else { Period::Hour };
+                self.period = if self.period == Period::Hour {
+                    Period::Minute
+                } else {
+                    Period::Hour
+                };
                 self.select(0);
             }
             _ => {}
@@ -97,39 +106,79 @@ impl Screen {
         let age_ms = now_ms.saturating_sub(self.received_ms);
         let is_outdated = self.failure.is_some() || age_ms >= OUTDATED_MS;
         let mut lines = self.title(width);
-        lines.extend(if is_outdated { self.silence(age_ms, width) } else { self.health(width) });
+        lines.extend(if is_outdated {
+            self.silence(age_ms, width)
+        } else {
+            self.health(width)
+        });
         lines.push(Line::default());
 
         let height = usize::from(area.height).saturating_sub(lines.len() + 1);
-        let view =
-            View { overview: &self.overview, endpoint: &self.endpoint, period: self.period, width, height };
+        let view = View {
+            overview: &self.overview,
+            endpoint: &self.endpoint,
+            period: self.period,
+            width,
+            height,
+        };
         let body = (TABS[self.tab].lines)(view);
         let hidden = body.len().saturating_sub(height);
         self.scrolled = self.scrolled.min(hidden);
         self.page_height = height;
         let visible = body.into_iter().skip(self.scrolled).take(height);
-        lines.extend(visible.map(|line| if is_outdated { line.patch_style(FAINT) } else { line }));
+        lines.extend(visible.map(|line| {
+            if is_outdated {
+                line.patch_style(FAINT)
+            } else {
+                line
+            }
+        }));
         Paragraph::new(lines).render(area, buffer);
         if height > 0 {
-            let last_line = Rect { y: area.bottom() - 1, height: 1, ..area };
+            let last_line = Rect {
+                y: area.bottom() - 1,
+                height: 1,
+                ..area
+            };
             Paragraph::new(self.footer(hidden, width)).render(last_line, buffer);
         }
     }
 
     /// The server, its size, and the time of the overview.
     fn title(&self, width: usize) -> Lines {
-        let Overview { source, total, at_ms, .. } = &self.overview;
+        let Overview {
+            source,
+            total,
+            at_ms,
+            ..
+        } = &self.overview;
         let time = format!("{} UTC", time_of_day(*at_ms));
         let column = width.saturating_sub(time.len());
         let name = Span::styled("Larder   ", STRONG);
-        let contents = format!("{}, {}", counted(total.keys, "key"), counted(total.clients, "client"));
+        let contents = format!(
+            "{}, {}",
+            counted(total.keys, "key"),
+            counted(total.clients, "client")
+        );
         let address = self.endpoint.to_string();
-        let server = if *source == address { address } else { format!("{source} at {address}") };
-        let text = cut(&format!("{contents} · {server}"), column.saturating_sub(name.width() + 1));
-        beside(vec![Line::from(vec![name, Span::raw(text)])], vec![Span::styled(time, FAINT).into()], column)
+        let server = if *source == address {
+            address
+        } else {
+            format!("{source} at {address}")
+        };
+        let text = cut(
+            &format!("{contents} · {server}"),
+            column.saturating_sub(name.width() + 1),
+        );
+        beside(
+            vec![Line::from(vec![name, Span::raw(text)])],
+            vec![Span::styled(time, FAINT).into()],
+            column,
+        )
     }
 
-    /// The health status with the next step, the state of a rollout, and the subjects of the failed checks.
+    /// The health status with the next step, the state of a rollout, and the subjects of the failed
+    /// checks.
     fn health(&self, width: usize) -> Lines {
         let overview = &self.overview;
         let color = match overview.health {
@@ -137,7 +186,12 @@ impl Screen {
             HealthStatus::Degraded => WARNING,
             HealthStatus::Down => BAD,
         };
-        let mut lines = banner(&overview.health.name().to_uppercase(), color, &overview.reason, width);
+        let mut lines = banner(
+            &overview.health.name().to_uppercase(),
+            color,
+            &overview.reason,
+            width,
+        );
         lines.extend(labelled("next", &overview.next_step, NORMAL, width));
         match report::rollout(overview) {
             Some(text) if overview.stop_obstacle.is_some() => {
@@ -152,8 +206,12 @@ impl Screen {
             }
             None => {}
         }
-        let failed: Vec<&str> =
-            overview.checks.iter().filter(|check| !check.is_ok).map(|check| check.subject.as_str()).collect();
+        let failed: Vec<&str> = overview
+            .checks
+            .iter()
+            .filter(|check| !check.is_ok)
+            .map(|check| check.subject.as_str())
+            .collect();
         if !failed.is_empty() {
             lines.extend(labelled(
                 "checks",
@@ -165,9 +223,14 @@ impl Screen {
         lines
     }
 
-    /// The lines that replace the health status while the server does not answer. An old one might permit a stop.
+    /// The lines that replace the health status while the server does not answer. An old one might
+    /// permit a stop.
     fn silence(&self, age_ms: u64, width: usize) -> Lines {
-        let text = format!("no overview from {} for {}; trying again", self.endpoint, duration(age_ms));
+        let text = format!(
+            "no overview from {} for {}; trying again",
+            self.endpoint,
+            duration(age_ms)
+        );
         let mut lines = banner("OFFLINE", BAD, &text, width);
         lines.extend(labelled(
             "reason",

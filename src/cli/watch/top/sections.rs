@@ -1,4 +1,5 @@
-//! The tables and texts about an overview. Each function gives the lines of one section, within a width.
+//! The tables and texts about an overview. Each function gives the lines of one section, within a
+//! width.
 
 use ratatui::text::Span;
 
@@ -9,8 +10,8 @@ use crate::watch::advise::RULES_NOTE;
 use crate::watch::report::{self, measured};
 use crate::watch::top::charts::{self, latency, percent, rate};
 use crate::watch::top::lines::{
-    self, ACCENT, BAD, FAINT, GOOD, LABEL_WIDTH, Lines, NORMAL, WARNING, labelled, paragraph, section,
-    wrapped,
+    self, ACCENT, BAD, FAINT, GOOD, LABEL_WIDTH, Lines, NORMAL, WARNING, labelled, paragraph,
+    section, wrapped,
 };
 use crate::watch::top::slots;
 use larder_base::text::{count, counted, duration, size, time_of_day};
@@ -45,7 +46,9 @@ pub(crate) fn node_load(overview: &Overview, width: usize) -> Lines {
         .right("p99", measured(|load| latency(load.p99_us)))
         .right("errors", measured(|load| rate(load.errors)))
         .right("clients", measured(|load| count(load.clients)))
-        .right("uptime", |node| node.started_ms.map_or_else(|| "-".to_owned(), uptime));
+        .right("uptime", |node| {
+            node.started_ms.map_or_else(|| "-".to_owned(), uptime)
+        });
     section("Load", slots::node_lines(overview, &table, width))
 }
 
@@ -55,11 +58,21 @@ pub(crate) fn placement(overview: &Overview, width: usize) -> Lines {
         return Lines::new();
     }
     let table = Table::new(&overview.nodes)
-        .left("node", |node| format!("{}{}", node.name, if node.is_leader { " (leader)" } else { "" }))
+        .left("node", |node| {
+            format!(
+                "{}{}",
+                node.name,
+                if node.is_leader { " (leader)" } else { "" }
+            )
+        })
         .right("owns", |node| count(node.slots.into()))
         .right("replica of", |node| count(node.replica_slots.into()));
     let mut body = slots::with_lanes(overview, &table, width);
-    body.extend(paragraph("■ owned   ▪ partly owned   > leaving   + arriving", FAINT, width));
+    body.extend(paragraph(
+        "■ owned   ▪ partly owned   > leaving   + arriving",
+        FAINT,
+        width,
+    ));
     for database in &overview.databases {
         body.extend(labelled(
             &format!("db {}", database.db),
@@ -73,7 +86,10 @@ pub(crate) fn placement(overview: &Overview, width: usize) -> Lines {
 
 /// The migrations, one in each line.
 pub(crate) fn migrations(overview: &Overview, width: usize) -> Lines {
-    report::migrations(overview).iter().flat_map(|text| labelled("moving", text, WARNING, width)).collect()
+    report::migrations(overview)
+        .iter()
+        .flat_map(|text| labelled("moving", text, WARNING, width))
+        .collect()
 }
 
 /// The nodes that are down, and those that wait for something.
@@ -81,10 +97,17 @@ pub(crate) fn absences(overview: &Overview, width: usize) -> Lines {
     let mut lines = Lines::new();
     for member in &overview.nodes {
         if let Some(downtime) = downtime(member, overview.at_ms) {
-            lines.extend(labelled("down", &format!("{} is {downtime}", member.name), BAD, width));
+            lines.extend(labelled(
+                "down",
+                &format!("{} is {downtime}", member.name),
+                BAD,
+                width,
+            ));
         }
     }
-    lines.extend(report::waits(overview).flat_map(|wait| labelled("waiting", &wait, WARNING, width)));
+    lines.extend(
+        report::waits(overview).flat_map(|wait| labelled("waiting", &wait, WARNING, width)),
+    );
     lines
 }
 
@@ -92,29 +115,58 @@ pub(crate) fn absences(overview: &Overview, width: usize) -> Lines {
 pub(crate) fn checks(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for check in &overview.checks {
-        let result =
-            if check.is_ok { Span::styled("ok      ", GOOD) } else { Span::styled("failed  ", WARNING) };
+        let result = if check.is_ok {
+            Span::styled("ok      ", GOOD)
+        } else {
+            Span::styled("failed  ", WARNING)
+        };
         body.extend(wrapped(result, &report::finding(check), NORMAL, width));
     }
-    if body.is_empty() { body } else { section("Checks", body) }
+    if body.is_empty() {
+        body
+    } else {
+        section("Checks", body)
+    }
 }
 
 /// A line each for hot keys, compression, saved loads and the advice, as far as there are any.
 pub(crate) fn highlights(overview: &Overview, width: usize) -> Lines {
     let room = width.saturating_sub(LABEL_WIDTH);
-    let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
+    let hot_keys = overview
+        .hot_keys
+        .iter()
+        .map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
     // Without a curve, the sentences add nothing to the charts.
-    let advice = if overview.advice.curve.is_empty() { None } else { overview.advice.sentences.first() };
-    let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), NORMAL, width);
+    let advice = if overview.advice.curve.is_empty() {
+        None
+    } else {
+        overview.advice.sentences.first()
+    };
+    let mut lines = labelled(
+        "hot keys",
+        &lines::listed(&hot_keys.collect::<Vec<_>>(), room),
+        NORMAL,
+        width,
+    );
     lines.extend(compression(overview, width));
     lines.extend(gain_and_cost_of_guard(overview, width));
-    lines.extend(labelled("advice", advice.map_or("", String::as_str), NORMAL, width));
+    lines.extend(labelled(
+        "advice",
+        advice.map_or("", String::as_str),
+        NORMAL,
+        width,
+    ));
     lines
 }
 
 /// The gain and the cost of compression, if it saves memory.
 pub(crate) fn compression(overview: &Overview, width: usize) -> Lines {
-    labelled("holds", &report::holding(overview).unwrap_or_default(), NORMAL, width)
+    labelled(
+        "holds",
+        &report::holding(overview).unwrap_or_default(),
+        NORMAL,
+        width,
+    )
 }
 
 /// The loads that GUARD has saved, and its most costly wait timeouts, if any.
@@ -128,11 +180,17 @@ pub(crate) fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines
             width,
         ),
     };
-    lines.extend(labelled("waits", overview.advice.waits.first().map_or("", String::as_str), NORMAL, width));
+    lines.extend(labelled(
+        "waits",
+        overview.advice.waits.first().map_or("", String::as_str),
+        NORMAL,
+        width,
+    ));
     lines
 }
 
-/// The way to connect to an empty server, and the first things to try. It is empty once there are keys.
+/// The way to connect to an empty server, and the first things to try. It is empty once there are
+/// keys.
 pub(crate) fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
     // A node that does not answer may have keys.
     if overview.total.keys > 0 || overview.nodes.iter().any(|node| node.load.is_none()) {
@@ -147,17 +205,31 @@ pub(crate) fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) ->
         command += " -a PASSWORD";
     }
     let ports = [
-        (connect.port, if overview.is_cluster { "cluster clients" } else { "any Redis client" }),
+        (
+            connect.port,
+            if overview.is_cluster {
+                "cluster clients"
+            } else {
+                "any Redis client"
+            },
+        ),
         (connect.tls_port, "TLS"),
         (connect.gateway_port, "any Redis client (gateway)"),
     ];
-    let ports =
-        ports.iter().filter(|(port, _)| *port != 0).map(|(port, users)| format!("{port} for {users}"));
+    let ports = ports
+        .iter()
+        .filter(|(port, _)| *port != 0)
+        .map(|(port, users)| format!("{port} for {users}"));
     let body = [
         labelled("connect", &command, ACCENT, width),
         labelled("try", "SET greeting hello EX 60", ACCENT, width),
         labelled("", "GET greeting", ACCENT, width),
-        labelled("ports", &ports.collect::<Vec<_>>().join(", "), NORMAL, width),
+        labelled(
+            "ports",
+            &ports.collect::<Vec<_>>().join(", "),
+            NORMAL,
+            width,
+        ),
     ];
     section("The cache is empty", body.concat())
 }
@@ -175,12 +247,20 @@ fn names<T>(overview: &Overview, title: &str, table: &Table<'_, T>, width: usize
 
 /// The cell for a database. It is empty for database 0, so that most tables have no such column.
 fn database(db: usize) -> String {
-    if db == 0 { String::new() } else { db.to_string() }
+    if db == 0 {
+        String::new()
+    } else {
+        db.to_string()
+    }
 }
 
 /// The cell for a node, which is empty for a single server.
 fn node(overview: &Overview, name: &str) -> String {
-    if overview.is_cluster { name.to_owned() } else { String::new() }
+    if overview.is_cluster {
+        name.to_owned()
+    } else {
+        String::new()
+    }
 }
 
 /// The most requested keys.
@@ -199,16 +279,35 @@ pub(crate) fn hot_keys(overview: &Overview, width: usize) -> Lines {
 /// The prefixes with their memory and misses.
 pub(crate) fn prefixes(overview: &Overview, width: usize) -> Lines {
     let table = Table::new(&overview.prefixes)
-        .left("prefix", |row| if row.prefix.is_empty() { "(none)".to_owned() } else { row.prefix.clone() })
+        .left("prefix", |row| {
+            if row.prefix.is_empty() {
+                "(none)".to_owned()
+            } else {
+                row.prefix.clone()
+            }
+        })
         .right("db", |row| database(row.db))
         .right("memory", |row| size(row.bytes))
         .right("keys", |row| count(row.keys))
         .right("misses", |row| count(row.misses))
         .right("hit ratio", |row| {
-            percent(Load { hits: row.hits as f64, misses: row.misses as f64, ..Load::default() }.hit_ratio())
+            percent(
+                Load {
+                    hits: row.hits as f64,
+                    misses: row.misses as f64,
+                    ..Load::default()
+                }
+                .hit_ratio(),
+            )
         })
         .right("no TTL", |row| count(row.keys_without_ttl))
-        .left("GUARD", |row| if row.is_guarded { "yes".to_owned() } else { String::new() })
+        .left("GUARD", |row| {
+            if row.is_guarded {
+                "yes".to_owned()
+            } else {
+                String::new()
+            }
+        })
         .right("repeated misses", |row| count(row.repeated_misses));
     names(overview, "Prefixes", &table, width)
 }
@@ -248,14 +347,25 @@ pub(crate) fn clients(overview: &Overview, width: usize) -> Lines {
 /// The events, the newest first.
 pub(crate) fn events(overview: &Overview, width: usize) -> Lines {
     let body = event_lines(overview, width);
-    section("Events (UTC)", if body.is_empty() { paragraph("none", FAINT, width) } else { body })
+    section(
+        "Events (UTC)",
+        if body.is_empty() {
+            paragraph("none", FAINT, width)
+        } else {
+            body
+        },
+    )
 }
 
 /// The events without a title. A warning has a `!`, as below the charts.
 pub(crate) fn event_lines(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for event in overview.events.iter().rev() {
-        let (mark, style) = if event.is_warning { ('!', WARNING) } else { (' ', NORMAL) };
+        let (mark, style) = if event.is_warning {
+            ('!', WARNING)
+        } else {
+            (' ', NORMAL)
+        };
         let mut text = event.to_string();
         // A time of day alone would pass for one of today.
         let age_ms = overview.at_ms.saturating_sub(event.at_ms);
@@ -274,8 +384,15 @@ pub(crate) fn event_lines(overview: &Overview, width: usize) -> Lines {
 
 /// The worth of more or less memory, as a curve and in words.
 pub(crate) fn memory_advice(overview: &Overview, width: usize) -> Lines {
-    let sentences = overview.advice.sentences.iter().flat_map(|sentence| paragraph(sentence, NORMAL, width));
-    let body = lines::stacked([sentences.collect(), charts::curve(&overview.advice.curve, width)]);
+    let sentences = overview
+        .advice
+        .sentences
+        .iter()
+        .flat_map(|sentence| paragraph(sentence, NORMAL, width));
+    let body = lines::stacked([
+        sentences.collect(),
+        charts::curve(&overview.advice.curve, width),
+    ]);
     section("Hit ratio by memory", body)
 }
 
@@ -289,6 +406,9 @@ pub(crate) fn rules(overview: &Overview, width: usize) -> Lines {
     if body.is_empty() {
         body
     } else {
-        section("Suggested rules", [body, paragraph(RULES_NOTE, FAINT, width)].concat())
+        section(
+            "Suggested rules",
+            [body, paragraph(RULES_NOTE, FAINT, width)].concat(),
+        )
     }
 }

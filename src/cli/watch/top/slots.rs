@@ -1,4 +1,5 @@
-//! The hash slots by owner. Each node has a lane from the first slot to the last, which is filled where it owns them.
+//! The hash slots by owner. Each node has a lane from the first slot to the last, which is filled
+//! where it owns them.
 
 use ratatui::text::{Line, Span};
 
@@ -15,7 +16,9 @@ const GAP: &str = "  ";
 pub(crate) fn node_lines(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
     lines::table(table, width, |node| match overview.nodes[node].condition {
         Condition::Up => NORMAL,
-        Condition::Starting | Condition::Waiting | Condition::Draining | Condition::Restarting => WARNING,
+        Condition::Starting | Condition::Waiting | Condition::Draining | Condition::Restarting => {
+            WARNING
+        }
         Condition::Unreachable | Condition::Down => BAD,
     })
 }
@@ -28,7 +31,11 @@ pub(crate) fn with_lanes(overview: &Overview, table: &Table<'_, NodeRow>, width:
     let mut rows = node_lines(overview, table, width - LANE_WIDTH_MIN);
     let column = rows.first().map_or(0, Line::width) + GAP.len();
     let cells = width.saturating_sub(column);
-    let title = format!("slot 0{:>1$}", SLOT_COUNT - 1, cells.saturating_sub("slot 0".len()));
+    let title = format!(
+        "slot 0{:>1$}",
+        SLOT_COUNT - 1,
+        cells.saturating_sub("slot 0".len())
+    );
     let mut lanes = vec![Span::styled(title, FAINT).into()];
     lanes.extend((0..overview.nodes.len()).map(|node| lane(&overview.slots, Some(node), cells)));
     if overview.slots.iter().any(|run| run.owner.is_none()) {
@@ -45,7 +52,10 @@ fn lane(runs: &[SlotRun], node: Option<usize>, cells: usize) -> Line<'static> {
         let end = (cell + 1) * SLOT_COUNT / cells;
         let mut owned = 0;
         let first = runs.partition_point(|run| usize::from(run.end) < start);
-        for run in runs[first..].iter().take_while(|run| usize::from(run.start) < end) {
+        for run in runs[first..]
+            .iter()
+            .take_while(|run| usize::from(run.start) < end)
+        {
             if run.target.is_some() && run.target == node {
                 return Span::styled("+", WARNING);
             }
@@ -53,7 +63,9 @@ fn lane(runs: &[SlotRun], node: Option<usize>, cells: usize) -> Line<'static> {
                 return Span::styled(">", WARNING);
             }
             if run.owner == node {
-                owned += end.min(usize::from(run.end) + 1).saturating_sub(start.max(run.start.into()));
+                owned += end
+                    .min(usize::from(run.end) + 1)
+                    .saturating_sub(start.max(run.start.into()));
             }
         }
         let style = if node.is_some() { ACCENT } else { BAD };

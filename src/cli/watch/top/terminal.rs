@@ -26,7 +26,8 @@ const FRAME_MS: u64 = 1000;
 pub(crate) fn show(target: &ServerTarget, first: Overview) -> io::Result<()> {
     let stop_signal = signals::watch()?;
     // `try_init` also installs a panic hook that restores the terminal.
-    let shown = ratatui::try_init().and_then(|mut terminal| run(&mut terminal, target, first, &stop_signal));
+    let shown = ratatui::try_init()
+        .and_then(|mut terminal| run(&mut terminal, target, first, &stop_signal));
     let restored = ratatui::try_restore();
     shown.and(restored)
 }
@@ -53,7 +54,8 @@ fn run(
             terminal.draw(|frame| {
                 let buffer = frame.buffer_mut();
                 screen.draw(buffer, now_ms());
-                // crossterm knows NO_COLOR too, but then each change of color resets bold and reversed text.
+                // crossterm knows NO_COLOR too, but then each change of color resets bold and
+                // reversed text.
                 if !has_color {
                     buffer.set_style(buffer.area, Style::new().fg(Color::Reset));
                 }
@@ -72,7 +74,8 @@ fn run(
     Ok(())
 }
 
-/// Reads keys on a thread of their own. crossterm never returns from a read of a closed terminal, and the program must end then.
+/// Reads keys on a thread of their own. crossterm never returns from a read of a closed terminal,
+/// and the program must end then.
 fn read_events() -> io::Result<Receiver<io::Result<Event>>> {
     let (sender, events) = mpsc::sync_channel(0);
     thread::Builder::new().spawn(move || while sender.send(event::read()).is_ok() {})?;
@@ -81,5 +84,6 @@ fn read_events() -> io::Result<Receiver<io::Result<Event>>> {
 
 /// In raw mode, Ctrl-C is a key and not a signal.
 fn is_quit(key: KeyEvent) -> bool {
-    key.code == KeyCode::Char('q') || key.code == KeyCode::Char('c') && key.modifiers == KeyModifiers::CONTROL
+    key.code == KeyCode::Char('q')
+        || key.code == KeyCode::Char('c') && key.modifiers == KeyModifiers::CONTROL
 }

@@ -15,12 +15,32 @@ use larder_hub::overview::model::{
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
-/// Node c is down, its slots have no owner, and some of a's move to b. The requests have halved ten seconds ago.
+/// Node c is down, its slots have no owner, and some of a's move to b. The requests have halved ten
+/// seconds ago.
 fn overview() -> Overview {
-    let load = Load { requests: 500.0, hits: 3.0, misses: 1.0, keys: 1200, ..Load::default() };
-    let node = |name: &str| NodeRow { name: name.to_owned(), load: Some(load), ..NodeRow::default() };
-    let run = |start, end, owner, target| SlotRun { start, end, owner, target };
-    let point = |factor, limit_bytes, hit_ratio| CurvePoint { factor, limit_bytes, hit_ratio };
+    let load = Load {
+        requests: 500.0,
+        hits: 3.0,
+        misses: 1.0,
+        keys: 1200,
+        ..Load::default()
+    };
+    let node = |name: &str| NodeRow {
+        name: name.to_owned(),
+        load: Some(load),
+        ..NodeRow::default()
+    };
+    let run = |start, end, owner, target| SlotRun {
+        start,
+        end,
+        owner,
+        target,
+    };
+    let point = |factor, limit_bytes, hit_ratio| CurvePoint {
+        factor,
+        limit_bytes,
+        hit_ratio,
+    };
     let failure = Event {
         id: "failure".to_owned(),
         at_ms: NOW_MS - 10_000,
@@ -44,15 +64,32 @@ fn overview() -> Overview {
             ..Series::default()
         },
         events: vec![failure],
-        nodes: vec![node("a"), node("b"), NodeRow { condition: Condition::Down, load: None, ..node("c") }],
+        nodes: vec![
+            node("a"),
+            node("b"),
+            NodeRow {
+                condition: Condition::Down,
+                load: None,
+                ..node("c")
+            },
+        ],
         slots: vec![
             run(0, 4095, Some(0), None),
             run(4096, 8191, Some(0), Some(1)),
             run(8192, 12287, Some(1), None),
             run(12288, 16383, None, None),
         ],
-        hot_keys: (0..40).map(|at| HotKey { key: format!("商品:{at}"), ..HotKey::default() }).collect(),
-        checks: vec![Check { subject: "Zones".to_owned(), finding: "x".repeat(200), ..Check::default() }],
+        hot_keys: (0..40)
+            .map(|at| HotKey {
+                key: format!("商品:{at}"),
+                ..HotKey::default()
+            })
+            .collect(),
+        checks: vec![Check {
+            subject: "Zones".to_owned(),
+            finding: "x".repeat(200),
+            ..Check::default()
+        }],
         advice: Advice {
             curve: vec![point(0.5, 1 << 30, 0.7), point(1.0, 2 << 30, 0.75)],
             ..Advice::default()
@@ -69,8 +106,12 @@ fn screen(overview: Overview) -> Screen {
 fn text(screen: &mut Screen, now_ms: u64) -> String {
     let mut buffer = Buffer::empty(Rect::new(0, 0, 80, 24));
     screen.draw(&mut buffer, now_ms);
-    let rows = buffer.content.chunks(80).map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>());
-    rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()
+    let rows = buffer
+        .content
+        .chunks(80)
+        .map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>());
+    rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ") + "\n")
+        .collect()
 }
 
 #[track_caller]
@@ -85,12 +126,32 @@ fn the_first_screen_explains_the_cache() {
     let shown = text(&mut screen(overview()), 0);
     check(
         &shown,
-        &["DEGRADED 2 of 3 nodes serve", "the next node may stop", "failed: Zones", "! c has failed"],
+        &[
+            "DEGRADED 2 of 3 nodes serve",
+            "the next node may stop",
+            "failed: Zones",
+            "! c has failed",
+        ],
     );
-    check(&shown, &["requests 500/s ▇▇▇▇▇▄▄▄▄▄ max 1,000/s", "─!──── now", "hit ratio 75.0 %"]);
     check(
         &shown,
-        &["■>>>", ">···", "·+++", "+■■■", "c down - - - ···", "no owner ···", "4,096 slots from a to b"],
+        &[
+            "requests 500/s ▇▇▇▇▇▄▄▄▄▄ max 1,000/s",
+            "─!──── now",
+            "hit ratio 75.0 %",
+        ],
+    );
+    check(
+        &shown,
+        &[
+            "■>>>",
+            ">···",
+            "·+++",
+            "+■■■",
+            "c down - - - ···",
+            "no owner ···",
+            "4,096 slots from a to b",
+        ],
     );
 }
 
@@ -98,19 +159,40 @@ fn the_first_screen_explains_the_cache() {
 fn an_outdated_screen_permits_no_stop() {
     let mut screen = screen(overview());
     let late = text(&mut screen, 5000);
-    check(&late, &["OFFLINE no overview from cache:6379 for 5 s", "the reply is late"]);
+    check(
+        &late,
+        &[
+            "OFFLINE no overview from cache:6379 for 5 s",
+            "the reply is late",
+        ],
+    );
     assert!(!late.contains("may stop"), "{late}");
-    screen.receive(Ok(Overview { stop_obstacle: Some("c is down".to_owned()), ..overview() }), 5000);
-    check(&text(&mut screen, 5000), &["DEGRADED", "stop no node now: c is down"]);
+    screen.receive(
+        Ok(Overview {
+            stop_obstacle: Some("c is down".to_owned()),
+            ..overview()
+        }),
+        5000,
+    );
+    check(
+        &text(&mut screen, 5000),
+        &["DEGRADED", "stop no node now: c is down"],
+    );
     screen.receive(Err(anyhow!("connection refused")), 6000);
-    check(&text(&mut screen, 6000), &["OFFLINE", "reason connection refused", "500/s"]);
+    check(
+        &text(&mut screen, 6000),
+        &["OFFLINE", "reason connection refused", "500/s"],
+    );
 }
 
 #[test]
 fn keys_choose_and_scroll_a_tab() {
     let mut screen = screen(overview());
     screen.press(KeyCode::Left);
-    check(&text(&mut screen, 0), &["1 GB 70.0 % -5.0 ■", "2 GB 75.0 % now ■"]);
+    check(
+        &text(&mut screen, 0),
+        &["1 GB 70.0 % -5.0 ■", "2 GB 75.0 % now ■"],
+    );
     screen.press(KeyCode::Char('3'));
     check(&text(&mut screen, 0), &[":0 0/s", "↓ more"]);
     for _ in 0..10 {

@@ -8,7 +8,8 @@ use super::ReplicaChange;
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::{ChangeError, SlotTable, TableChange};
 
-/// At most one proposal of each kind for each primary, because a decision voids only the proposals of later versions.
+/// At most one proposal of each kind for each primary, because a decision voids only the proposals
+/// of later versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     in_sync: BTreeMap<NodeId, InSyncProposal>,
@@ -33,16 +34,41 @@ struct HandOverProposal {
 }
 
 impl Batch {
-    /// Adds a change. Returns it instead if it is of another kind, or its primary has such a proposal here already.
+    /// Adds a change. Returns it instead if it is of another kind, or its primary has such a
+    /// proposal here already.
     pub fn add(&mut self, change: TableChange) -> Option<TableChange> {
         match change {
-            TableChange::SetInSync { id, incarnation, changes, known } if !self.in_sync.contains_key(&id) => {
-                self.in_sync.insert(id, InSyncProposal { incarnation, changes, known });
+            TableChange::SetInSync {
+                id,
+                incarnation,
+                changes,
+                known,
+            } if !self.in_sync.contains_key(&id) => {
+                self.in_sync.insert(
+                    id,
+                    InSyncProposal {
+                        incarnation,
+                        changes,
+                        known,
+                    },
+                );
             }
-            TableChange::HandOver { id, incarnation, to, slots, known }
-                if !self.hand_overs.contains_key(&id) =>
-            {
-                self.hand_overs.insert(id, HandOverProposal { incarnation, to, slots, known });
+            TableChange::HandOver {
+                id,
+                incarnation,
+                to,
+                slots,
+                known,
+            } if !self.hand_overs.contains_key(&id) => {
+                self.hand_overs.insert(
+                    id,
+                    HandOverProposal {
+                        incarnation,
+                        to,
+                        slots,
+                        known,
+                    },
+                );
             }
             other => return Some(other),
         }
@@ -56,7 +82,10 @@ impl Batch {
 
     /// Whether replies may wait for it, because it removes a replica.
     pub fn has_removal(&self) -> bool {
-        self.in_sync.values().flat_map(|proposal| &proposal.changes).any(|change| !change.joins)
+        self.in_sync
+            .values()
+            .flat_map(|proposal| &proposal.changes)
+            .any(|change| !change.joins)
     }
 }
 
@@ -64,14 +93,45 @@ impl SlotTable {
     /// Succeeds if any proposal does.
     pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<(), ChangeError> {
         let mut result = Err(ChangeError::NoChange);
-        for (&id, InSyncProposal { incarnation, changes, known }) in &batch.in_sync {
-            result =
-                result.or(self.set_in_sync(NodeProcess { id, incarnation: *incarnation }, changes, *known));
+        for (
+            &id,
+            InSyncProposal {
+                incarnation,
+                changes,
+                known,
+            },
+        ) in &batch.in_sync
+        {
+            result = result.or(self.set_in_sync(
+                NodeProcess {
+                    id,
+                    incarnation: *incarnation,
+                },
+                changes,
+                *known,
+            ));
         }
-        // These come last. An outdated proposal of a new owner would otherwise count as a part of the same decision.
-        for (&id, HandOverProposal { incarnation, to, slots, known }) in &batch.hand_overs {
-            result =
-                result.or(self.hand_over(NodeProcess { id, incarnation: *incarnation }, *to, slots, *known));
+        // These come last. An outdated proposal of a new owner would otherwise count as a part of
+        // the same decision.
+        for (
+            &id,
+            HandOverProposal {
+                incarnation,
+                to,
+                slots,
+                known,
+            },
+        ) in &batch.hand_overs
+        {
+            result = result.or(self.hand_over(
+                NodeProcess {
+                    id,
+                    incarnation: *incarnation,
+                },
+                *to,
+                slots,
+                *known,
+            ));
         }
         result
     }

@@ -1,14 +1,17 @@
 //! In-sync members: the replicas that have every acknowledged write of a slot.
 //!
-//! The primary acknowledges a write when all of them have it. So each of them can take the slot over with its
-//! keys: at once if the primary dies or restarts, and after a pause if the primary hands the slot over.
+//! The primary acknowledges a write when all of them have it. So each of them can take the slot
+//! over with its keys: at once if the primary dies or restarts, and after a pause if the primary
+//! hands the slot over.
 //!
-//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and a failed member leaves
-//! them if the owner is present. A stopped one stays until a write misses it. A proposal names the table version on which
-//! it is based. The table ignores it for slots with a later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
+//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and a failed
+//! member leaves them if the owner is present. A stopped one stays until a write misses it. A
+//! proposal names the table version on which it is based. The table ignores it for slots with a
+//! later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
 //!
-//! After a failover the new owner starts without in-sync members, because the other replicas may have writes that
-//! it lacks. After a hand-over all copies are equal, so the former owner and the other replicas stay in sync.
+//! After a failover the new owner starts without in-sync members, because the other replicas may
+//! have writes that it lacks. After a hand-over all copies are equal, so the former owner and the
+//! other replicas stay in sync.
 
 pub(super) mod batch;
 
@@ -39,23 +42,36 @@ pub struct ReplicaChange {
 impl ReplicaChange {
     /// The process that joins or leaves.
     pub fn process(&self) -> NodeProcess {
-        NodeProcess { id: self.replica, incarnation: self.replica_incarnation }
+        NodeProcess {
+            id: self.replica,
+            incarnation: self.replica_incarnation,
+        }
     }
 }
 
 impl SlotTable {
-    /// The in-sync members that receive the changes of a slot: they are present, and their copies have been compared since
-    /// the last restart.
+    /// The in-sync members that receive the changes of a slot: they are present, and their copies
+    /// have been compared since the last restart.
     pub fn in_sync(&self, slot: u16) -> impl Iterator<Item = &Member> {
-        self.range_containing(slot).into_iter().flat_map(move |range| {
-            self.in_sync_members(range)
-                .filter(move |member| member.is_present() && !self.awaits_comparison(range, member))
-        })
+        self.range_containing(slot)
+            .into_iter()
+            .flat_map(move |range| {
+                self.in_sync_members(range).filter(move |member| {
+                    member.is_present() && !self.awaits_comparison(range, member)
+                })
+            })
     }
 
-    /// All members that have the acknowledged writes of a range, also in a snapshot, without its owner.
-    pub fn in_sync_members<'a>(&'a self, range: &SlotRange) -> impl Iterator<Item = &'a Member> + use<'a> {
-        range.in_sync.into_iter().filter_map(|index| self.members.get(usize::from(index)))
+    /// All members that have the acknowledged writes of a range, also in a snapshot, without its
+    /// owner.
+    pub fn in_sync_members<'a>(
+        &'a self,
+        range: &SlotRange,
+    ) -> impl Iterator<Item = &'a Member> + use<'a> {
+        range
+            .in_sync
+            .into_iter()
+            .filter_map(|index| self.members.get(usize::from(index)))
     }
 
     /// Slots of which a member has all acknowledged writes, and which it does not own.
@@ -64,13 +80,14 @@ impl SlotTable {
         self.slots_where(|range| index.is_some_and(|index| range.in_sync.contains(&(index as u16))))
     }
 
-    /// Slots with an in-sync replica that can take them over from an owner that is about to stop, if need be after the
-    /// comparison of its copy.
+    /// Slots with an in-sync replica that can take them over from an owner that is about to stop,
+    /// if need be after the comparison of its copy.
     pub fn slots_with_successor(&self) -> SlotSet {
         self.slots_where(|range| self.in_sync_members(range).any(Member::accepts_slots))
     }
 
-    /// Number of the [slots with too few replicas](Self::under_replicated_slots). A database counts as one.
+    /// Number of the [slots with too few replicas](Self::under_replicated_slots). A database counts
+    /// as one.
     pub fn under_replicated(&self) -> usize {
         self.under_replicated_slots().len()
     }
@@ -78,7 +95,10 @@ impl SlotTable {
     /// Slots that have fewer in-sync members than they should have and the cluster can provide.
     pub(crate) fn under_replicated_slots(&self) -> SlotSet {
         let candidates = self.replica_candidates();
-        let can_follow = candidates.iter().filter(|candidate| candidate.weight > 0).count();
+        let can_follow = candidates
+            .iter()
+            .filter(|candidate| candidate.weight > 0)
+            .count();
         let is_lacking = |range: &SlotRange| {
             let Some(owner) = candidates.get(usize::from(range.owner)) else {
                 return false;
@@ -113,17 +133,28 @@ impl SlotTable {
         let mut result = Err(ChangeError::NoChange);
         for replica in changes {
             let is_listed = |at: &usize| self.members[*at].process() == replica.process();
-            let Some(index) = self.index_of(replica.replica).filter(is_listed) else { continue };
-            // The primary stops waiting for a proposed replica that it sees absent, so that must not join after its return.
+            let Some(index) = self.index_of(replica.replica).filter(is_listed) else {
+                continue;
+            };
+            // The primary stops waiting for a proposed replica that it sees absent, so that must
+            // not join after its return.
             let has_returned = self.members[index].joined_at > known;
             let is_present = self.members[index].is_present() && !(has_returned && replica.joins);
             let change = |range: &mut SlotRange| {
                 let is_outdated = range.decided_at > known && range.decided_at != decided_at;
-                let is_possible = is_present || !replica.joins && range.in_sync.contains(&(index as u16));
-                if usize::from(range.owner) != owner || is_outdated || index == owner || !is_possible {
+                let is_possible =
+                    is_present || !replica.joins && range.in_sync.contains(&(index as u16));
+                if usize::from(range.owner) != owner
+                    || is_outdated
+                    || index == owner
+                    || !is_possible
+                {
                     return false;
                 }
-                let mut slot = SlotEntry { decided_at, ..SlotEntry::from(&*range) };
+                let mut slot = SlotEntry {
+                    decided_at,
+                    ..SlotEntry::from(&*range)
+                };
                 match replica.joins {
                     true => slot.add_replica(index as u16),
                     false => slot.remove_replica(index, decided_at),
@@ -151,14 +182,20 @@ impl SlotTable {
         let owner = self.current_index(primary)? as u16;
         let successor = self.index_of(to).ok_or(ChangeError::Stale)? as u16;
         let change = |range: &mut SlotRange| {
-            if range.owner != owner || range.decided_at > known || !range.in_sync.contains(&successor) {
+            if range.owner != owner
+                || range.decided_at > known
+                || !range.in_sync.contains(&successor)
+            {
                 return false;
             }
-            let slot = SlotEntry::from(&*range).handed_to(successor, self.replicas > 0, self.version + 1);
+            let slot =
+                SlotEntry::from(&*range).handed_to(successor, self.replicas > 0, self.version + 1);
             *range = slot.to_range(range.start, range.end);
             true
         };
-        let ranges = self.edited_ranges(slots, change).ok_or(ChangeError::NoChange)?;
+        let ranges = self
+            .edited_ranges(slots, change)
+            .ok_or(ChangeError::NoChange)?;
         self.set_ranges(ranges);
         Ok(())
     }
@@ -168,10 +205,15 @@ impl SlotTable {
             return Err(InvalidTable("there are too many replicas".to_owned()));
         }
         let is_valid = |range: &SlotRange| {
-            let members = range.in_sync.iter().take_while(|index| usize::from(**index) < self.members.len());
+            let members = range
+                .in_sync
+                .iter()
+                .take_while(|index| usize::from(**index) < self.members.len());
             let count = members.clone().count();
             members.clone().is_sorted_by(|left, right| left < right)
-                && range.in_sync[count..].iter().all(|index| *index == NO_OWNER)
+                && range.in_sync[count..]
+                    .iter()
+                    .all(|index| *index == NO_OWNER)
                 && !range.in_sync[..count].contains(&range.owner)
         };
         match self.ranges.iter().find(|range| !is_valid(range)) {
@@ -186,8 +228,13 @@ impl SlotTable {
 
 fn check_ranges(slots: &[(u16, u16)], count: usize) -> Result<(), ChangeError> {
     let is_valid = |(start, end): &(u16, u16)| start <= end && usize::from(*end) < count;
-    let is_ascending = slots.iter().all(is_valid) && slots.is_sorted_by(|left, right| left.1 < right.0);
-    if is_ascending { Ok(()) } else { Err(ChangeError::InvalidSlots) }
+    let is_ascending =
+        slots.iter().all(is_valid) && slots.is_sorted_by(|left, right| left.1 < right.0);
+    if is_ascending {
+        Ok(())
+    } else {
+        Err(ChangeError::InvalidSlots)
+    }
 }
 
 /// Encodes unused places as 0, which takes one byte instead of three.
@@ -200,7 +247,9 @@ pub(super) mod encoding {
         in_sync: &[u16; REPLICAS_MAX],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        in_sync.map(|index| index.wrapping_add(1)).serialize(serializer)
+        in_sync
+            .map(|index| index.wrapping_add(1))
+            .serialize(serializer)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
@@ -222,8 +271,8 @@ mod tests {
     use crate::id::{NodeId, NodeProcess};
     use crate::rebalance;
     use crate::slot_table::examples::{
-        absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, lose, member, migrate,
-        new_cluster, range, replicated, run_primaries, settle,
+        absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, lose, member,
+        migrate, new_cluster, range, replicated, run_primaries, settle,
     };
     use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
     use larder_base::slot::SLOT_COUNT;
@@ -231,13 +280,30 @@ mod tests {
     const SLOTS: std::ops::Range<u16> = 0..SLOT_COUNT as u16;
 
     /// Proposal of the slot's primary for a replica.
-    fn proposal(table: &SlotTable, slot: u16, replica: NodeId, joins: bool, known: u64) -> TableChange {
-        let process =
-            |member: Option<&Member>| member.map_or((replica, 0), |found| (found.id, found.incarnation));
+    fn proposal(
+        table: &SlotTable,
+        slot: u16,
+        replica: NodeId,
+        joins: bool,
+        known: u64,
+    ) -> TableChange {
+        let process = |member: Option<&Member>| {
+            member.map_or((replica, 0), |found| (found.id, found.incarnation))
+        };
         let (id, incarnation) = process(table.owner(slot));
         let (replica, replica_incarnation) = process(table.member(replica));
-        let changes = vec![ReplicaChange { replica, replica_incarnation, joins, slots: vec![(slot, slot)] }];
-        TableChange::SetInSync { id, incarnation, changes, known }
+        let changes = vec![ReplicaChange {
+            replica,
+            replica_incarnation,
+            joins,
+            slots: vec![(slot, slot)],
+        }];
+        TableChange::SetInSync {
+            id,
+            incarnation,
+            changes,
+            known,
+        }
     }
 
     /// The primary has stopped waiting for the replica when it saw its absence.
@@ -245,8 +311,13 @@ mod tests {
     fn a_proposal_from_before_the_absence_of_its_replica_is_void() {
         let mut table = replicated(3, 1);
         let replica = member(2);
-        let has_copy = table.owned_slots(replica.id).union(&table.in_sync_slots(replica.id));
-        let slot = crate::slot_set::SlotSet::hash_slots().without(&has_copy).to_ranges()[0].0;
+        let has_copy = table
+            .owned_slots(replica.id)
+            .union(&table.in_sync_slots(replica.id));
+        let slot = crate::slot_set::SlotSet::hash_slots()
+            .without(&has_copy)
+            .to_ranges()[0]
+            .0;
         let delayed = proposal(&table, slot, replica.id, true, table.version);
         let absence = absent(&table, &[2], MembershipState::Active, 10);
         commit(&mut table, &absence);
@@ -261,7 +332,10 @@ mod tests {
             let before = table.clone();
             let lost = member(1).id;
             let change = match restarts {
-                true => TableChange::Join(Member { incarnation: 2, ..member(1) }),
+                true => TableChange::Join(Member {
+                    incarnation: 2,
+                    ..member(1)
+                }),
                 false => absent(&table, &[1], MembershipState::Active, 10),
             };
             commit(&mut table, &change);
@@ -273,8 +347,14 @@ mod tests {
                 let old_owner = before.owner(slot).expect("an owner").id;
                 let owner = table.owner(slot).expect("an owner").id;
                 if old_owner == lost {
-                    assert_eq!(Some(owner), before.in_sync(slot).next().map(|replica| replica.id));
-                    assert_eq!((new.continues, new.epoch, new.in_sync), (old.epoch, version, NO_REPLICAS));
+                    assert_eq!(
+                        Some(owner),
+                        before.in_sync(slot).next().map(|replica| replica.id)
+                    );
+                    assert_eq!(
+                        (new.continues, new.epoch, new.in_sync),
+                        (old.epoch, version, NO_REPLICAS)
+                    );
                 } else {
                     assert_eq!((owner, new.epoch), (old_owner, old.epoch));
                     assert!(table.in_sync(slot).all(|replica| replica.id != lost));
@@ -290,7 +370,10 @@ mod tests {
         let mut table = replicated(4, 2);
         let before = table.version;
         fail(&mut table, &[0, 1]);
-        assert!(emptied_since(&table, before).is_empty(), "one replica of each slot is alive");
+        assert!(
+            emptied_since(&table, before).is_empty(),
+            "one replica of each slot is alive"
+        );
         assert!(table.unserved_slots().is_empty());
     }
 
@@ -311,9 +394,16 @@ mod tests {
                 lose(&mut table, number);
                 commit(&mut table, &TableChange::Join(member(count + number)));
                 let mut copied = settle(&mut table);
-                let new = copied.remove(table.index_of(member(count + number).id).expect("a member"));
-                assert!(new < 2 * SLOT_COUNT / usize::from(count) + 100, "{count} nodes: {new}");
-                assert!(copied.iter().all(|slots| *slots <= 128), "{count} nodes, step {number}: {copied:?}");
+                let new =
+                    copied.remove(table.index_of(member(count + number).id).expect("a member"));
+                assert!(
+                    new < 2 * SLOT_COUNT / usize::from(count) + 100,
+                    "{count} nodes: {new}"
+                );
+                assert!(
+                    copied.iter().all(|slots| *slots <= 128),
+                    "{count} nodes, step {number}: {copied:?}"
+                );
             }
         }
     }
@@ -332,7 +422,10 @@ mod tests {
                 settle(&mut table);
                 let ranges = cluster_slots_entries(&table);
                 let changes = table.version - version;
-                assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
+                assert!(
+                    ranges < 40 && changes < 80,
+                    "{ranges} ranges after {changes} changes"
+                );
             }
         }
     }
@@ -357,7 +450,11 @@ mod tests {
             commit(&mut table, &TableChange::Join(member(5 + number)));
             settle(&mut table);
         }
-        assert!(cluster_slots_entries(&table) <= 20, "{} ranges", cluster_slots_entries(&table));
+        assert!(
+            cluster_slots_entries(&table) <= 20,
+            "{} ranges",
+            cluster_slots_entries(&table)
+        );
     }
 
     #[test]
@@ -367,9 +464,15 @@ mod tests {
             commit(&mut table, &TableChange::Join(member(count)));
             let copied: usize = settle(&mut table).iter().sum();
             let share = 2 * SLOT_COUNT / usize::from(count + 1);
-            assert!(copied < share * 11 / 10, "{count} nodes: {copied} slots for a share of {share}");
+            assert!(
+                copied < share * 11 / 10,
+                "{count} nodes: {copied} slots for a share of {share}"
+            );
             let ranges = cluster_slots_entries(&table);
-            assert!(ranges <= 2 * table.members.len(), "{count} nodes: {ranges} ranges");
+            assert!(
+                ranges <= 2 * table.members.len(),
+                "{count} nodes: {ranges} ranges"
+            );
         }
     }
 
@@ -381,15 +484,27 @@ mod tests {
         let to = member(1).id;
         let known = table.version;
         let slots = before.merged_ranges(id);
-        let hand_over =
-            |known: u64| TableChange::HandOver { id, incarnation: 1, to, slots: slots.clone(), known };
-        assert_eq!(table.apply(&hand_over(1)), Err(ChangeError::NoChange), "there are later decisions");
+        let hand_over = |known: u64| TableChange::HandOver {
+            id,
+            incarnation: 1,
+            to,
+            slots: slots.clone(),
+            known,
+        };
+        assert_eq!(
+            table.apply(&hand_over(1)),
+            Err(ChangeError::NoChange),
+            "there are later decisions"
+        );
         let version = table.apply(&hand_over(known)).expect("replicas in sync");
         table.validate().expect("a valid table");
         assert_eq!(table.slot_counts(), [0, SLOT_COUNT as u32]);
         for (start, _) in &slots {
             let new = range(&table, *start);
-            assert_eq!((new.continues, new.epoch), (range(&before, *start).epoch, version));
+            assert_eq!(
+                (new.continues, new.epoch),
+                (range(&before, *start).epoch, version)
+            );
         }
         assert_eq!(
             table.apply(&hand_over(version)),
@@ -400,8 +515,16 @@ mod tests {
         // A primary that does not know the result proposes the present state.
         let mut table = before;
         let (slot, _) = slots[0];
-        table.apply(&proposal(&table, slot, to, true, known)).expect("a new decision");
-        let late = TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known };
+        table
+            .apply(&proposal(&table, slot, to, true, known))
+            .expect("a new decision");
+        let late = TableChange::HandOver {
+            id,
+            incarnation: 1,
+            to,
+            slots: vec![(slot, slot)],
+            known,
+        };
         assert_eq!(table.apply(&late), Err(ChangeError::NoChange));
     }
 
@@ -411,20 +534,32 @@ mod tests {
         let [source, target, other] = [0, 1, 2].map(|number| member(number).id);
         let slot = table.merged_ranges(source)[0].0;
         migrate(&mut table, slot, target);
-        assert!(table.in_sync(slot).map(|replica| replica.id).eq([source, other]));
+        assert!(
+            table
+                .in_sync(slot)
+                .map(|replica| replica.id)
+                .eq([source, other])
+        );
     }
 
     #[test]
     fn a_change_of_the_number_of_replicas_adds_or_removes_some() {
         let mut table = replicated(5, 3);
         for replicas in [1, 3, 0] {
-            table.apply(&TableChange::SetReplicas(replicas)).expect("another number");
+            table
+                .apply(&TableChange::SetReplicas(replicas))
+                .expect("another number");
             settle(&mut table);
             assert!(
-                SLOTS.map(|slot| table.in_sync(slot).count()).all(|count| count == usize::from(replicas))
+                SLOTS
+                    .map(|slot| table.in_sync(slot).count())
+                    .all(|count| count == usize::from(replicas))
             );
         }
-        assert_eq!(table.apply(&TableChange::SetReplicas(0)), Err(ChangeError::NoChange));
+        assert_eq!(
+            table.apply(&TableChange::SetReplicas(0)),
+            Err(ChangeError::NoChange)
+        );
         // All places of the slots are taken, so a replica leaves before the new member joins.
         let mut table = replicated(6, 3);
         commit(&mut table, &TableChange::Join(member(6)));
@@ -434,16 +569,37 @@ mod tests {
     #[test]
     fn ranges_of_slots_must_be_ascending() {
         let mut table = replicated(2, 1);
-        let Member { id, incarnation, .. } = member(0);
-        for slots in [vec![(5, 4)], vec![(0, 3), (3, 4)], vec![(8, 9), (0, 1)], vec![(0, SLOT_COUNT as u16)]]
-        {
+        let Member {
+            id, incarnation, ..
+        } = member(0);
+        for slots in [
+            vec![(5, 4)],
+            vec![(0, 3), (3, 4)],
+            vec![(8, 9), (0, 1)],
+            vec![(0, SLOT_COUNT as u16)],
+        ] {
             let replica = member(1).id;
             let known = table.version;
-            let hand_over =
-                TableChange::HandOver { id, incarnation, to: replica, slots: slots.clone(), known };
+            let hand_over = TableChange::HandOver {
+                id,
+                incarnation,
+                to: replica,
+                slots: slots.clone(),
+                known,
+            };
             assert_eq!(table.apply(&hand_over), Err(ChangeError::InvalidSlots));
-            let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins: false, slots }];
-            let leaves = TableChange::SetInSync { id, incarnation, changes, known };
+            let changes = vec![ReplicaChange {
+                replica,
+                replica_incarnation: 1,
+                joins: false,
+                slots,
+            }];
+            let leaves = TableChange::SetInSync {
+                id,
+                incarnation,
+                changes,
+                known,
+            };
             assert_eq!(table.apply(&leaves), Err(ChangeError::InvalidSlots));
         }
     }
@@ -457,13 +613,19 @@ mod tests {
         let encoded = postcard::to_allocvec(&table).expect("encodes");
         assert!(table.ranges.len() <= 1024, "{} ranges", table.ranges.len());
         assert!(encoded.len() < 20_000, "{} bytes", encoded.len());
-        assert_eq!(postcard::from_bytes::<SlotTable>(&encoded).expect("decodes"), table);
+        assert_eq!(
+            postcard::from_bytes::<SlotTable>(&encoded).expect("decodes"),
+            table
+        );
     }
 
     /// Owner and in-sync members of a slot.
     fn copies(table: &SlotTable, slot: u16) -> (Option<NodeProcess>, BTreeSet<NodeProcess>) {
         let in_sync = table.in_sync_members(&range(table, slot));
-        (table.owner(slot).map(Member::process), in_sync.map(Member::process).collect())
+        (
+            table.owner(slot).map(Member::process),
+            in_sync.map(Member::process).collect(),
+        )
     }
 
     /// Checks one slot after a change. `known` is the version that a proposal names.
@@ -476,17 +638,33 @@ mod tests {
             return;
         }
         assert_eq!(new.decided_at, table.version, "slot {slot}");
-        assert!(known.is_none_or(|known| old.decided_at <= known), "slot {slot}: the proposal is stale");
+        assert!(
+            known.is_none_or(|known| old.decided_at <= known),
+            "slot {slot}: the proposal is stale"
+        );
         if old.epoch == new.epoch {
             return;
         }
         let stays = |process: &NodeProcess| known.is_some() && Some(*process) != owner;
-        let expected = old_in_sync.iter().copied().chain(old_owner).filter(stays).collect();
-        assert_eq!(in_sync, expected, "slot {slot}: only a hand-over keeps the other copies");
-        if before.in_sync_members(&old).any(|replica| replica.is_present() || replica.is_awaited())
+        let expected = old_in_sync
+            .iter()
+            .copied()
+            .chain(old_owner)
+            .filter(stays)
+            .collect();
+        assert_eq!(
+            in_sync, expected,
+            "slot {slot}: only a hand-over keeps the other copies"
+        );
+        if before
+            .in_sync_members(&old)
+            .any(|replica| replica.is_present() || replica.is_awaited())
             || new.continues != 0
         {
-            assert!(owner.is_some_and(|owner| old_in_sync.contains(&owner)), "slot {slot}");
+            assert!(
+                owner.is_some_and(|owner| old_in_sync.contains(&owner)),
+                "slot {slot}"
+            );
             assert_eq!(new.continues, old.epoch, "slot {slot}");
         }
     }

@@ -10,10 +10,18 @@ use larder_store::value::digest::{of_bytes, of_value};
 pub(crate) type ValueDigest = [u64; 3];
 
 /// Returns the digest of an entry: database number, name, value, and whether it expires.
-pub(crate) fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms: u64) -> ValueDigest {
+pub(crate) fn of_entry(
+    db: &Db,
+    found: Found,
+    number: usize,
+    name: &[u8],
+    now_ms: u64,
+) -> ValueDigest {
     let flags = [number as u8, u8::from(db.expires_at_ms(found).is_some())];
     let mut buffer = ValueBuffer::default();
-    let Some(value) = db.plain_value(found, &mut buffer) else { return ValueDigest::default() };
+    let Some(value) = db.plain_value(found, &mut buffer) else {
+        return ValueDigest::default();
+    };
     [1, 2, 3].map(|seed| {
         let value = of_value(value, seed, now_ms);
         of_bytes(seed, of_bytes(seed, value, name), &flags)
@@ -22,7 +30,10 @@ pub(crate) fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms
 
 /// Formats a digest as 40 hexadecimal digits.
 pub(crate) fn hex(digest: ValueDigest) -> String {
-    format!("{:016x}{:016x}{:08x}", digest[0], digest[1], digest[2] as u32)
+    format!(
+        "{:016x}{:016x}{:08x}",
+        digest[0], digest[1], digest[2] as u32
+    )
 }
 
 /// Combines two digests, independently of their order.

@@ -49,27 +49,52 @@ const MATCHED_MAX_BYTES: i64 = 64 << 20;
 const SCAN_BATCH: usize = 256;
 
 const SUBCOMMANDS: &[Spec] = &[
-    row("sleep", sleep, 3, "Blocks the worker thread of the connection for a number of seconds.")
-        .args(&[Arg::double("seconds")])
-        .reply(Schema::Ok)
-        .finish(),
-    row("advance-clock", advance_clock, 3, "Stops the clock by which keys expire, and moves it forward.")
-        .args(&[Arg::integer("milliseconds")])
-        .reply(Schema::Ok)
-        .finish(),
-    row("object", object, 3, "Shows the encoding and size of a value.")
-        .keys(&[KeySpec::at(2).flags(RO)])
-        .args(&[Arg::key("key", 0)])
-        .reply(Schema::Simple)
-        .finish(),
-    row("set-active-expire", set_active_expire, 3, "Enables or disables the active expiration of keys.")
-        .args(&[Arg::integer("on")])
-        .reply(Schema::Ok)
-        .finish(),
-    row("pause-cron", pause_cron, 3, "Pauses or resumes periodic background work.")
-        .args(&[Arg::integer("on")])
-        .reply(Schema::Ok)
-        .finish(),
+    row(
+        "sleep",
+        sleep,
+        3,
+        "Blocks the worker thread of the connection for a number of seconds.",
+    )
+    .args(&[Arg::double("seconds")])
+    .reply(Schema::Ok)
+    .finish(),
+    row(
+        "advance-clock",
+        advance_clock,
+        3,
+        "Stops the clock by which keys expire, and moves it forward.",
+    )
+    .args(&[Arg::integer("milliseconds")])
+    .reply(Schema::Ok)
+    .finish(),
+    row(
+        "object",
+        object,
+        3,
+        "Shows the encoding and size of a value.",
+    )
+    .keys(&[KeySpec::at(2).flags(RO)])
+    .args(&[Arg::key("key", 0)])
+    .reply(Schema::Simple)
+    .finish(),
+    row(
+        "set-active-expire",
+        set_active_expire,
+        3,
+        "Enables or disables the active expiration of keys.",
+    )
+    .args(&[Arg::integer("on")])
+    .reply(Schema::Ok)
+    .finish(),
+    row(
+        "pause-cron",
+        pause_cron,
+        3,
+        "Pauses or resumes periodic background work.",
+    )
+    .args(&[Arg::integer("on")])
+    .reply(Schema::Ok)
+    .finish(),
     row(
         "stringmatch-len",
         match_length,
@@ -87,21 +112,40 @@ const SUBCOMMANDS: &[Spec] = &[
     )
     .args(&[
         Arg::integer("count"),
-        Arg::block("names", &[Arg::string("prefix"), Arg::integer("size").optional()]).optional(),
+        Arg::block(
+            "names",
+            &[Arg::string("prefix"), Arg::integer("size").optional()],
+        )
+        .optional(),
     ])
     .reply(Schema::Ok)
     .finish(),
-    row("digest", digest, 2, "Returns a digest of all keys and values, as 40 hexadecimal digits.")
-        .reply(Schema::Simple)
-        .finish(),
-    row("digest-value", digest_value, -3, "Returns a digest of each value, as 40 hexadecimal digits.")
-        .keys(&[KeySpec::range(2, -1, 1).flags(RO)])
-        .args(&[Arg::key("key", 0).multiple()])
-        .reply(Schema::Array(&Schema::Simple))
-        .finish(),
-    row("reload", reload::reload, 2, "Encodes every value in the RDB format and decodes it again.")
-        .reply(Schema::Ok)
-        .finish(),
+    row(
+        "digest",
+        digest,
+        2,
+        "Returns a digest of all keys and values, as 40 hexadecimal digits.",
+    )
+    .reply(Schema::Simple)
+    .finish(),
+    row(
+        "digest-value",
+        digest_value,
+        -3,
+        "Returns a digest of each value, as 40 hexadecimal digits.",
+    )
+    .keys(&[KeySpec::range(2, -1, 1).flags(RO)])
+    .args(&[Arg::key("key", 0).multiple()])
+    .reply(Schema::Array(&Schema::Simple))
+    .finish(),
+    row(
+        "reload",
+        reload::reload,
+        2,
+        "Encodes every value in the RDB format and decodes it again.",
+    )
+    .reply(Schema::Ok)
+    .finish(),
     row("error", error, 3, "Returns the given error.")
         .args(&[Arg::string("message")])
         .reply(Schema::Nothing)
@@ -126,7 +170,12 @@ const SUBCOMMANDS: &[Spec] = &[
     help_row("6.2.0", CommandGroup::Server, 0),
 ];
 
-const fn row(name: &'static str, handler: Handler, arity: i32, summary: &'static str) -> SpecBuilder {
+const fn row(
+    name: &'static str,
+    handler: Handler,
+    arity: i32,
+    summary: &'static str,
+) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(arity)
         .flags(FLAGS)
@@ -144,7 +193,11 @@ fn check_allowed(cx: &mut Cx<'_>) -> Result<(), Error> {
         Allowed::No => false,
         Allowed::Local => is_local(&cx.session.client),
     };
-    if allowed { Ok(()) } else { Err(Error::DebugRefused) }
+    if allowed {
+        Ok(())
+    } else {
+        Err(Error::DebugRefused)
+    }
 }
 
 fn is_local(client: &Client) -> bool {
@@ -154,7 +207,9 @@ fn is_local(client: &Client) -> bool {
 
 fn advance_clock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
-    let by_ms = parse_u64(&args[2]).and_then(|ms| u32::try_from(ms).ok()).ok_or(Error::NotAnInteger)?;
+    let by_ms = parse_u64(&args[2])
+        .and_then(|ms| u32::try_from(ms).ok())
+        .ok_or(Error::NotAnInteger)?;
     cx.hub.clock.stop_and_advance_wall_ms(by_ms);
     cx.reply.ok();
     Ok(())
@@ -212,7 +267,10 @@ fn set_active_expire(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn pause_cron(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let on = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
-    cx.hub.process.background_paused.store(on != 0, Ordering::Relaxed);
+    cx.hub
+        .process
+        .background_paused
+        .store(on != 0, Ordering::Relaxed);
     cx.reply.ok();
     Ok(())
 }
@@ -220,7 +278,11 @@ fn pause_cron(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn set_disable_deny_scripts(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let on = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
-    cx.hub.scripting.cache.allow_all_commands.store(on != 0, Ordering::Relaxed);
+    cx.hub
+        .scripting
+        .cache
+        .allow_all_commands
+        .store(on != 0, Ordering::Relaxed);
     cx.reply.ok();
     Ok(())
 }
@@ -235,10 +297,15 @@ fn match_length(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
-    let count = parse_i64(&args[2]).filter(|&count| count >= 0).ok_or(Error::MustBePositive)?;
+    let count = parse_i64(&args[2])
+        .filter(|&count| count >= 0)
+        .ok_or(Error::MustBePositive)?;
     let longest = cx.worker.config().proto_max_bulk_len;
-    let size =
-        args.get(4).map(|word| parse_u64(word).filter(|&size| size <= longest).ok_or(Error::OutOfRange));
+    let size = args.get(4).map(|word| {
+        parse_u64(word)
+            .filter(|&size| size <= longest)
+            .ok_or(Error::OutOfRange)
+    });
     let size = size.transpose()?;
     if args.len() > 5 {
         return Err(Error::Syntax);
@@ -258,7 +325,16 @@ fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             if db.find(&key, now_ms).is_some() {
                 return Ok(());
             }
-            db.set_string(&key, None, NewString { bytes: &value, raw: false }, ExpiryUpdate::Clear, now_ms)
+            db.set_string(
+                &key,
+                None,
+                NewString {
+                    bytes: &value,
+                    raw: false,
+                },
+                ExpiryUpdate::Clear,
+                now_ms,
+            )
         });
         if stored.is_err() {
             return Err(Error::OutOfMemory);
@@ -275,15 +351,18 @@ fn digest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let mut sum = [0; 3];
     for_each_entry(cx, |db, number, key| {
         if let Some(found) = db.peek(key) {
-            digest::add(&mut sum, digest::of_entry(db, found, number, key.bytes, now_ms));
+            digest::add(
+                &mut sum,
+                digest::of_entry(db, found, number, key.bytes, now_ms),
+            );
         }
     });
     cx.reply.simple(&digest::hex(sum));
     Ok(())
 }
 
-/// Calls `visit` with the database, its number and the key for all keys that have not expired. Each shard is locked
-/// once, for all its databases. `visit` may replace the value.
+/// Calls `visit` with the database, its number and the key for all keys that have not expired. Each
+/// shard is locked once, for all its databases. `visit` may replace the value.
 fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_>)) {
     let now_ms = cx.now_ms;
     let keyspace = &cx.hub.keyspace;
@@ -294,7 +373,12 @@ fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_
             let mut next = Some(ScanCursor::default());
             while let Some(step) = next {
                 let mut names: Vec<Vec<u8>> = Vec::new();
-                next = db.scanner().scan(step, SCAN_BATCH, now_ms, None, |name| names.push(name.to_vec())).0;
+                next = db
+                    .scanner()
+                    .scan(step, SCAN_BATCH, now_ms, None, |name| {
+                        names.push(name.to_vec())
+                    })
+                    .0;
                 for name in &names {
                     visit(db, number, &keyspace.map_of(number).key(name));
                 }

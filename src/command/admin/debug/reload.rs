@@ -27,13 +27,23 @@ pub(crate) fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn reload_one(db: &mut Db, key: &Key<'_>, thresholds: &Thresholds, now_ms: u64) -> Result<(), Error> {
-    let Some(found) = db.find(key, now_ms) else { return Ok(()) };
+fn reload_one(
+    db: &mut Db,
+    key: &Key<'_>,
+    thresholds: &Thresholds,
+    now_ms: u64,
+) -> Result<(), Error> {
+    let Some(found) = db.find(key, now_ms) else {
+        return Ok(());
+    };
     let mut bytes = Vec::new();
     let mut buffer = ValueBuffer::default();
-    let Some(value) = db.plain_value(found, &mut buffer) else { return Ok(()) };
+    let Some(value) = db.plain_value(found, &mut buffer) else {
+        return Ok(());
+    };
     rdb::encode(value, Dialect::Internal, &mut bytes);
     let value = rdb::decode(&bytes, thresholds)
         .map_err(|_| Error::Fixed("ERR cannot decode a value that was just encoded"))?;
-    db.set_value(key, Some(found), value, ExpiryUpdate::Keep, now_ms).map_err(|_| Error::OutOfMemory)
+    db.set_value(key, Some(found), value, ExpiryUpdate::Keep, now_ms)
+        .map_err(|_| Error::OutOfMemory)
 }

@@ -1,5 +1,6 @@
-//! The INFO section with the health status of this server or its cluster, and a line for each member. INFO shows it on
-//! request, and with `everything`. The gateway port shows it too, although it hides the cluster otherwise.
+//! The INFO section with the health status of this server or its cluster, and a line for each
+//! member. INFO shows it on request, and with `everything`. The gateway port shows it too, although
+//! it hides the cluster otherwise.
 
 use crate::admin::info::{InfoContext, InfoText};
 use larder_cluster::forecast::Shortfall;
@@ -26,13 +27,22 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     };
     if cx.session.serves_gateway() {
         // Tools continue there. It is empty before the node has joined.
-        text.field("health_client_address", view.table.member(view.node_id).map(address).unwrap_or_default());
+        text.field(
+            "health_client_address",
+            view.table
+                .member(view.node_id)
+                .map(address)
+                .unwrap_or_default(),
+        );
     }
     let status = cx.hub.cluster.status();
     let situation = status.situation(&view.table);
     for member in &view.table.members {
         if let Some(Shortfall { keys, bytes }) = situation.shortfall(member.id) {
-            text.field(&format!("health_shortfall_{}", member.id), format_args!("keys={keys},bytes={bytes}"));
+            text.field(
+                &format!("health_shortfall_{}", member.id),
+                format_args!("keys={keys},bytes={bytes}"),
+            );
         }
         let state = match member.absence {
             _ if member.is_restarting() => "restarting",

@@ -1,5 +1,5 @@
-//! The INFO section of Larder: load and memory of workers and shards, and the longest execution of each command.
-//! INFO shows it on request, and with `everything`.
+//! The INFO section of Larder: load and memory of workers and shards, and the longest execution of
+//! each command. INFO shows it on request, and with `everything`.
 //!
 //! A field name must not contain the name of a Redis field (see the parent module).
 
@@ -47,7 +47,10 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     });
     text.field("drops_pending", hub.keyspace.drops_pending());
-    text.field("overview_reports", hub.overviews.reports_made.load(Ordering::Relaxed));
+    text.field(
+        "overview_reports",
+        hub.overviews.reports_made.load(Ordering::Relaxed),
+    );
     for (entry, row) in registry::table().all().iter().zip(&context.totals.commands) {
         if row.calls > 0 {
             let longest_us = row.longest_ns.div_ceil(1000);

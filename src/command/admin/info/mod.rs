@@ -1,7 +1,7 @@
 //! INFO: the state of the server, in sections of `field:value` lines.
 //!
-//! redis-cli takes the first occurrence of a field name in the whole text. `used_memory:` therefore precedes
-//! similar names, and no value may contain the name of another field.
+//! redis-cli takes the first occurrence of a field name in the whole text. `used_memory:` therefore
+//! precedes similar names, and no value may contain the name of another field.
 //!
 //! - `sections`: most sections, one function each
 //! - `persistence`: the sections Persistence and Replication
@@ -32,7 +32,11 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("info", info)
     .arity(-1)
     .flags(LOADING | STALE)
     .categories(category::DANGEROUS)
-    .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+    .tips(&[
+        "nondeterministic_output",
+        "request_policy:all_shards",
+        "response_policy:special",
+    ])
     .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Server)
     .since("1.0.0")
@@ -103,7 +107,12 @@ const SECTIONS: &[InfoSection] = &[
         visibility: SectionVisibility::Always,
         write: persistence::replication,
     },
-    InfoSection { name: "cpu", title: "CPU", visibility: SectionVisibility::Always, write: sections::cpu },
+    InfoSection {
+        name: "cpu",
+        title: "CPU",
+        visibility: SectionVisibility::Always,
+        write: sections::cpu,
+    },
     InfoSection {
         name: "modules",
         title: "Modules",
@@ -170,7 +179,8 @@ struct InfoText {
 }
 
 impl InfoText {
-    /// Adds a line. Spaces replace line ends in the value, so that no text can pass for another field.
+    /// Adds a line. Spaces replace line ends in the value, so that no text can pass for another
+    /// field.
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         let start = self.text.len();
         // Writing to a string cannot fail.
@@ -184,8 +194,11 @@ impl InfoText {
 }
 
 fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let requested: Vec<String> =
-        args.from_index(1).iter().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).collect();
+    let requested: Vec<String> = args
+        .from_index(1)
+        .iter()
+        .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
+        .collect();
     let is = |word: &str| requested.iter().any(|name| name == word);
     let most = if is("everything") {
         Some(SectionVisibility::WithEverything)
@@ -195,19 +208,26 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         (requested.is_empty() || is("default")).then_some(SectionVisibility::Always)
     };
     let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
-    let sections = if is_sentinel { sentinel::SECTIONS } else { SECTIONS };
+    let sections = if is_sentinel {
+        sentinel::SECTIONS
+    } else {
+        SECTIONS
+    };
     let mut context = InfoContext {
         cx,
         totals: Totals::default(),
         since_reset: Totals::default(),
         removals: RemovalStats::default(),
     };
-    // The Sentinel port shows no counters, and its clients must not lock the shards to collect them.
+    // The Sentinel port shows no counters, and its clients must not lock the shards to collect
+    // them.
     if !is_sentinel {
         let hub = context.cx.hub;
         context.totals = hub.stats.totals();
-        (context.since_reset, context.removals) =
-            hub.stats.baseline.since(&context.totals, context.cx.data.removal_stats());
+        (context.since_reset, context.removals) = hub
+            .stats
+            .baseline
+            .since(&context.totals, context.cx.data.removal_stats());
     }
     let mut text = InfoText::default();
     for section in sections {

@@ -1,4 +1,5 @@
-//! The sections Persistence and Replication of INFO. Fields that only Larder has follow those of Redis.
+//! The sections Persistence and Replication of INFO. Fields that only Larder has follow those of
+//! Redis.
 
 use std::sync::atomic::Ordering;
 
@@ -19,29 +20,73 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     let seconds = |(from_ms, to_ms): (u64, u64)| (to_ms.saturating_sub(from_ms) / 1000) as i64;
     text.field("loading", u8::from(is_loading));
     text.field("async_loading", 0);
-    zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "current_fork_perc"]);
-    text.field("current_save_keys_processed", save.running.map_or(0, |_| save.saved_keys));
-    text.field("current_save_keys_total", save.running.map_or(0, |_| save.total_keys));
-    text.field("rdb_changes_since_last_save", context.totals.keys_changed.saturating_sub(save.saved_changes));
+    zeros(
+        text,
+        &[
+            "current_cow_peak",
+            "current_cow_size",
+            "current_cow_size_age",
+            "current_fork_perc",
+        ],
+    );
+    text.field(
+        "current_save_keys_processed",
+        save.running.map_or(0, |_| save.saved_keys),
+    );
+    text.field(
+        "current_save_keys_total",
+        save.running.map_or(0, |_| save.total_keys),
+    );
+    text.field(
+        "rdb_changes_since_last_save",
+        context
+            .totals
+            .keys_changed
+            .saturating_sub(save.saved_changes),
+    );
     text.field("rdb_bgsave_in_progress", u8::from(save.running.is_some()));
     text.field("rdb_last_save_time", last_save_seconds(hub));
-    text.field("rdb_last_bgsave_status", if save.error.is_some() { "err" } else { "ok" });
-    text.field("rdb_last_bgsave_time_sec", save.last_attempt.map_or(-1, seconds));
+    text.field(
+        "rdb_last_bgsave_status",
+        if save.error.is_some() { "err" } else { "ok" },
+    );
+    text.field(
+        "rdb_last_bgsave_time_sec",
+        save.last_attempt.map_or(-1, seconds),
+    );
     text.field(
         "rdb_current_bgsave_time_sec",
-        save.running.map_or(-1, |(since_ms, _)| seconds((since_ms, now_ms))),
+        save.running
+            .map_or(-1, |(since_ms, _)| seconds((since_ms, now_ms))),
     );
     text.field("rdb_saves", save.successes);
     text.field("rdb_last_cow_size", 0);
     text.field("rdb_last_load_keys_expired", load.expired_keys);
     text.field("rdb_last_load_keys_loaded", load.keys);
-    zeros(text, &["aof_enabled", "aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
+    zeros(
+        text,
+        &[
+            "aof_enabled",
+            "aof_rewrite_in_progress",
+            "aof_rewrite_scheduled",
+        ],
+    );
     text.field("aof_last_rewrite_time_sec", -1);
     text.field("aof_current_rewrite_time_sec", -1);
-    zeros(text, &["aof_rewrites", "aof_rewrites_consecutive_failures", "aof_last_cow_size"]);
+    zeros(
+        text,
+        &[
+            "aof_rewrites",
+            "aof_rewrites_consecutive_failures",
+            "aof_last_cow_size",
+        ],
+    );
     text.field("aof_last_bgrewrite_status", "ok");
     text.field("aof_last_write_status", "ok");
-    zeros(text, &["module_fork_in_progress", "module_fork_last_cow_size"]);
+    zeros(
+        text,
+        &["module_fork_in_progress", "module_fork_last_cow_size"],
+    );
     if is_loading {
         text.field("loading_start_time", load.started_ms / 1000);
         text.field("loading_total_bytes", load.total_bytes);
@@ -49,7 +94,10 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         text.field("loading_loaded_perc", format_args!("{:.2}", load.percent()));
         text.field("loading_eta_seconds", load.eta_seconds(now_ms));
     }
-    text.field("rdb_last_bgsave_longest_step_us", save.longest_step_ns / 1000);
+    text.field(
+        "rdb_last_bgsave_longest_step_us",
+        save.longest_step_ns / 1000,
+    );
     text.field("rdb_last_load_keys_skipped", load.skipped_keys);
     text.field("rdb_last_load_sections_damaged", load.damaged_sections);
     if let Some(reason) = save.error {
@@ -72,8 +120,15 @@ pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     for (number, replica) in replicas.iter().enumerate() {
         let host = &replica.host;
         let port = replica.port;
-        let state = if replica.is_online { "online" } else { "send_bulk" };
-        let line = format!("ip={host},port={port},state={state},offset={},lag=0", replica.offset);
+        let state = if replica.is_online {
+            "online"
+        } else {
+            "send_bulk"
+        };
+        let line = format!(
+            "ip={host},port={port},state={state},offset={},lag=0",
+            replica.offset
+        );
         text.field(&format!("slave{number}"), line);
     }
     text.field("master_failover_state", "no-failover");
@@ -99,9 +154,22 @@ fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
     let phase = link.progress.phase.lock().clone();
     text.field("master_host", &link.host);
     text.field("master_port", link.port);
-    text.field("master_link_status", if phase == ImportPhase::Streaming { "up" } else { "down" });
-    text.field("master_sync_in_progress", u8::from(phase == ImportPhase::Snapshot));
-    text.field("slave_repl_offset", link.progress.offset.load(Ordering::Relaxed));
+    text.field(
+        "master_link_status",
+        if phase == ImportPhase::Streaming {
+            "up"
+        } else {
+            "down"
+        },
+    );
+    text.field(
+        "master_sync_in_progress",
+        u8::from(phase == ImportPhase::Snapshot),
+    );
+    text.field(
+        "slave_repl_offset",
+        link.progress.offset.load(Ordering::Relaxed),
+    );
     // Sentinel must not promote this server.
     text.field("slave_priority", 0);
     text.field("slave_read_only", 1);

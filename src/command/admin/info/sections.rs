@@ -30,30 +30,56 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("redis_git_sha1", "00000000");
     text.field("redis_git_dirty", 0);
     text.field("redis_build_id", "0");
-    text.field("redis_mode", if clustered { "cluster" } else { "standalone" });
-    text.field("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
+    text.field(
+        "redis_mode",
+        if clustered { "cluster" } else { "standalone" },
+    );
+    text.field(
+        "os",
+        format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
+    );
     text.field("arch_bits", usize::BITS);
     text.field("multiplexing_api", OS.multiplexing_api());
     text.field("process_id", std::process::id());
     text.field("run_id", &hub.process.run_id);
-    text.field("tcp_port", if by_gateway { config.gateway_port } else { config.port });
+    text.field(
+        "tcp_port",
+        if by_gateway {
+            config.gateway_port
+        } else {
+            config.port
+        },
+    );
     text.field("server_time_usec", context.cx.worker.clock.wall_us());
     text.field("uptime_in_seconds", uptime_seconds);
     text.field("uptime_in_days", uptime_seconds / 86_400);
     text.field("hz", context.cx.worker.config().hz);
     text.field("configured_hz", context.cx.worker.config().hz);
     text.field("io_threads_active", 0);
-    text.field("availability_zone", &context.cx.worker.config().cluster_zone);
+    text.field(
+        "availability_zone",
+        &context.cx.worker.config().cluster_zone,
+    );
     text.field("worker_threads", hub.stats.workers.len());
     text.field("shards", hub.keyspace.shard_map().hash_shards());
-    text.field("executable", std::env::current_exe().unwrap_or_default().display());
-    text.field("config_file", hub.config.file().unwrap_or(std::path::Path::new("")).display());
+    text.field(
+        "executable",
+        std::env::current_exe().unwrap_or_default().display(),
+    );
+    text.field(
+        "config_file",
+        hub.config
+            .file()
+            .unwrap_or(std::path::Path::new(""))
+            .display(),
+    );
 }
 
 pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let list = hub.clients.list();
-    let largest = |bytes: fn(&Client) -> usize| list.iter().map(|client| bytes(client)).max().unwrap_or(0);
+    let largest =
+        |bytes: fn(&Client) -> usize| list.iter().map(|client| bytes(client)).max().unwrap_or(0);
     text.field("connected_clients", hub.clients.connected());
     text.field("cluster_connections", 0);
     text.field("maxclients", context.cx.worker.config().maxclients);
@@ -61,15 +87,29 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "client_recent_max_input_buffer",
         largest(|client| client.query_bytes.load(Ordering::Relaxed)),
     );
-    text.field("client_recent_max_output_buffer", largest(|client| client.unsent_bytes() as usize));
+    text.field(
+        "client_recent_max_output_buffer",
+        largest(|client| client.unsent_bytes() as usize),
+    );
     text.field("blocked_clients", hub.clients.blocked_count());
     text.field("tracking_clients", hub.tracking.totals().clients);
-    text.field("pubsub_clients", list.iter().filter(|client| client.has(flag::PUBSUB)).count());
+    text.field(
+        "pubsub_clients",
+        list.iter()
+            .filter(|client| client.has(flag::PUBSUB))
+            .count(),
+    );
     let watching = |client: &Client| client.watched_keys.load(Ordering::Relaxed) > 0;
-    text.field("watching_clients", list.iter().filter(|client| watching(client)).count());
+    text.field(
+        "watching_clients",
+        list.iter().filter(|client| watching(client)).count(),
+    );
     text.field("clients_in_timeout_table", 0);
     let watched = |client: &Client| u64::from(client.watched_keys.load(Ordering::Relaxed));
-    text.field("total_watched_keys", list.iter().map(|client| watched(client)).sum::<u64>());
+    text.field(
+        "total_watched_keys",
+        list.iter().map(|client| watched(client)).sum::<u64>(),
+    );
     let (blocking_keys, blocking_on_missing) = hub.clients.blocked.key_counts();
     text.field("total_blocking_keys", blocking_keys);
     text.field("total_blocking_keys_on_nokey", blocking_on_missing);
@@ -77,14 +117,29 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
 
 /// Returns 0 if the divisor is 0.
 fn ratio(above: u64, below: u64) -> String {
-    format!("{:.2}", if below == 0 { 0.0 } else { above as f64 / below as f64 })
+    format!(
+        "{:.2}",
+        if below == 0 {
+            0.0
+        } else {
+            above as f64 / below as f64
+        }
+    )
 }
 
 fn percent(part: u64, whole: u64) -> String {
-    format!("{:.2}%", if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 })
+    format!(
+        "{:.2}%",
+        if whole == 0 {
+            0.0
+        } else {
+            part as f64 * 100.0 / whole as f64
+        }
+    )
 }
 
-/// Writes 0 for counters of features that do not exist here, because templates of monitoring tools expect them.
+/// Writes 0 for counters of features that do not exist here, because templates of monitoring tools
+/// expect them.
 pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
     for name in names {
         text.field(name, 0);
@@ -95,12 +150,27 @@ fn allocator_fields(text: &mut InfoText, jemalloc: allocator::AllocatorBytes, re
     text.field("allocator_allocated", jemalloc.allocated);
     text.field("allocator_active", jemalloc.active);
     text.field("allocator_resident", jemalloc.resident);
-    text.field("allocator_frag_ratio", ratio(jemalloc.active, jemalloc.allocated));
-    text.field("allocator_frag_bytes", jemalloc.active as i64 - jemalloc.allocated as i64);
-    text.field("allocator_rss_ratio", ratio(jemalloc.resident, jemalloc.active));
-    text.field("allocator_rss_bytes", jemalloc.resident as i64 - jemalloc.active as i64);
+    text.field(
+        "allocator_frag_ratio",
+        ratio(jemalloc.active, jemalloc.allocated),
+    );
+    text.field(
+        "allocator_frag_bytes",
+        jemalloc.active as i64 - jemalloc.allocated as i64,
+    );
+    text.field(
+        "allocator_rss_ratio",
+        ratio(jemalloc.resident, jemalloc.active),
+    );
+    text.field(
+        "allocator_rss_bytes",
+        jemalloc.resident as i64 - jemalloc.active as i64,
+    );
     text.field("rss_overhead_ratio", ratio(resident, jemalloc.resident));
-    text.field("rss_overhead_bytes", resident as i64 - jemalloc.resident as i64);
+    text.field(
+        "rss_overhead_bytes",
+        resident as i64 - jemalloc.resident as i64,
+    );
 }
 
 fn script_fields(text: &mut InfoText, hub: &Hub) {
@@ -140,26 +210,46 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             entries += db.entries() as u64;
         }
     });
-    let buffers: u64 = hub.clients.list().iter().map(|client| client.memory_bytes() as u64).sum();
+    let buffers: u64 = hub
+        .clients
+        .list()
+        .iter()
+        .map(|client| client.memory_bytes() as u64)
+        .sum();
     text.field("used_memory", used);
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);
     text.field("used_memory_rss_human", human(resident));
     text.field("used_memory_peak", shown(keyspace.peak_bytes()));
-    text.field("used_memory_peak_human", human(shown(keyspace.peak_bytes())));
-    text.field("used_memory_peak_perc", percent(used, shown(keyspace.peak_bytes())));
+    text.field(
+        "used_memory_peak_human",
+        human(shown(keyspace.peak_bytes())),
+    );
+    text.field(
+        "used_memory_peak_perc",
+        percent(used, shown(keyspace.peak_bytes())),
+    );
     text.field("used_memory_overhead", overhead);
     text.field("used_memory_startup", 0);
     text.field("used_memory_dataset", used.saturating_sub(overhead));
-    text.field("used_memory_dataset_perc", percent(used.saturating_sub(overhead), used));
+    text.field(
+        "used_memory_dataset_perc",
+        percent(used.saturating_sub(overhead), used),
+    );
     let system = container::memory_bytes().unwrap_or(0);
     text.field("total_system_memory", system);
     text.field("total_system_memory_human", human(system));
     script_fields(text, hub);
     text.field("maxmemory", keyspace.limit_bytes());
     text.field("maxmemory_human", human(keyspace.limit_bytes()));
-    text.field("maxmemory_policy", rule_effects::shown_policy(hub, context.cx.session).name());
-    text.field("mem_fragmentation_ratio", ratio(resident, hub.process.resident.accounted_bytes(used)));
+    text.field(
+        "maxmemory_policy",
+        rule_effects::shown_policy(hub, context.cx.session).name(),
+    );
+    text.field(
+        "mem_fragmentation_ratio",
+        ratio(resident, hub.process.resident.accounted_bytes(used)),
+    );
     text.field(
         "mem_fragmentation_bytes",
         resident as i64 - hub.process.resident.accounted_bytes(used) as i64,
@@ -174,7 +264,10 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("mem_total_replication_buffers", log);
     text.field("mem_aof_buffer", 0);
     text.field("mem_allocator", "jemalloc");
-    text.field("mem_bytes_per_entry", used.checked_div(entries).unwrap_or(0));
+    text.field(
+        "mem_bytes_per_entry",
+        used.checked_div(entries).unwrap_or(0),
+    );
     text.field("active_defrag_running", 0);
     text.field("lazyfree_pending_objects", keyspace.drops_pending());
     text.field("lazyfreed_objects", 0);
@@ -191,14 +284,23 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("compressed_plain_bytes", stats.plain_bytes);
     text.field("compressed_stored_bytes", stats.stored_bytes);
     // Without compressed values, the ratio is 1.
-    text.field("compression_ratio", ratio(stats.plain_bytes.max(1), stats.stored_bytes.max(1)));
-    text.field("used_memory_plain", shown(keyspace.counted_bytes()) + stats.saved_bytes());
+    text.field(
+        "compression_ratio",
+        ratio(stats.plain_bytes.max(1), stats.stored_bytes.max(1)),
+    );
+    text.field(
+        "used_memory_plain",
+        shown(keyspace.counted_bytes()) + stats.saved_bytes(),
+    );
     text.field("compression_dictionaries", stats.dictionaries);
     text.field("compression_lacking_bytes", stats.lacking_bytes);
     text.field("compression_dictionary_bytes", stats.dictionary_bytes);
     text.field("compression_trainings", stats.trainings);
     text.field("compression_failed_trainings", stats.failed_trainings);
-    text.field("compression_cpu_seconds", format_args!("{:.6}", stats.cpu_ns as f64 / 1e9));
+    text.field(
+        "compression_cpu_seconds",
+        format_args!("{:.6}", stats.cpu_ns as f64 / 1e9),
+    );
     text.field("compression_unreadable_values", stats.unreadable_values);
 }
 
@@ -213,8 +315,14 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("total_net_output_bytes", recent.net_output_bytes);
     text.field("total_net_repl_input_bytes", 0);
     text.field("total_net_repl_output_bytes", 0);
-    text.field("instantaneous_input_kbps", format_args!("{:.2}", rates.input_bytes / 1024.0));
-    text.field("instantaneous_output_kbps", format_args!("{:.2}", rates.output_bytes / 1024.0));
+    text.field(
+        "instantaneous_input_kbps",
+        format_args!("{:.2}", rates.input_bytes / 1024.0),
+    );
+    text.field(
+        "instantaneous_output_kbps",
+        format_args!("{:.2}", rates.output_bytes / 1024.0),
+    );
     text.field("instantaneous_input_repl_kbps", "0.00");
     text.field("instantaneous_output_repl_kbps", "0.00");
     text.field("rejected_connections", recent.connections_rejected);
@@ -238,14 +346,23 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("fill_wait_timeouts", recent.fill_wait_timeouts);
     text.field("pubsub_channels", hub.pubsub.len(SubscriptionKind::Channel));
     text.field("pubsub_patterns", hub.pubsub.len(SubscriptionKind::Pattern));
-    text.field("pubsubshard_channels", hub.pubsub.len(SubscriptionKind::Shard));
+    text.field(
+        "pubsubshard_channels",
+        hub.pubsub.len(SubscriptionKind::Shard),
+    );
     text.field("latest_fork_usec", 0);
     text.field("total_forks", 0);
     text.field("migrate_cached_sockets", 0);
     text.field("slave_expires_tracked_keys", 0);
     zeros(text, &["active_defrag_hits", "active_defrag_misses"]);
-    zeros(text, &["active_defrag_key_hits", "active_defrag_key_misses"]);
-    zeros(text, &["total_active_defrag_time", "current_active_defrag_time"]);
+    zeros(
+        text,
+        &["active_defrag_key_hits", "active_defrag_key_misses"],
+    );
+    zeros(
+        text,
+        &["total_active_defrag_time", "current_active_defrag_time"],
+    );
     let tracked = hub.tracking.totals();
     text.field("tracking_total_keys", tracked.keys);
     text.field("tracking_total_items", tracked.items);
@@ -254,9 +371,21 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("total_error_replies", recent.error_replies);
     text.field("total_reads_processed", recent.reads_processed);
     text.field("total_writes_processed", recent.writes_processed);
-    zeros(text, &["io_threaded_reads_processed", "io_threaded_writes_processed"]);
-    text.field("client_query_buffer_limit_disconnections", recent.query_limit_closed);
-    text.field("client_output_buffer_limit_disconnections", recent.output_limit_closed);
+    zeros(
+        text,
+        &[
+            "io_threaded_reads_processed",
+            "io_threaded_writes_processed",
+        ],
+    );
+    text.field(
+        "client_query_buffer_limit_disconnections",
+        recent.query_limit_closed,
+    );
+    text.field(
+        "client_output_buffer_limit_disconnections",
+        recent.output_limit_closed,
+    );
 }
 
 pub(super) fn cpu(text: &mut InfoText, _: &mut InfoContext<'_, '_>) {
@@ -268,7 +397,11 @@ pub(super) fn cpu(text: &mut InfoText, _: &mut InfoContext<'_, '_>) {
 }
 
 pub(super) fn commandstats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    for (entry, row) in registry::table().all().iter().zip(&context.since_reset.commands) {
+    for (entry, row) in registry::table()
+        .all()
+        .iter()
+        .zip(&context.since_reset.commands)
+    {
         if !row.is_used() {
             continue;
         }
@@ -285,14 +418,24 @@ pub(super) fn commandstats(text: &mut InfoText, context: &mut InfoContext<'_, '_
 }
 
 pub(super) fn errorstats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    for (code, count) in ErrorCounts::sum(context.cx.hub.stats.threads().map(|stats| &stats.errors)) {
+    for (code, count) in ErrorCounts::sum(context.cx.hub.stats.threads().map(|stats| &stats.errors))
+    {
         text.field(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
 pub(super) fn latencystats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let percentiles = context.cx.worker.config().latency_tracking_info_percentiles.clone();
-    for (entry, row) in registry::table().all().iter().zip(&context.since_reset.commands) {
+    let percentiles = context
+        .cx
+        .worker
+        .config()
+        .latency_tracking_info_percentiles
+        .clone();
+    for (entry, row) in registry::table()
+        .all()
+        .iter()
+        .zip(&context.since_reset.commands)
+    {
         if row.latency.is_empty() {
             continue;
         }
@@ -300,12 +443,19 @@ pub(super) fn latencystats(text: &mut InfoText, context: &mut InfoContext<'_, '_
             .0
             .iter()
             .map(|&percentile| {
-                // The upper bound of a histogram class may exceed the longest latency, which is known exactly.
-                let us = row.latency.quantile_us(percentile / 100.0).min(row.longest_ns as f64 / 1e3);
+                // The upper bound of a histogram class may exceed the longest latency, which is
+                // known exactly.
+                let us = row
+                    .latency
+                    .quantile_us(percentile / 100.0)
+                    .min(row.longest_ns as f64 / 1e3);
                 format!("p{percentile}={us:.3}")
             })
             .collect();
-        text.field(&format!("latency_percentiles_usec_{}", entry.full_name), shown.join(","));
+        text.field(
+            &format!("latency_percentiles_usec_{}", entry.full_name),
+            shown.join(","),
+        );
     }
 }
 
@@ -317,19 +467,34 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     }
     let view = cluster.router.view();
     let vitals = cluster.status();
-    let left_ns = cluster.router.lease_until_ns().saturating_sub(context.cx.worker.clock.boot_ns());
+    let left_ns = cluster
+        .router
+        .lease_until_ns()
+        .saturating_sub(context.cx.worker.clock.boot_ns());
     let (state, reason) = vitals.state(left_ns > 0);
     text.field("cluster_node_state", state.name());
     // The complete text, whereas CLUSTER INFO must omit the colons.
     let loading = context.cx.hub.persistence.load_progress(context.cx.now_ms);
-    text.field("cluster_node_state_reason", loading.as_deref().unwrap_or(reason));
+    text.field(
+        "cluster_node_state_reason",
+        loading.as_deref().unwrap_or(reason),
+    );
     text.field("cluster_members", view.table.members.len());
-    text.field("cluster_members_alive", reachable_member_count(&view.table, &vitals));
+    text.field(
+        "cluster_members_alive",
+        reachable_member_count(&view.table, &vitals),
+    );
     text.field("cluster_table_version", view.table.version);
     text.field("cluster_generation", view.table.recoveries());
-    text.field("cluster_slots_owned", owned_slot_count(&view.table, view.node_id));
+    text.field(
+        "cluster_slots_owned",
+        owned_slot_count(&view.table, view.node_id),
+    );
     text.field("cluster_lease_ms", left_ns / 1_000_000);
-    text.field("cluster_leads", u8::from(vitals.leader == Some(vitals.node_id)));
+    text.field(
+        "cluster_leads",
+        u8::from(vitals.leader == Some(vitals.node_id)),
+    );
     text.field("cluster_migrations_active", view.table.migrations().len());
     text.field("cluster_redirects", context.cx.hub.stats.redirects());
     for (name, count) in cluster.counters.by_name() {
@@ -355,14 +520,25 @@ struct DatabaseCounts {
 pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let databases = context.cx.worker.config().databases as usize;
     let mut counts = vec![DatabaseCounts::default(); databases];
-    let Cx { data, worker, now_ms, .. } = &mut *context.cx;
+    let Cx {
+        data,
+        worker,
+        now_ms,
+        ..
+    } = &mut *context.cx;
     data.for_each_shard(|_, shard| {
         for (number, db) in shard.dbs() {
-            let Some(counts) = counts.get_mut(number) else { continue };
+            let Some(counts) = counts.get_mut(number) else {
+                continue;
+            };
             counts.keys += db.entries() as u64;
             counts.expiring += db.entries_with_ttl() as u64;
             counts.with_expiring_fields += db.hashes_with_field_ttl() as u64;
-            let samples = if db.entries_with_ttl() > 0 { TTL_SAMPLES } else { 0 };
+            let samples = if db.entries_with_ttl() > 0 {
+                TTL_SAMPLES
+            } else {
+                0
+            };
             for expires_at_ms in
                 (0..samples).filter_map(|_| db.sampler().random_expires_at_ms(&mut worker.rng))
             {
@@ -371,12 +547,23 @@ pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             }
         }
     });
-    for (number, counts) in counts.iter().enumerate().filter(|(_, counts)| counts.keys > 0) {
-        let DatabaseCounts { keys, expiring, with_expiring_fields, .. } = counts;
+    for (number, counts) in counts
+        .iter()
+        .enumerate()
+        .filter(|(_, counts)| counts.keys > 0)
+    {
+        let DatabaseCounts {
+            keys,
+            expiring,
+            with_expiring_fields,
+            ..
+        } = counts;
         let mean_ms = counts.ttl_sum_ms.checked_div(counts.sampled).unwrap_or(0);
         text.field(
             &format!("db{number}"),
-            format_args!("keys={keys},expires={expiring},avg_ttl={mean_ms},subexpiry={with_expiring_fields}"),
+            format_args!(
+                "keys={keys},expires={expiring},avg_ttl={mean_ms},subexpiry={with_expiring_fields}"
+            ),
         );
     }
 }

@@ -1,4 +1,5 @@
-//! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the clients of other ports.
+//! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the
+//! clients of other ports.
 
 use crate::admin::info::sections::zeros;
 use crate::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
@@ -7,8 +8,18 @@ use larder_base::version::LARDER_VERSION;
 use larder_hub::clients::flag;
 
 pub(super) const SECTIONS: &[InfoSection] = &[
-    InfoSection { name: "server", title: "Server", visibility: SectionVisibility::Always, write: server },
-    InfoSection { name: "clients", title: "Clients", visibility: SectionVisibility::Always, write: clients },
+    InfoSection {
+        name: "server",
+        title: "Server",
+        visibility: SectionVisibility::Always,
+        write: server,
+    },
+    InfoSection {
+        name: "clients",
+        title: "Clients",
+        visibility: SectionVisibility::Always,
+        write: clients,
+    },
     InfoSection {
         name: "sentinel",
         title: "Sentinel",
@@ -34,7 +45,13 @@ fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     clients.retain(|client| client.has(flag::SENTINEL_PORT));
     text.field("connected_clients", clients.len());
     text.field("blocked_clients", 0);
-    text.field("pubsub_clients", clients.iter().filter(|client| client.has(flag::PUBSUB)).count());
+    text.field(
+        "pubsub_clients",
+        clients
+            .iter()
+            .filter(|client| client.has(flag::PUBSUB))
+            .count(),
+    );
 }
 
 fn sentinel(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -45,7 +62,11 @@ fn sentinel(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("sentinel_tilt_since_seconds", -1);
     zeros(
         text,
-        &["sentinel_running_scripts", "sentinel_scripts_queue_length", "sentinel_simulate_failure_flags"],
+        &[
+            "sentinel_running_scripts",
+            "sentinel_scripts_queue_length",
+            "sentinel_simulate_failure_flags",
+        ],
     );
     let Some(master) = master else { return };
     let line = format!(

@@ -1,4 +1,5 @@
-//! Replication with Redis, in both directions. The nodes of a cluster replicate each other in `peer::replication`.
+//! Replication with Redis, in both directions. The nodes of a cluster replicate each other in
+//! `peer::replication`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -110,10 +111,17 @@ pub(crate) fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
         // Its clients would read from the replicas, which have only some of the keys.
         return (Vec::new(), 0);
     }
-    let node = |(host, port)| ReplicaLine { host, port, is_online: true, offset: 0 };
+    let node = |(host, port)| ReplicaLine {
+        host,
+        port,
+        is_online: true,
+        offset: 0,
+    };
     let mut lines: Vec<ReplicaLine> = own_replicas(cx).into_iter().map(node).collect();
     let status = cx.hub.persistence.status();
-    let Some(redis) = status.receivers.iter().find(|receiver| receiver.is_replica) else { return (lines, 0) };
+    let Some(redis) = status.receivers.iter().find(|receiver| receiver.is_replica) else {
+        return (lines, 0);
+    };
     lines.push(ReplicaLine {
         host: redis
             .client
@@ -144,7 +152,8 @@ fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             ImportPhase::Snapshot => "sync",
             ImportPhase::Streaming => "connected",
         });
-        cx.reply.integer(primary.progress.offset.load(Ordering::Relaxed) as i64);
+        cx.reply
+            .integer(primary.progress.offset.load(Ordering::Relaxed) as i64);
         return Ok(());
     }
     let (replicas, offset) = replicas(cx);
@@ -183,7 +192,8 @@ fn replicaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if current.is_none() && cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
-    let working = current.filter(|link| !matches!(*link.progress.phase.lock(), ImportPhase::Failed(_)));
+    let working =
+        current.filter(|link| !matches!(*link.progress.phase.lock(), ImportPhase::Failed(_)));
     if working.is_some_and(|link| Some((link.host.clone(), link.port)) == address) {
         cx.reply.simple("OK Already connected to specified master");
         return Ok(());
@@ -213,13 +223,17 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => {
                 options.rdb_version = Some(RdbVersion::Redis74);
             }
-            b"version" => options.rdb_version = options.rdb_version.or(Some(version_of_valkey(value))),
+            b"version" => {
+                options.rdb_version = options.rdb_version.or(Some(version_of_valkey(value)))
+            }
             b"capa" => options.reads_end_mark |= value.eq_ignore_ascii_case(b"eof"),
             b"rdb-only" => options.is_snapshot_only = value == b"1",
             b"ip-address" | b"rdb-no-compress" => {}
             _ => {
                 let option = String::from_utf8_lossy(&args[at]);
-                return Err(Error::err(format_args!("Unrecognized REPLCONF option: {option}")));
+                return Err(Error::err(format_args!(
+                    "Unrecognized REPLCONF option: {option}"
+                )));
             }
         }
     }
@@ -229,15 +243,29 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// The RDB version for a release of Valkey, such as `9.1.0`.
 fn version_of_valkey(release: &[u8]) -> RdbVersion {
-    let major = release.split(|byte| *byte == b'.').next().and_then(parse_i64);
-    if major >= Some(9) { RdbVersion::Valkey9 } else { RdbVersion::Redis70 }
+    let major = release
+        .split(|byte| *byte == b'.')
+        .next()
+        .and_then(parse_i64);
+    if major >= Some(9) {
+        RdbVersion::Valkey9
+    } else {
+        RdbVersion::Redis70
+    }
 }
 
 /// REPLCONF ACK has no reply.
 fn acknowledge(cx: &Cx<'_>, offset: &[u8]) {
     let status = cx.hub.persistence.status();
-    if let Some(own) = status.receivers.iter().find(|receiver| receiver.client.id == cx.session.client.id) {
-        own.acked_offset.store(parse_i64(offset).unwrap_or(0).max(0) as u64, Ordering::Relaxed);
+    if let Some(own) = status
+        .receivers
+        .iter()
+        .find(|receiver| receiver.client.id == cx.session.client.id)
+    {
+        own.acked_offset.store(
+            parse_i64(offset).unwrap_or(0).max(0) as u64,
+            Ordering::Relaxed,
+        );
         own.is_online.store(true, Ordering::Release);
     }
 }
@@ -247,31 +275,50 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
-    // After this code, Redis logs the text and repeats PSYNC a second later. After ERR, it falls back to SYNC, and tries
-    // again without a pause.
-    let code = if args.len() > 1 { "NOMASTERLINK" } else { "ERR" };
+    // After this code, Redis logs the text and repeats PSYNC a second later. After ERR, it falls
+    // back to SYNC, and tries again without a pause.
+    let code = if args.len() > 1 {
+        "NOMASTERLINK"
+    } else {
+        "ERR"
+    };
     let refuse = |reason: &str| Err(Error::Custom(format!("{code} {reason}")));
     if cx.session.via_gateway() {
         let config = cx.worker.config();
-        let port = if config.port == 0 { config.tls_port } else { config.port };
+        let port = if config.port == 0 {
+            config.tls_port
+        } else {
+            config.port
+        };
         return refuse(&format!(
             "the gateway sends no snapshot: connect to the client port of a node, which is {port} on this one"
         ));
     }
-    let options = cx.session.snapshots.as_ref().filter(|options| options.reads_end_mark);
-    let options = options
-        .ok_or(Error::Fixed("ERR snapshots are sent without a length: send REPLCONF CAPA EOF first"))?;
+    let options = cx
+        .session
+        .snapshots
+        .as_ref()
+        .filter(|options| options.reads_end_mark);
+    let options = options.ok_or(Error::Fixed(
+        "ERR snapshots are sent without a length: send REPLCONF CAPA EOF first",
+    ))?;
     let client = Arc::clone(&cx.session.client);
     let is_replica = !options.is_snapshot_only;
     let field_ttl_keys = find_field_ttl_keys(&cx.hub.keyspace);
     let mut status = cx.hub.persistence.status();
-    if status.receivers.iter().any(|other| other.client.id == client.id) {
+    if status
+        .receivers
+        .iter()
+        .any(|other| other.client.id == client.id)
+    {
         return Ok(());
     }
     if status.receivers.len() >= RECEIVERS_MAX
         || is_replica && status.receivers.iter().any(|other| other.is_replica)
     {
-        return refuse("this server has a replica already, or sends too many snapshots: try again later");
+        return refuse(
+            "this server has a replica already, or sends too many snapshots: try again later",
+        );
     }
     if !field_ttl_keys.is_empty() {
         let cure = "or remove these TTLs with HPERSIST";
@@ -279,7 +326,8 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             Some(RdbVersion::Redis70) => {
                 return refuse(&format!("{field_ttl_keys}: use Valkey 9 or later, {cure}"));
             }
-            // Redis 7.4 introduces itself just as the releases before it. Those refuse the header of the snapshot.
+            // Redis 7.4 introduces itself just as the releases before it. Those refuse the header
+            // of the snapshot.
             None if is_replica && cx.now_ms < status.unloaded_ms + UNLOADED_PAUSE_MS => {
                 return refuse(&format!(
                     "{field_ttl_keys}, and the last snapshot was not loaded: use Redis 7.4 or later, {cure}"
@@ -295,8 +343,11 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             _ => {}
         }
     }
-    let version =
-        options.rdb_version.unwrap_or_else(|| cx.hub.persistence.lowest_version(&field_ttl_keys, cx.now_ms));
+    let version = options.rdb_version.unwrap_or_else(|| {
+        cx.hub
+            .persistence
+            .lowest_version(&field_ttl_keys, cx.now_ms)
+    });
     if is_replica {
         cx.hub.persistence.replica_feed.set_open(true);
     }
@@ -312,7 +363,8 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }));
     cx.hub.persistence.notify();
     if args.len() > 1 {
-        cx.reply.simple(&format!("FULLRESYNC {} 0", cx.hub.process.run_id));
+        cx.reply
+            .simple(&format!("FULLRESYNC {} 0", cx.hub.process.run_id));
     }
     Ok(())
 }

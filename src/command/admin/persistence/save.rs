@@ -51,7 +51,12 @@ pub(crate) const NO_DIR: Error =
 
 /// Unix time of the last successful snapshot, or of the start.
 pub(crate) fn last_save_seconds(hub: &Hub) -> u64 {
-    hub.persistence.status().save.succeeded_ms.max(hub.process.started_ms) / 1000
+    hub.persistence
+        .status()
+        .save
+        .succeeded_ms
+        .max(hub.process.started_ms)
+        / 1000
 }
 
 /// Returns the number of attempts at the end of the new snapshot.
@@ -69,7 +74,11 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<u64, Error> {
 }
 
 fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let awaited = cx.session.snapshots.as_mut().and_then(|snapshots| snapshots.awaited_save.take());
+    let awaited = cx
+        .session
+        .snapshots
+        .as_mut()
+        .and_then(|snapshots| snapshots.awaited_save.take());
     let awaited = awaited.map_or_else(|| request(cx, SavePace::Full), Ok)?;
     let status = cx.hub.persistence.status().save.clone();
     if status.successes + status.failures < awaited {
@@ -84,7 +93,11 @@ fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn bgsave(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"schedule")) {
+    if args.len() > 2
+        || args
+            .get(1)
+            .is_some_and(|word| !word.eq_ignore_ascii_case(b"schedule"))
+    {
         return Err(Error::Syntax);
     }
     request(cx, SavePace::Background)?;

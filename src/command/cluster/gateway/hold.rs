@@ -1,7 +1,9 @@
-//! Decides how long the gateway holds a request that no node can execute now, and words the error after that time.
+//! Decides how long the gateway holds a request that no node can execute now, and words the error
+//! after that time.
 //!
-//! A request is held for `gateway-hold-timeout`. If one has waited that long for a node, the outage is no failover. The other
-//! requests for that node then fail at once, or else each request of a pipeline or a page would wait for the whole time.
+//! A request is held for `gateway-hold-timeout`. If one has waited that long for a node, the outage
+//! is no failover. The other requests for that node then fail at once, or else each request of a
+//! pipeline or a page would wait for the whole time.
 
 use super::PartTarget;
 use crate::core::context::WorkerState;
@@ -36,7 +38,9 @@ impl Hold {
         let is_serving = router.has_lasting_lease(hub.clock.boot_ns());
         let error = match location {
             Some(SlotLocation::Unplaced) => Error::DatabaseNotPlaced,
-            Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => self.error(hub, &view),
+            Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => {
+                self.error(hub, &view)
+            }
             _ => {
                 let node = self.target.member(&view).map(|member| member.id);
                 let outages = &hub.cluster.gateway_outages;
@@ -48,7 +52,11 @@ impl Hold {
             }
         };
         // A migration or a placement is no outage, and must cause no error whatever the timeout.
-        if waited_ms < timeout_ms.max(MIGRATION_PAUSE_MAX_MS) { Ok(()) } else { Err(error) }
+        if waited_ms < timeout_ms.max(MIGRATION_PAUSE_MAX_MS) {
+            Ok(())
+        } else {
+            Err(error)
+        }
     }
 
     fn error(self, hub: &Hub, view: &RoutingView) -> Error {
@@ -64,7 +72,9 @@ impl Hold {
             _ if is_starting => "this node, which has not joined its cluster yet".to_owned(),
             None => "a node to serve it".to_owned(),
             Some(member)
-                if member.is_present() && member.id != view.node_id && !hub.may_forward_writes(has_lease) =>
+                if member.is_present()
+                    && member.id != view.node_id
+                    && !hub.may_forward_writes(has_lease) =>
             {
                 format!("node {} and for this node, which has no lease", member.name)
             }
@@ -75,7 +85,11 @@ impl Hold {
                     "is unreachable or has no lease"
                 } else if !hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
                     "has no lease"
-                } else if self.target.slot().is_some_and(|slot| hub.replication.is_unresponsive(slot)) {
+                } else if self
+                    .target
+                    .slot()
+                    .is_some_and(|slot| hub.replication.is_unresponsive(slot))
+                {
                     "cannot reach its replica"
                 } else {
                     "has paused it"
@@ -83,7 +97,9 @@ impl Hold {
                 format!("node {}, which {state}", member.name)
             }
         };
-        Error::HoldEnded(format!("CLUSTERDOWN {subject} waits for {awaited}; see larder cluster status"))
+        Error::HoldEnded(format!(
+            "CLUSTERDOWN {subject} waits for {awaited}; see larder cluster status"
+        ))
     }
 }
 
@@ -102,7 +118,11 @@ pub(crate) fn hold_request(
         increment(&hub.cluster.counters.commands_paused);
     }
     session.note_retry(worker.mono_ms());
-    Hold { target, since_ms: session.retrying_since_ms }.check(hub, worker.mono_ms())
+    Hold {
+        target,
+        since_ms: session.retrying_since_ms,
+    }
+    .check(hub, worker.mono_ms())
 }
 
 /// As [`hold_request`], for a request that waits until this node serves.
@@ -112,5 +132,10 @@ pub(crate) fn hold_for_this_node(
     worker: &WorkerState,
     session: &mut Session,
 ) -> Result<(), Error> {
-    hold_request(hub, worker, session, PartTarget::Node(hub.cluster.router.view().node_id))
+    hold_request(
+        hub,
+        worker,
+        session,
+        PartTarget::Node(hub.cluster.router.view().node_id),
+    )
 }

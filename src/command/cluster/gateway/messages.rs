@@ -13,12 +13,20 @@ use larder_resp::reply::Reply;
 /// Applies and answers a request if it is a message on a link. Returns false for any other request.
 #[inline]
 pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args: Args<'_>) -> bool {
-    let Origin::Link(link) = &mut session.origin else { return false };
-    let Some(message) = LinkMessage::decode(args) else { return false };
+    let Origin::Link(link) = &mut session.origin else {
+        return false;
+    };
+    let Some(message) = LinkMessage::decode(args) else {
+        return false;
+    };
     match message {
         LinkMessage::Share => link.is_shared = true,
         LinkMessage::AcknowledgeRefusals => link.clear_refusals(),
-        LinkMessage::Caller { user, address, is_restricted } => {
+        LinkMessage::Caller {
+            user,
+            address,
+            is_restricted,
+        } => {
             link.user_id = user_id(user);
             let script_user = is_restricted.then_some(user);
             if link.script_user.as_deref() != script_user {
@@ -35,12 +43,18 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
         LinkMessage::Open { node, now_ms } => {
             let [a, b, c, d, ..] = node.0;
             let is_own = node == hub.cluster.router.view().node_id;
-            let gateway = if is_own { 0 } else { u32::from_le_bytes([a, b, c, d]).max(1) };
+            let gateway = if is_own {
+                0
+            } else {
+                u32::from_le_bytes([a, b, c, d]).max(1)
+            };
             link.gateway_clock = Some(GatewayClock::new(gateway, now_ms, hub.clock.mono_ms()));
         }
         LinkMessage::Stamp(stamp) => {
-            session.stamp =
-                link.gateway_clock.as_mut().map(|clock| clock.convert(stamp, hub.clock.mono_ms()));
+            session.stamp = link
+                .gateway_clock
+                .as_mut()
+                .map(|clock| clock.convert(stamp, hub.clock.mono_ms()));
         }
         LinkMessage::Take => {
             match link.reservation.take() {

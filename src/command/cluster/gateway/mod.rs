@@ -1,21 +1,22 @@
-//! The gateway's place in the dispatch of a command. The crate `gateway` has all that happens to a request which does not
-//! run here at once.
+//! The gateway's place in the dispatch of a command. The crate `gateway` has all that happens to a
+//! request which does not run here at once.
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
 //! - `hold` decides how long a command waits if no node can execute it.
 //! - `parts` has the destinations and the arguments of a request's parts.
 //! - `messages` applies the gateway's control information at the other end of a link.
 //!
-//! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single slot.
+//! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single
+//! slot.
 //!
 //! The databases 1 to 15 have one slot each, so their commands run whole on one node.
 //!
-//! Subscriptions, also those to shard channels, belong to the node that the client is connected to. Every
-//! gateway node receives all published messages. PUBSUB combines the subscriptions of all nodes, and a
-//! pattern counts once per node.
+//! Subscriptions, also those to shard channels, belong to the node that the client is connected to.
+//! Every gateway node receives all published messages. PUBSUB combines the subscriptions of all
+//! nodes, and a pattern counts once per node.
 //!
-//! A blocking command first waits until all forwarded commands have replied. If its keys are elsewhere, it
-//! uses a connection of its own.
+//! A blocking command first waits until all forwarded commands have replied. If its keys are
+//! elsewhere, it uses a connection of its own.
 
 mod hold;
 mod messages;
@@ -32,7 +33,9 @@ use crate::core::session::Session;
 use crate::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
 use crate::data::keyspace::{existing_database, parse_database_number};
-use crate::dispatch::route::{AdmitError, DataScope, admit_without_data, data_scope, needs_one_node};
+use crate::dispatch::route::{
+    AdmitError, DataScope, admit_without_data, data_scope, needs_one_node,
+};
 use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_in};
 use larder_cluster::routing::SlotLocation;
@@ -41,7 +44,8 @@ use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
-/// Returns whether a command may write or publish. Scripts count, because their specs do not say whether they write.
+/// Returns whether a command may write or publish. Scripts count, because their specs do not say
+/// whether they write.
 pub fn may_have_effects(command: &Command) -> bool {
     let spec = command.spec;
     !spec.has(READONLY) && (spec.has_keys() || spec.flags & (WRITE | MAY_REPLICATE) != 0)
@@ -49,9 +53,12 @@ pub fn may_have_effects(command: &Command) -> bool {
 
 /// Returns the slot of the session's watched keys.
 fn watched_slot(session: &Session) -> Option<Slot> {
-    session
-        .remote_watched_slot()
-        .or_else(|| session.watched.first().map(|watched| slot_in(watched.db, &watched.key)))
+    session.remote_watched_slot().or_else(|| {
+        session
+            .watched
+            .first()
+            .map(|watched| slot_in(watched.db, &watched.key))
+    })
 }
 
 /// Decides for a gateway client whether a command runs here, retries or is forwarded.
@@ -93,7 +100,12 @@ pub(crate) fn admit(
         }
         Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
         Ok(DataScope::Node) => return Ok(None),
-        Err(_) if matches!(command.spec.gateway, GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)) => {
+        Err(_)
+            if matches!(
+                command.spec.gateway,
+                GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)
+            ) =>
+        {
             return Err(AdmitError::Remote(None));
         }
         Err(_) if rule == MultiRule::Exec && may_split_transaction(worker, session) => {
@@ -113,7 +125,8 @@ pub(crate) fn admit(
         GatewayRule::TwoSlots(rule) if names_other_database(rule, args, session.db) => {
             Err(AdmitError::Remote(None))
         }
-        // A purge of a database takes a link also to this node, so that it is repeated if the database moves.
+        // A purge of a database takes a link also to this node, so that it is repeated if the
+        // database moves.
         GatewayRule::WholeCluster => {
             admit_here(worker, session, slot).and(Err(AdmitError::Remote(Some(slot))))
         }
@@ -121,7 +134,8 @@ pub(crate) fn admit(
     }
 }
 
-/// Rejects a command after MULTI if it needs keys of several slots together, before any part can run.
+/// Rejects a command after MULTI if it needs keys of several slots together, before any part can
+/// run.
 fn check_keys(
     worker: &mut WorkerLocal,
     session: &Session,
@@ -163,13 +177,17 @@ fn concerns_all_nodes(command: &Command, args: Args<'_>) -> bool {
     }
 }
 
-/// Returns whether a transaction over several slots may run in parts. After WATCH, it must be atomic.
+/// Returns whether a transaction over several slots may run in parts. After WATCH, it must be
+/// atomic.
 fn may_split_transaction(worker: &mut WorkerLocal, session: &Session) -> bool {
-    worker.state.config().gateway_split_transactions && session.db == 0 && watched_slot(session).is_none()
+    worker.state.config().gateway_split_transactions
+        && session.db == 0
+        && watched_slot(session).is_none()
 }
 
-/// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so commands about
-/// the connection are rejected. So are those about a single node in database 0, which has no node of its own.
+/// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so
+/// commands about the connection are rejected. So are those about a single node in database 0,
+/// which has no node of its own.
 fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
     let spec = command.spec;
     if let GatewayRule::TwoSlots(rule) = spec.gateway
@@ -180,14 +198,20 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     if db != 0 && (spec.whole_database || spec.follows_database) {
         return Ok(None);
     }
-    if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
+    if !spec.changes_subscriptions()
+        && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode)
+    {
         return Ok(None);
     }
     if spec.covers_database() {
         return Err(needs_one_node(command, "transaction").into());
     }
     let name = command.full_name.to_ascii_uppercase();
-    let way_out = if spec.follows_database { ", or use a database from 1 to 15" } else { "" };
+    let way_out = if spec.follows_database {
+        ", or use a database from 1 to 15"
+    } else {
+        ""
+    };
     Err(Error::err(format_args!(
         "{name} is not allowed in a transaction through the gateway: EXEC may run on another node. Send it outside \
          the transaction{way_out}"
@@ -195,7 +219,8 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     .into())
 }
 
-/// Rejects an invalid SELECT before it runs or is queued, so that the connection [closes](closes_after_rejection).
+/// Rejects an invalid SELECT before it runs or is queued, so that the connection
+/// [closes](closes_after_rejection).
 fn admit_select(
     worker: &mut WorkerLocal,
     session: &Session,
@@ -213,8 +238,9 @@ fn admit_select(
     Ok(None)
 }
 
-/// Returns whether a gateway client that has sent this rejected request must be disconnected. Some clients ignore a
-/// failed SELECT, and would then write to the wrong database and flush it. So would a link, whose requests follow at once.
+/// Returns whether a gateway client that has sent this rejected request must be disconnected. Some
+/// clients ignore a failed SELECT, and would then write to the wrong database and flush it. So
+/// would a link, whose requests follow at once.
 pub(crate) fn closes_after_rejection(
     config: &Config,
     session: &Session,
@@ -236,16 +262,17 @@ fn admit_here(
         if session.pending_remote_view() != 0
             && session.pending_remote_view() != cluster.router.view_version()
         {
-            // Requests forwarded earlier may still be running on the slot's previous owner. They must finish
-            // first.
+            // Requests forwarded earlier may still be running on the slot's previous owner. They
+            // must finish first.
             return Err(AdmitError::Retry);
         }
         if worker.state.has_lasting_lease {
             worker.state.touched_data = true;
             return Ok(Some(slot));
         }
-    } else if let SlotLocation::Remote(_) =
-        cluster.router.locate(worker.state.routing.current(&cluster.router), slot)
+    } else if let SlotLocation::Remote(_) = cluster
+        .router
+        .locate(worker.state.routing.current(&cluster.router), slot)
     {
         return Err(AdmitError::Remote(Some(slot)));
     }
@@ -255,7 +282,8 @@ fn admit_here(
 /// Leaves a request that no node can execute now to the pipeline, which holds it.
 #[cold]
 pub(crate) fn hold_for_slot(worker: &WorkerLocal, session: &mut Session, slot: Slot) -> AdmitError {
-    // Only this session can check the keys that it watches here. In the pipeline, its EXEC would fail as after a change.
+    // Only this session can check the keys that it watches here. In the pipeline, its EXEC would
+    // fail as after a change.
     if session.watched.is_empty() {
         increment(&worker.hub.cluster.counters.commands_paused);
         return AdmitError::Remote(Some(slot));

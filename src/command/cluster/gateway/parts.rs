@@ -75,6 +75,10 @@ impl<'a> SplitArgs<'a> {
         if !keys.len().is_multiple_of(step) {
             return Err(Error::wrong_arity(command.full_name.as_str()));
         }
-        Ok(Self { keys, step, options })
+        Ok(Self {
+            keys,
+            step,
+            options,
+        })
     }
 }

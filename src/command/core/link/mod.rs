@@ -1,11 +1,13 @@
-//! The protocol on a link from a node's gateway: requests and replies in RESP, and control information that no client
-//! can write.
+//! The protocol on a link from a node's gateway: requests and replies in RESP, and control
+//! information that no client can write.
 //!
-//! - A [`LinkMessage`] is a request whose name is no command. The gateway forwards only commands, and scripts can call
-//!   only commands. Connections other than links treat it as an unknown command.
-//! - A [`Refusal`] is a reply of the RESP3 type "blob error", which no command and no script produces. An ordinary error
-//!   is data, whatever its text.
-//! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no script replies.
+//! - A [`LinkMessage`] is a request whose name is no command. The gateway forwards only commands,
+//!   and scripts can call only commands. Connections other than links treat it as an unknown
+//!   command.
+//! - A [`Refusal`] is a reply of the RESP3 type "blob error", which no command and no script
+//!   produces. An ordinary error is data, whatever its text.
+//! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no
+//!   script replies.
 
 pub mod stamp;
 
@@ -27,8 +29,8 @@ const MESSAGE_NAME: &[u8] = b"@link";
 /// First byte of a [`Refusal`].
 const REFUSAL_TYPE: u8 = b'!';
 
-/// Start of the reply to a read whose client should wait for a fill. The ordinary reply follows, and holds if the
-/// gateway does not wait.
+/// Start of the reply to a read whose client should wait for a fill. The ordinary reply follows,
+/// and holds if the gateway does not wait.
 pub const PROVISIONAL: &[u8] = b">1\r\n";
 
 /// The reply to a blocked command whose elements are in a [`Reservation`].
@@ -47,7 +49,8 @@ pub struct LinkClient {
     pub is_repeating: bool,
 }
 
-/// Readings of two nodes' clocks, in Unix ms, for a value that the gateway copies from one to the other.
+/// Readings of two nodes' clocks, in Unix ms, for a value that the gateway copies from one to the
+/// other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReadings {
     pub destination_ms: u64,
@@ -56,13 +59,16 @@ pub struct ClockReadings {
 }
 
 impl ClockReadings {
-    /// The time by which the destination's clock, which now shows `now_ms`, is ahead (R10). It includes the transmission
-    /// time. It is 0 if the readings show no difference, so that equal clocks keep all times exactly.
+    /// The time by which the destination's clock, which now shows `now_ms`, is ahead (R10). It
+    /// includes the transmission time. It is 0 if the readings show no difference, so that equal
+    /// clocks keep all times exactly.
     pub(crate) fn offset_ms(self, now_ms: u64) -> i64 {
         if (self.destination_ms..=now_ms).contains(&self.source_ms) {
             return 0;
         }
-        now_ms.cast_signed().saturating_sub(self.source_ms.cast_signed())
+        now_ms
+            .cast_signed()
+            .saturating_sub(self.source_ms.cast_signed())
     }
 }
 
@@ -73,7 +79,8 @@ pub enum LinkMessage<'a> {
     Share,
     /// The gateway has read the refusals so far, so requests of their slots may run again.
     AcknowledgeRefusals,
-    /// Names the client of the next scripts and commands for the whole node, and the user of the next fill leases.
+    /// Names the client of the next scripts and commands for the whole node, and the user of the
+    /// next fill leases.
     Caller {
         user: &'a str,
         /// As in CLIENT LIST.
@@ -81,9 +88,11 @@ pub enum LinkMessage<'a> {
         /// The user lacks some permissions, so the commands of its scripts must be checked.
         is_restricted: bool,
     },
-    /// The client of the next request caches its keys. The connection with this id receives their invalidations.
+    /// The client of the next request caches its keys. The connection with this id receives their
+    /// invalidations.
     TrackFor(u64),
-    /// Limits the next command that [covers slots](crate::core::cover) to these ranges; `None` ends that.
+    /// Limits the next command that [covers slots](crate::core::cover) to these ranges; `None` ends
+    /// that.
     Cover(Option<&'a str>),
     /// Names the client of the next requests, which may get provisional replies.
     Client(LinkClient),
@@ -104,7 +113,9 @@ impl<'a> LinkMessage<'a> {
     pub fn encode_into(&self, bytes: &mut Vec<u8>) {
         // Encoding simple fields into memory cannot fail.
         let fields = postcard::to_allocvec(self).unwrap_or_default();
-        OwnedArgs::from_slices(&[MESSAGE_NAME, &fields]).as_args().encode_into(bytes);
+        OwnedArgs::from_slices(&[MESSAGE_NAME, &fields])
+            .as_args()
+            .encode_into(bytes);
     }
 
     /// Reads a request of a link; `None` for a command.
@@ -128,7 +139,8 @@ pub enum Refusal {
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
-    /// The write has been on its way for so long that its client may have left, and its key has had a later write.
+    /// The write has been on its way for so long that its client may have left, and its key has had
+    /// a later write.
     Late,
 }
 
@@ -138,7 +150,9 @@ impl Refusal {
         Some(match error {
             Error::Moved { slot, .. } => {
                 let view = hub.cluster.router.view();
-                view.table.owner(*slot).map_or(Self::SlotNotServed, |owner| Self::Moved(owner.id))
+                view.table
+                    .owner(*slot)
+                    .map_or(Self::SlotNotServed, |owner| Self::Moved(owner.id))
             }
             Error::ClusterDown => Self::ClusterDown,
             Error::SlotNotServed | Error::DatabaseNotPlaced => Self::SlotNotServed,
@@ -194,11 +208,11 @@ pub struct Reservation {
     pub fence: Fence,
 }
 
-/// State of a link at the node that executes its requests. The gateway has checked their permissions, except for the
-/// commands within scripts.
+/// State of a link at the node that executes its requests. The gateway has checked their
+/// permissions, except for the commands within scripts.
 ///
-/// The gateway pipelines requests. After a refusal, later requests of the same slot are refused too, so that none
-/// overtakes the first. That ends when the gateway acknowledges the refusals.
+/// The gateway pipelines requests. After a refusal, later requests of the same slot are refused
+/// too, so that none overtakes the first. That ends when the gateway acknowledges the refusals.
 #[derive(Debug, Default)]
 pub struct LinkSession {
     refused_slots: Option<Box<SlotSet>>,
@@ -206,9 +220,11 @@ pub struct LinkSession {
     is_busy: bool,
     /// See [`LinkMessage::Share`].
     pub is_shared: bool,
-    /// The user whose permissions restrict the next scripts and HOTKEYS; `None` for all permissions.
+    /// The user whose permissions restrict the next scripts and HOTKEYS; `None` for all
+    /// permissions.
     pub script_user: Option<Box<str>>,
-    /// Identifies the user of the last [`LinkMessage::Caller`], whose share of the fill leases the next requests use.
+    /// Identifies the user of the last [`LinkMessage::Caller`], whose share of the fill leases the
+    /// next requests use.
     pub user_id: u64,
     /// See [`LinkMessage::Cover`].
     pub slots_to_cover: Option<Box<SlotSet>>,
@@ -229,7 +245,8 @@ impl LinkSession {
         self.refused_slots.get_or_insert_default().insert(slot);
     }
 
-    /// Records a request refused because of a script, and returns its error. `slot` is `None` if it is unknown.
+    /// Records a request refused because of a script, and returns its error. `slot` is `None` if it
+    /// is unknown.
     pub(crate) fn record_busy(&mut self, slot: Option<Slot>) -> Error {
         if let Some(slot) = slot {
             self.record_refusal(slot);
@@ -241,8 +258,15 @@ impl LinkSession {
     /// Returns the error for a request to a slot with an earlier refused request.
     #[inline]
     pub(crate) fn ordering_error(&self, slot: Slot) -> Option<Error> {
-        let is_refused = self.refused_slots.as_ref().is_some_and(|slots| slots.contains(slot));
-        is_refused.then_some(if self.is_busy { Error::SlotBusy } else { Error::SlotNotServed })
+        let is_refused = self
+            .refused_slots
+            .as_ref()
+            .is_some_and(|slots| slots.contains(slot));
+        is_refused.then_some(if self.is_busy {
+            Error::SlotBusy
+        } else {
+            Error::SlotNotServed
+        })
     }
 
     /// Forgets the refusals, because the gateway has read them.

@@ -170,7 +170,11 @@ impl Arg {
 
     /// Returns the text for syntax lines.
     pub(crate) const fn display_text(&self) -> &'static str {
-        if self.display.is_empty() { self.name } else { self.display }
+        if self.display.is_empty() {
+            self.name
+        } else {
+            self.display
+        }
     }
 
     /// Formats the argument for a syntax line: `[EX seconds]`, `key [key ...]`, `<ON | OFF>`.
@@ -182,7 +186,9 @@ impl Arg {
         let value = match self.kind {
             ArgType::PureToken => self.token.to_owned(),
             ArgType::Block => parts(" "),
-            ArgType::OneOf if self.optional && self.token.is_empty() && !self.multiple => parts(" | "),
+            ArgType::OneOf if self.optional && self.token.is_empty() && !self.multiple => {
+                parts(" | ")
+            }
             ArgType::OneOf => format!("<{}>", parts(" | ")),
             _ => self.display_text().to_owned(),
         };
@@ -193,7 +199,11 @@ impl Arg {
         };
         let mut line = with_token.clone();
         if self.multiple {
-            let repeated = if self.multiple_token { &with_token } else { &value };
+            let repeated = if self.multiple_token {
+                &with_token
+            } else {
+                &value
+            };
             line = format!("{line} [{repeated} ...]");
         }
         if self.optional {

@@ -2,8 +2,12 @@
 
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::{self, Categories};
-use crate::core::spec::flags::{ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE};
-use crate::core::spec::key_spec::{BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS};
+use crate::core::spec::flags::{
+    ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE,
+};
+use crate::core::spec::key_spec::{
+    BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
+};
 use crate::core::spec::rules::{
     AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, PopRule, ScriptSource, SecretFinder,
     SentinelRule, TimeoutArg,
@@ -100,8 +104,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets a function that finds all keys of a request, in place of the key specs. A single ordinary key spec
-    /// still determines [`Spec::single_key`].
+    /// Sets a function that finds all keys of a request, in place of the key specs. A single
+    /// ordinary key spec still determines [`Spec::single_key`].
     pub(crate) const fn key_finder(mut self, finder: KeyFinder) -> Self {
         self.spec.key_finder = Some(finder);
         self
@@ -156,8 +160,13 @@ impl SpecBuilder {
         self
     }
 
-    /// Marks the command as deprecated since `version`. `replaced_by` names the replacement in Markdown.
-    pub(crate) const fn deprecated(mut self, version: &'static str, replaced_by: &'static str) -> Self {
+    /// Marks the command as deprecated since `version`. `replaced_by` names the replacement in
+    /// Markdown.
+    pub(crate) const fn deprecated(
+        mut self,
+        version: &'static str,
+        replaced_by: &'static str,
+    ) -> Self {
         self.spec.deprecated_since = version;
         self.spec.replaced_by = replaced_by;
         self
@@ -187,7 +196,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets the treatment after MULTI. Required in the group of transactions; others are queued by default.
+    /// Sets the treatment after MULTI. Required in the group of transactions; others are queued by
+    /// default.
     pub(crate) const fn multi(mut self, rule: MultiRule) -> Self {
         self.multi = Some(rule);
         self
@@ -195,8 +205,9 @@ impl SpecBuilder {
 
     /// Sets the nodes on which the gateway runs the command.
     ///
-    /// Required for commands that data on several nodes concerns, which [`finish`](Self::finish) decides. The
-    /// default is the owner of the keys, or this node for commands on the server or connection.
+    /// Required for commands that data on several nodes concerns, which [`finish`](Self::finish)
+    /// decides. The default is the owner of the keys, or this node for commands on the server or
+    /// connection.
     pub const fn gateway(mut self, rule: GatewayRule) -> Self {
         self.gateway = Some(rule);
         self
@@ -214,8 +225,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Marks a command that stores whole strings. Its handler must leave [overtaken](crate::core::context::Cx::is_overtaken)
-    /// keys alone.
+    /// Marks a command that stores whole strings. Its handler must leave
+    /// [overtaken](crate::core::context::Cx::is_overtaken) keys alone.
     pub(crate) const fn overwrites(mut self) -> Self {
         self.spec.kind = WriteKind::Overwrite;
         self
@@ -256,8 +267,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets a function that tells whether a request accesses keys that are not among its arguments. Required
-    /// with an [unknown](KeySpec::unknown) key spec.
+    /// Sets a function that tells whether a request accesses keys that are not among its arguments.
+    /// Required with an [unknown](KeySpec::unknown) key spec.
     pub(crate) const fn hidden_keys(mut self, finder: fn(Args<'_>) -> bool) -> Self {
         self.spec.hidden_keys = Some(finder);
         self
@@ -305,8 +316,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Makes transactions lock all shards for this command, although it has no keys. Commands on the server
-    /// or cluster always do.
+    /// Makes transactions lock all shards for this command, although it has no keys. Commands on
+    /// the server or cluster always do.
     pub const fn all_shards(mut self) -> Self {
         self.spec.all_shards = true;
         self
@@ -318,8 +329,8 @@ impl SpecBuilder {
         self
     }
 
-    /// Says that the command works on all keys of the session's database. In a cluster, it then runs at the owner of a
-    /// database from 1 to 15.
+    /// Says that the command works on all keys of the session's database. In a cluster, it then
+    /// runs at the owner of a database from 1 to 15.
     pub(crate) const fn whole_database(mut self) -> Self {
         self.spec.whole_database = true;
         self
@@ -352,7 +363,10 @@ impl SpecBuilder {
             row.reply.is_some() == row.handler.is_some(),
             "a spec needs .reply(…), unless it is a container"
         );
-        assert!(row.handler.is_some() || !row.subcommands.is_empty(), "a container needs subcommands");
+        assert!(
+            row.handler.is_some() || !row.subcommands.is_empty(),
+            "a container needs subcommands"
+        );
         assert!(
             row.flags & (WRITE | READONLY) != WRITE | READONLY,
             "a command cannot be both WRITE and READONLY"
@@ -422,8 +436,10 @@ const fn gateway_rule(row: &Spec, given: Option<GatewayRule>) -> GatewayRule {
         );
         return GatewayRule::SlotOwner;
     }
-    let is_local =
-        matches!(row.group, CommandGroup::Connection | CommandGroup::Server | CommandGroup::Cluster);
+    let is_local = matches!(
+        row.group,
+        CommandGroup::Connection | CommandGroup::Server | CommandGroup::Cluster
+    );
     assert!(
         is_local && row.flags & (READONLY | WRITE) == 0,
         "a command on data or subscriptions without keys needs .gateway(…)"
@@ -433,9 +449,15 @@ const fn gateway_rule(row: &Spec, given: Option<GatewayRule>) -> GatewayRule {
 
 /// Panics if an attribute that other modules rely on is missing.
 const fn check_rules(row: &Spec) {
-    assert!(row.blocking.is_some() == row.has(BLOCKING), "BLOCKING and .blocking(…) go together");
+    assert!(
+        row.blocking.is_some() == row.has(BLOCKING),
+        "BLOCKING and .blocking(…) go together"
+    );
     let runs_script = matches!(row.group, CommandGroup::Scripting) && row.has_keys();
-    assert!(row.script.is_some() == runs_script, "a command that runs a script needs .script(…)");
+    assert!(
+        row.script.is_some() == runs_script,
+        "a command that runs a script needs .script(…)"
+    );
     assert!(
         row.hidden_keys.is_some() == has_unknown_keys(row.key_specs),
         "an unknown key spec needs .hidden_keys(…)"
@@ -490,7 +512,11 @@ const fn is_same(a: &str, b: &str) -> bool {
     at == a.len() && at == b.len()
 }
 
-const NO_LEGACY_KEYS: LegacyKeys = LegacyKeys { first: 0, last: 0, step: 0 };
+const NO_LEGACY_KEYS: LegacyKeys = LegacyKeys {
+    first: 0,
+    last: 0,
+    step: 0,
+};
 
 /// Returns whether key specs alone cannot find all keys or their flags.
 const fn needs_finder(specs: &[KeySpec]) -> bool {
@@ -510,8 +536,8 @@ const fn needs_finder(specs: &[KeySpec]) -> bool {
 
 /// Derives first, last and step by Redis's rules, and whether they miss keys.
 ///
-/// A single ordinary range is taken as it is. Of several specs, adjacent ranges of step 1 are joined. Anything
-/// else makes the keys movable.
+/// A single ordinary range is taken as it is. Of several specs, adjacent ranges of step 1 are
+/// joined. Anything else makes the keys movable.
 const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
     if specs.len() == 1
         && let BeginSearch::Index(first) = specs[0].begin_search
@@ -530,7 +556,10 @@ const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
             movable = true;
             continue;
         };
-        let FindKeys::Range { last_key, step: 1, .. } = spec.find_keys else {
+        let FindKeys::Range {
+            last_key, step: 1, ..
+        } = spec.find_keys
+        else {
             movable = true;
             continue;
         };
@@ -548,9 +577,14 @@ const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
     (joined, movable)
 }
 
-/// Converts a last key relative to `first` to a position. A negative one already counts from the end.
+/// Converts a last key relative to `first` to a position. A negative one already counts from the
+/// end.
 const fn absolute(first: i32, last_key: i32) -> i32 {
-    if last_key >= 0 { first + last_key } else { last_key }
+    if last_key >= 0 {
+        first + last_key
+    } else {
+        last_key
+    }
 }
 
 const fn derive_single_key(specs: &[KeySpec]) -> usize {
@@ -571,7 +605,14 @@ const fn derive_all_keys(specs: &[KeySpec]) -> bool {
         && !specs[0].has(NOT_KEY)
         && !specs[0].has(INCOMPLETE)
         && matches!(specs[0].begin_search, BeginSearch::Index(1))
-        && matches!(specs[0].find_keys, FindKeys::Range { last_key: -1, step: 1, limit: 0 | 1 })
+        && matches!(
+            specs[0].find_keys,
+            FindKeys::Range {
+                last_key: -1,
+                step: 1,
+                limit: 0 | 1
+            }
+        )
 }
 
 const fn derive_categories(row: &Spec, exact: bool) -> Categories {

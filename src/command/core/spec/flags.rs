@@ -31,7 +31,8 @@ pub const ASKING: Flags = 1 << 11;
 pub const FAST: Flags = 1 << 12;
 /// Allowed before authentication.
 pub(crate) const NO_AUTH: Flags = 1 << 13;
-/// Publishes without writing, so CLIENT PAUSE WRITE holds it back. As in Redis, COMMAND does not print it.
+/// Publishes without writing, so CLIENT PAUSE WRITE holds it back. As in Redis, COMMAND does not
+/// print it.
 pub(crate) const MAY_REPLICATE: Flags = 1 << 14;
 /// Keys are optional.
 pub const NO_MANDATORY_KEYS: Flags = 1 << 15;

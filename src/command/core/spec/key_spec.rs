@@ -50,8 +50,8 @@ pub enum BeginSearch {
     Keyword {
         /// Upper case.
         word: &'static str,
-        /// First position to search. If negative, the search runs backwards from that position, counted from
-        /// the end.
+        /// First position to search. If negative, the search runs backwards from that position,
+        /// counted from the end.
         start_from: i32,
     },
     /// Requires a key finder.
@@ -66,7 +66,8 @@ pub enum FindKeys {
         /// Relative to the start, or to the request's end if negative.
         last_key: i32,
         step: i32,
-        /// With `last_key` -1, only the first 1/limit of the arguments can be keys. 0 and 1 mean all.
+        /// With `last_key` -1, only the first 1/limit of the arguments can be keys. 0 and 1 mean
+        /// all.
         limit: i32,
     },
     /// The request contains the number of keys.
@@ -96,14 +97,14 @@ impl KeySpec {
         Self::range(index, 0, 1)
     }
 
-    /// Finds every `step`-th argument from `index` to `last_key`. The latter is relative to `index`, or to
-    /// the end if negative.
+    /// Finds every `step`-th argument from `index` to `last_key`. The latter is relative to
+    /// `index`, or to the end if negative.
     pub const fn range(index: i32, last_key: i32, step: i32) -> Self {
         Self::new(BeginSearch::Index(index)).find_range(last_key, step, 0)
     }
 
-    /// Finds as many keys as the request says. The number is at `key_num_index` and the first key at
-    /// `first_key`, both relative to `index`.
+    /// Finds as many keys as the request says. The number is at `key_num_index` and the first key
+    /// at `first_key`, both relative to `index`.
     pub const fn key_num(index: i32, key_num_index: i32, first_key: i32, step: i32) -> Self {
         Self::new(BeginSearch::Index(index)).find_key_num(key_num_index, first_key, step)
     }
@@ -120,22 +121,36 @@ impl KeySpec {
     }
 
     const fn new(begin_search: BeginSearch) -> Self {
-        Self { begin_search, find_keys: FindKeys::Unknown, flags: 0, notes: "" }
+        Self {
+            begin_search,
+            find_keys: FindKeys::Unknown,
+            flags: 0,
+            notes: "",
+        }
     }
 
     /// Sets a range; see [`FindKeys::Range`].
     pub const fn find_range(mut self, last_key: i32, step: i32, limit: i32) -> Self {
-        self.find_keys = FindKeys::Range { last_key, step, limit };
+        self.find_keys = FindKeys::Range {
+            last_key,
+            step,
+            limit,
+        };
         self
     }
 
     /// Sets a counted list; see [`FindKeys::KeyNum`].
     const fn find_key_num(mut self, key_num_index: i32, first_key: i32, step: i32) -> Self {
-        self.find_keys = FindKeys::KeyNum { key_num_index, first_key, step };
+        self.find_keys = FindKeys::KeyNum {
+            key_num_index,
+            first_key,
+            step,
+        };
         self
     }
 
-    /// Sets how the command uses the keys: one of `RO`, `RW`, `OW` and `RM`, and any others that apply.
+    /// Sets how the command uses the keys: one of `RO`, `RW`, `OW` and `RM`, and any others that
+    /// apply.
     pub const fn flags(mut self, flags: KeyFlags) -> Self {
         self.flags = flags;
         self

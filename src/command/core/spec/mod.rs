@@ -1,11 +1,12 @@
-//! Command specs: a [`Spec`] is the complete description of a command, and the only place for its arity,
-//! flags, keys, ACL categories, arguments and reply.
+//! Command specs: a [`Spec`] is the complete description of a command, and the only place for its
+//! arity, flags, keys, ACL categories, arguments and reply.
 //!
-//! COMMAND, COMMAND DOCS, routing, locking, checks and the reference read it. A command's behaviour outside its
-//! handler must depend on its spec, never on its name.
+//! COMMAND, COMMAND DOCS, routing, locking, checks and the reference read it. A command's behaviour
+//! outside its handler must depend on its spec, never on its name.
 //!
-//! A spec is a constant. [`SpecBuilder::finish`] rejects it at compile time if a required part is missing.
-//! Each family exports `pub const COMMANDS: &[Spec]`, and `families.rs` lists the families:
+//! A spec is a constant. [`SpecBuilder::finish`] rejects it at compile time if a required part is
+//! missing. Each family exports `pub const COMMANDS: &[Spec]`, and `families.rs` lists the
+//! families:
 //! ```ignore
 //! pub const COMMANDS: &[Spec] = &[
 //!     Spec::new("strlen", strlen)
@@ -32,9 +33,9 @@
 //!     .finish(),
 //! ];
 //! ```
-//! Texts (`summary`, `complexity`, history) are full sentences in our own words. Names and numbers are
-//! Redis's, and `tests/commands/oracle` checks the arity, flags and keys. `admin::introspect::help_row` makes a container's
-//! HELP.
+//! Texts (`summary`, `complexity`, history) are full sentences in our own words. Names and numbers
+//! are Redis's, and `tests/commands/oracle` checks the arity, flags and keys.
+//! `admin::introspect::help_row` makes a container's HELP.
 //!
 //! This module never looks at a request: `keys` and `registry` apply a spec to arguments.
 //!
@@ -66,16 +67,18 @@ use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::write_order::WriteKind;
 
-/// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its name.
+/// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its
+/// name.
 ///
-/// On `Ok`, the handler has written exactly one reply. On `Err` it has changed and written nothing, and the
-/// caller writes the error.
+/// On `Ok`, the handler has written exactly one reply. On `Err` it has changed and written nothing,
+/// and the caller writes the error.
 pub type Handler = fn(&mut Cx<'_>, Args<'_>) -> Result<(), Error>;
 
-/// Finds keys that key specs cannot describe, because their position or their flags depend on options.
+/// Finds keys that key specs cannot describe, because their position or their flags depend on
+/// options.
 ///
-/// Calls the visitor with position and key flags of each key, in the order of the arguments. Returns false if
-/// the arguments are malformed; the keys visited until then do not count.
+/// Calls the visitor with position and key flags of each key, in the order of the arguments.
+/// Returns false if the arguments are malformed; the keys visited until then do not count.
 pub type KeyFinder = fn(Args<'_>, &mut dyn FnMut(usize, KeyFlags)) -> bool;
 
 /// Section of the documentation.
@@ -218,8 +221,8 @@ pub struct Spec {
     pub multi: MultiRule,
     pub gateway: GatewayRule,
     pub acks: AckRule,
-    /// Whether a request of this write leaves the same data if it runs twice, and has no condition whose outcome the
-    /// client needs. The gateway repeats such a request after a failover.
+    /// Whether a request of this write leaves the same data if it runs twice, and has no condition
+    /// whose outcome the client needs. The gateway repeats such a request after a failover.
     pub is_idempotent: fn(Args<'_>) -> bool,
     /// The kind of its idempotent requests; see [`Spec::write_kind`].
     pub kind: WriteKind,
@@ -241,30 +244,37 @@ pub struct Spec {
     pub for_subscribers: bool,
     pub sentinel: rules::SentinelRule,
     pub audit: rules::AuditRule,
-    /// Operators need the command at a cluster node that cannot confirm their permissions, for lack of a quorum.
+    /// Operators need the command at a cluster node that cannot confirm their permissions, for lack
+    /// of a quorum.
     pub runs_while_joining: bool,
     /// Accesses all shards although it has no keys. A transaction must then lock them all.
     pub all_shards: bool,
-    /// Reads its keys, which are all its arguments or only the first, through `Data::get` and `Data::read_db` alone. So a
-    /// [hot key](crate::dispatch::locks::hot_reads) needs only the shared lock.
+    /// Reads its keys, which are all its arguments or only the first, through `Data::get` and
+    /// `Data::read_db` alone. So a [hot key](crate::dispatch::locks::hot_reads) needs only the
+    /// shared lock.
     pub shares_locks: bool,
-    /// The most bytes that the key, its first argument, can gain by a gap, a move or a decompression.
+    /// The most bytes that the key, its first argument, can gain by a gap, a move or a
+    /// decompression.
     pub expansion: Option<fn(Args<'_>) -> usize>,
     /// Works on all keys of the session's database, and on no other database.
     pub whole_database: bool,
-    /// Concerns the node that runs it, and not the connection. The gateway allows it in a transaction of a database from
-    /// 1 to 15, which runs at the node of that database.
+    /// Concerns the node that runs it, and not the connection. The gateway allows it in a
+    /// transaction of a database from 1 to 15, which runs at the node of that database.
     pub follows_database: bool,
     /// The effect of CLIENT CACHING lasts beyond this container's subcommands.
     pub keeps_caching: bool,
 }
 
 impl Spec {
-    /// The kind of a request. Overwrites and deletions are *invalidations*: they end the old values of their keys,
-    /// whatever these were.
+    /// The kind of a request. Overwrites and deletions are *invalidations*: they end the old values
+    /// of their keys, whatever these were.
     #[inline]
     pub fn write_kind(&self, args: Args<'_>) -> WriteKind {
-        if self.kind != WriteKind::Other && (self.is_idempotent)(args) { self.kind } else { WriteKind::Other }
+        if self.kind != WriteKind::Other && (self.is_idempotent)(args) {
+            self.kind
+        } else {
+            WriteKind::Other
+        }
     }
 
     /// Starts the spec of a command.
@@ -276,8 +286,8 @@ impl Spec {
         SpecBuilder::start(name, Some(handler), &[])
     }
 
-    /// Starts the spec of a container: a command that only groups subcommands. Its arity is -2, and its group
-    /// implies no ACL category.
+    /// Starts the spec of a container: a command that only groups subcommands. Its arity is -2, and
+    /// its group implies no ACL category.
     pub const fn container(name: &'static str, subcommands: &'static [Spec]) -> SpecBuilder {
         SpecBuilder::start(name, None, subcommands).arity(-2)
     }
@@ -290,10 +300,15 @@ impl Spec {
     /// Returns whether the arity allows `count` arguments, including the name.
     pub const fn accepts(&self, count: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
-        if self.arity >= 0 { count == wanted } else { count >= wanted }
+        if self.arity >= 0 {
+            count == wanted
+        } else {
+            count >= wanted
+        }
     }
 
-    /// Returns the position of a request's only key, or 0 if that takes more than a look at the spec.
+    /// Returns the position of a request's only key, or 0 if that takes more than a look at the
+    /// spec.
     #[inline]
     pub(crate) fn only_key(&self, args: Args<'_>) -> usize {
         match self.single_key {
@@ -304,7 +319,11 @@ impl Spec {
 
     /// Returns the distance between keys in requests, or 1 if it varies.
     pub(crate) const fn key_step(&self) -> usize {
-        if self.legacy_keys.step > 1 { self.legacy_keys.step as usize } else { 1 }
+        if self.legacy_keys.step > 1 {
+            self.legacy_keys.step as usize
+        } else {
+            1
+        }
     }
 
     /// Returns whether the command changes subscriptions.
@@ -332,13 +351,14 @@ impl Spec {
         self.has(flags::DENYOOM) && self.key_specs.iter().any(|keys| keys.has(key_spec::RO))
     }
 
-    /// Returns whether the command works on keys of the session's database, named or not. Every script does.
+    /// Returns whether the command works on keys of the session's database, named or not. Every
+    /// script does.
     pub(crate) const fn uses_database(&self) -> bool {
         self.whole_database || self.has_keys()
     }
 
-    /// Returns whether a request can have keys. Arguments that only choose the slot ([`NOT_KEY`]) do not
-    /// count.
+    /// Returns whether a request can have keys. Arguments that only choose the slot ([`NOT_KEY`])
+    /// do not count.
     pub const fn has_keys(&self) -> bool {
         let mut at = 0;
         while at < self.key_specs.len() {

@@ -1,5 +1,5 @@
-//! How other modules treat a command: in transactions, through the gateway, while blocked, and as a script.
-//! They read these attributes of its spec, never its name.
+//! How other modules treat a command: in transactions, through the gateway, while blocked, and as a
+//! script. They read these attributes of its spec, never its name.
 
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
@@ -22,7 +22,8 @@ pub enum MultiRule {
 pub enum GatewayRule {
     /// The owner of its keys, which must share a slot.
     SlotOwner,
-    /// The owners of its keys: one request per slot. All arguments must be keys, or keys with values.
+    /// The owners of its keys: one request per slot. All arguments must be keys, or keys with
+    /// values.
     EachSlot(SlotMerge),
     /// The owner of its two keys. If they have different slots, the gateway copies the value.
     TwoSlots(TransferRule),
@@ -30,17 +31,20 @@ pub enum GatewayRule {
     AllSlots(CoverMerge),
     /// FLUSHALL: as `AllSlots`, with the slots of all databases in use.
     AllDatabases,
-    /// As `AllSlots` with a sum, but also for clients of the client port. The command may run for long. It checks each
-    /// slot under the lock itself, so it need not wait while slots change owners.
+    /// As `AllSlots` with a sum, but also for clients of the client port. The command may run for
+    /// long. It checks each slot under the lock itself, so it need not wait while slots change
+    /// owners.
     WholeCluster,
     /// All nodes, or one after the other for a scan.
     AllNodes(NodeMerge),
-    /// The node that the client is connected to. Not allowed in a transaction, which may run elsewhere.
+    /// The node that the client is connected to. Not allowed in a transaction, which may run
+    /// elsewhere.
     ThisNode,
-    /// Any node, because effect and reply are the same everywhere and the connection keeps no state.
+    /// Any node, because effect and reply are the same everywhere and the connection keeps no
+    /// state.
     AnyNode,
-    /// SELECT: the connected node. In a transaction, it may name only the selected database. A rejected request ends the
-    /// connection.
+    /// SELECT: the connected node. In a transaction, it may name only the selected database. A
+    /// rejected request ends the connection.
     Select,
 }
 
@@ -61,7 +65,8 @@ pub enum TransferRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotMerge {
     AllOk,
-    /// MSETEX: each part has its own number of keys and all options, and replies 1. A condition prevents the split.
+    /// MSETEX: each part has its own number of keys and all options, and replies 1. A condition
+    /// prevents the split.
     AllSet,
     Sum,
     /// One array element per key, in the order of the request.
@@ -92,7 +97,8 @@ pub enum NodeMerge {
     RandomKey,
     /// The keys with the most requests among the replies to HOTKEYS GET.
     HotKeys,
-    /// Sums for each database, of the replies to `INFO keyspace`. Other sections concern the connected node only.
+    /// Sums for each database, of the replies to `INFO keyspace`. Other sections concern the
+    /// connected node only.
     Keyspace,
     /// One node per call: the owner of the slot in the cursor.
     Scan,
@@ -100,10 +106,12 @@ pub enum NodeMerge {
     FewestReplicas,
 }
 
-/// Whether the reply of a write waits until all in-sync replicas have the write, with `cluster-write-acks auto`.
+/// Whether the reply of a write waits until all in-sync replicas have the write, with
+/// `cluster-write-acks auto`.
 ///
-/// It does unless the write only creates a string, whose loss is a miss. A failover that undoes any other write brings back
-/// an old value, grants a lock twice, or leaves a collection without some of its elements.
+/// It does unless the write only creates a string, whose loss is a miss. A failover that undoes any
+/// other write brings back an old value, grants a lock twice, or leaves a collection without some
+/// of its elements.
 #[derive(Clone, Copy, Debug)]
 pub enum AckRule {
     /// The reply waits only while a replica lags, or may have an old value of the key.
@@ -151,7 +159,8 @@ pub enum TimeoutArg {
     First,
     /// The last argument, in seconds.
     Last,
-    /// An option in milliseconds. The function returns its position; without it the command does not block.
+    /// An option in milliseconds. The function returns its position; without it the command does
+    /// not block.
     Option(fn(Args<'_>) -> Option<usize>),
 }
 
@@ -197,8 +206,9 @@ pub enum SentinelRule {
     Unknown,
     /// It needs the same permission as on the client port.
     ByPermission,
-    /// Every user may run it, and with `sentinel-anonymous-discovery` also a client without a password. So it must show
-    /// no more than the addresses of the nodes, and change no more than its own connection.
+    /// Every user may run it, and with `sentinel-anonymous-discovery` also a client without a
+    /// password. So it must show no more than the addresses of the nodes, and change no more than
+    /// its own connection.
     Discovery,
 }
 

@@ -54,7 +54,11 @@ fn setbit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let db = cx.data.db(&key);
     let byte = string_bytes(db, found).get(at).copied();
     let before = byte.unwrap_or(0);
-    let after = if value == 1 { before | mask } else { before & !mask };
+    let after = if value == 1 {
+        before | mask
+    } else {
+        before & !mask
+    };
     if byte != Some(after) {
         write_at(cx, &key, found, at, &[after])?;
         cx.data.dirty += 1;
@@ -72,7 +76,9 @@ fn getbit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = get_string(cx, &key)?;
     let db = cx.data.db(&key);
-    let set = string_bytes(db, found).get(at).is_some_and(|byte| byte & mask != 0);
+    let set = string_bytes(db, found)
+        .get(at)
+        .is_some_and(|byte| byte & mask != 0);
     cx.reply.integer(i64::from(set));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! BITCOUNT and BITPOS: commands on ranges of bits, which are given in bytes or in bits.
 //!
-//! All arguments are checked before the key is looked up, as in Redis since 7.2. The commands do not allocate.
+//! All arguments are checked before the key is looked up, as in Redis since 7.2. The commands do
+//! not allocate.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -44,11 +45,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const RANGE: Arg = Arg::block(
     "range",
-    &[Arg::integer("start"), Arg::block("end-unit-block", &[Arg::integer("end"), UNIT]).optional()],
+    &[
+        Arg::integer("start"),
+        Arg::block("end-unit-block", &[Arg::integer("end"), UNIT]).optional(),
+    ],
 )
 .optional();
-const UNIT: Arg =
-    Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")]).optional().since("7.0.0");
+const UNIT: Arg = Arg::one_of(
+    "unit",
+    &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")],
+)
+.optional()
+.since("7.0.0");
 
 /// The unit of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,16 +85,26 @@ struct BitRange {
 }
 
 impl BitRange {
-    const WHOLE: Self = Self { start: 0, end: -1, unit: RangeUnit::Byte };
+    const WHOLE: Self = Self {
+        start: 0,
+        end: -1,
+        unit: RangeUnit::Byte,
+    };
 
-    /// Returns the first bit of the range and the bit after its last one, in a string of `length` bytes. `None`
-    /// if the range is empty.
+    /// Returns the first bit of the range and the bit after its last one, in a string of `length`
+    /// bytes. `None` if the range is empty.
     fn resolve(self, length: usize) -> Option<(u64, u64)> {
         let units = match self.unit {
             RangeUnit::Byte => length as i64,
             RangeUnit::Bit => (length as i64).saturating_mul(8),
         };
-        let absolute = |at: i64| if at < 0 { units.saturating_add(at).max(0) } else { at };
+        let absolute = |at: i64| {
+            if at < 0 {
+                units.saturating_add(at).max(0)
+            } else {
+                at
+            }
+        };
         let start = absolute(self.start);
         let end = absolute(self.end).min(units - 1);
         if start > end {
@@ -100,11 +118,18 @@ impl BitRange {
 fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let range = match args.len() {
         2 => BitRange::WHOLE,
-        3 => BitRange { start: parse_i64(&args[2]).ok_or(Error::NotAnInteger)?, ..BitRange::WHOLE },
+        3 => BitRange {
+            start: parse_i64(&args[2]).ok_or(Error::NotAnInteger)?,
+            ..BitRange::WHOLE
+        },
         4 | 5 => {
             let start = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
             let end = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
-            BitRange { start, end, unit: RangeUnit::parse(args.get(4))? }
+            BitRange {
+                start,
+                end,
+                unit: RangeUnit::parse(args.get(4))?,
+            }
         }
         _ => return Err(Error::Syntax),
     };
@@ -113,7 +138,11 @@ fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let bytes = &*string_bytes(cx.data.db(&key), found);
     // Two negative ends in the wrong order would otherwise both resolve to the first byte.
     let empty = range.start < 0 && range.end < 0 && range.start > range.end;
-    let within = if empty { None } else { range.resolve(bytes.len()) };
+    let within = if empty {
+        None
+    } else {
+        range.resolve(bytes.len())
+    };
     let count = within.map_or(0, |(from, to)| count_bits(bytes, from, to));
     cx.reply.integer(count as i64);
     Ok(())
@@ -164,7 +193,11 @@ fn count_bits(bytes: &[u8], from: u64, to: u64) -> u64 {
     let first = (from / 8) as usize;
     let last = (to / 8) as usize;
     let head = u64::from((bytes[first] & !(0xFFu8 >> (from % 8))).count_ones());
-    let tail = if to.is_multiple_of(8) { 0 } else { (bytes[last] & !(0xFFu8 >> (to % 8))).count_ones() };
+    let tail = if to.is_multiple_of(8) {
+        0
+    } else {
+        (bytes[last] & !(0xFFu8 >> (to % 8))).count_ones()
+    };
     count_ones(&bytes[first..last]) + u64::from(tail) - head
 }
 
@@ -174,7 +207,11 @@ fn count_ones(bytes: &[u8]) -> u64 {
     for word in words.by_ref() {
         sum += u64::from(u64::from_ne_bytes(word.try_into().unwrap_or_default()).count_ones());
     }
-    sum + words.remainder().iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
+    sum + words
+        .remainder()
+        .iter()
+        .map(|byte| u64::from(byte.count_ones()))
+        .sum::<u64>()
 }
 
 /// Finds the first bit with this value in `from..to`, which must end within `bytes`.
@@ -199,8 +236,16 @@ fn find_bit(bytes: &[u8], from: u64, to: u64, bit: bool) -> Option<u64> {
 fn leading_run(bytes: &[u8], byte: u8) -> usize {
     const WIDTH: usize = 32;
     let wide = [byte; WIDTH];
-    let skipped = bytes.chunks_exact(WIDTH).take_while(|chunk| *chunk == wide).count() * WIDTH;
-    skipped + bytes[skipped..].iter().take_while(|other| **other == byte).count()
+    let skipped = bytes
+        .chunks_exact(WIDTH)
+        .take_while(|chunk| *chunk == wide)
+        .count()
+        * WIDTH;
+    skipped
+        + bytes[skipped..]
+            .iter()
+            .take_while(|other| **other == byte)
+            .count()
 }
 
 #[cfg(test)]
@@ -226,10 +271,18 @@ mod tests {
             let from = rng.below(length * 8);
             let to = from + 1 + rng.below(length * 8 - from);
             let expected = (from..to).filter(|at| bit(&bytes, *at)).count() as u64;
-            assert_eq!(count_bits(&bytes, from, to), expected, "{bytes:x?} {from}..{to}");
+            assert_eq!(
+                count_bits(&bytes, from, to),
+                expected,
+                "{bytes:x?} {from}..{to}"
+            );
             for wanted in [false, true] {
                 let expected = (from..to).find(|at| bit(&bytes, *at) == wanted);
-                assert_eq!(find_bit(&bytes, from, to, wanted), expected, "{bytes:x?} {from}..{to}");
+                assert_eq!(
+                    find_bit(&bytes, from, to, wanted),
+                    expected,
+                    "{bytes:x?} {from}..{to}"
+                );
             }
         }
     }

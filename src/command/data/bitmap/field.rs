@@ -1,7 +1,7 @@
 //! BITFIELD and BITFIELD_RO: integers of 1 to 64 bits at any offset of a string.
 //!
-//! All operations are parsed before the first one runs. The value grows once, as far as the furthest write
-//! reaches. Each operation then changes at most nine bytes.
+//! All operations are parsed before the first one runs. The value grows once, as far as the
+//! furthest write reaches. Each operation then changes at most nine bytes.
 
 use smallvec::SmallVec;
 
@@ -68,7 +68,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
             .multiple()
             .optional(),
         ])
-        .reply(Schema::Array(&Schema::OneOf(&[Schema::Integer, Schema::Null])))
+        .reply(Schema::Array(&Schema::OneOf(&[
+            Schema::Integer,
+            Schema::Null,
+        ])))
         .finish(),
     Spec::new("bitfield_ro", bitfield_ro)
         .arity(-2)
@@ -80,15 +83,26 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Reads integers of any width at any offset of a string.")
         .args(&[
             Arg::key("key", 0),
-            Arg::block("get-block", GET_ARGS).token("GET").multiple_token().optional(),
+            Arg::block("get-block", GET_ARGS)
+                .token("GET")
+                .multiple_token()
+                .optional(),
         ])
         .reply(Schema::Array(&Schema::Integer))
         .finish(),
 ];
 
 const GET_ARGS: &[Arg] = &[Arg::string("encoding"), Arg::integer("offset")];
-const SET_ARGS: &[Arg] = &[Arg::string("encoding"), Arg::integer("offset"), Arg::integer("value")];
-const INCRBY_ARGS: &[Arg] = &[Arg::string("encoding"), Arg::integer("offset"), Arg::integer("increment")];
+const SET_ARGS: &[Arg] = &[
+    Arg::string("encoding"),
+    Arg::integer("offset"),
+    Arg::integer("value"),
+];
+const INCRBY_ARGS: &[Arg] = &[
+    Arg::string("encoding"),
+    Arg::integer("offset"),
+    Arg::integer("increment"),
+];
 
 /// Operations of a request that need no allocation.
 const OPERATIONS_INLINE: usize = 4;
@@ -110,7 +124,14 @@ fn bitfield_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool
         };
         words.nth(skipped - 1);
     }
-    visit(1, if writes { RW | ACCESS | UPDATE } else { RO | ACCESS });
+    visit(
+        1,
+        if writes {
+            RW | ACCESS | UPDATE
+        } else {
+            RO | ACCESS
+        },
+    );
     true
 }
 
@@ -127,10 +148,17 @@ enum OverflowPolicy {
 
 impl OverflowPolicy {
     fn parse(word: &[u8]) -> Result<Self, Error> {
-        let names: [(&[u8], Self); 3] =
-            [(b"wrap", Self::Wrap), (b"sat", Self::Saturate), (b"fail", Self::Fail)];
-        let found = names.iter().find(|(name, _)| word.eq_ignore_ascii_case(name));
-        found.map(|(_, overflow)| *overflow).ok_or(Error::Fixed("ERR Invalid OVERFLOW type specified"))
+        let names: [(&[u8], Self); 3] = [
+            (b"wrap", Self::Wrap),
+            (b"sat", Self::Saturate),
+            (b"fail", Self::Fail),
+        ];
+        let found = names
+            .iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name));
+        found
+            .map(|(_, overflow)| *overflow)
+            .ok_or(Error::Fixed("ERR Invalid OVERFLOW type specified"))
     }
 }
 
@@ -162,7 +190,11 @@ impl IntegerType {
     /// Returns the integer that these bits represent.
     fn decode(self, raw: u64) -> i128 {
         let unused = 64 - self.bits;
-        if self.signed { i128::from((raw << unused) as i64 >> unused) } else { i128::from(raw) }
+        if self.signed {
+            i128::from((raw << unused) as i64 >> unused)
+        } else {
+            i128::from(raw)
+        }
     }
 
     /// Returns the smallest and the largest integer that fit.
@@ -175,7 +207,8 @@ impl IntegerType {
         }
     }
 
-    /// Returns the integer to write for `wanted`, or `None` if it does not fit and the policy is to fail.
+    /// Returns the integer to write for `wanted`, or `None` if it does not fit and the policy is to
+    /// fail.
     fn apply_overflow(self, wanted: i128, overflow: OverflowPolicy) -> Option<i128> {
         let (least, most) = self.limits();
         if (least..=most).contains(&wanted) {
@@ -211,16 +244,16 @@ impl FieldOperation {
         ((self.offset + u64::from(self.encoding.bits)).div_ceil(8)) as usize
     }
 
-    /// Returns the reply and the new bits, given the field's current bits. Both are `None` if the integer does
-    /// not fit.
+    /// Returns the reply and the new bits, given the field's current bits. Both are `None` if the
+    /// integer does not fit.
     fn apply(&self, raw: u64) -> (Option<i64>, Option<u64>) {
         let present = self.encoding.decode(raw);
         let (wanted, replies_new) = match self.action {
             FieldAction::Get => return (Some(present as i64), None),
             // As in Redis, an unsigned field reinterprets the bits of a negative number.
             FieldAction::Set(value) if !self.encoding.signed => (i128::from(value as u64), false),
-            // Redis computes the distance to the maximum in 64 bits, which overflows: the lowest numbers become
-            // the maximum.
+            // Redis computes the distance to the maximum in 64 bits, which overflows: the lowest
+            // numbers become the maximum.
             FieldAction::Set(value)
                 if self.overflow == OverflowPolicy::Saturate
                     && self.encoding.bits < 64
@@ -235,7 +268,10 @@ impl FieldOperation {
             return (None, None);
         };
         let replied = if replies_new { new } else { present };
-        (Some(replied as i64), Some(new as u64 & mask(self.encoding.bits)))
+        (
+            Some(replied as i64),
+            Some(new as u64 & mask(self.encoding.bits)),
+        )
     }
 }
 
@@ -246,7 +282,8 @@ fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations,
     let mut overflow = OverflowPolicy::Wrap;
     let mut words = words.iter();
     while let Some(word) = words.next() {
-        let is = |name: &[u8], needed: usize| word.eq_ignore_ascii_case(name) && words.len() >= needed;
+        let is =
+            |name: &[u8], needed: usize| word.eq_ignore_ascii_case(name) && words.len() >= needed;
         let gets = is(b"get", 2);
         let sets = is(b"set", 3);
         let adds = is(b"incrby", 3);
@@ -263,14 +300,24 @@ fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations,
             FieldAction::Get
         } else {
             let value = parse_i64(words.next().unwrap_or_default()).ok_or(Error::NotAnInteger)?;
-            if sets { FieldAction::Set(value) } else { FieldAction::Increment(value) }
+            if sets {
+                FieldAction::Set(value)
+            } else {
+                FieldAction::Increment(value)
+            }
         };
-        operations.push(FieldOperation { action, encoding, offset, overflow });
+        operations.push(FieldOperation {
+            action,
+            encoding,
+            offset,
+            overflow,
+        });
     }
     Ok(operations)
 }
 
-/// The bytes up to the highest offset that a request writes. An offset with `#` counts fields of at most eight bytes.
+/// The bytes up to the highest offset that a request writes. An offset with `#` counts fields of at
+/// most eight bytes.
 fn longest_gap_bytes(args: Args<'_>) -> usize {
     let mut longest = 0;
     for (word, offset) in args.iter().zip(args.iter().skip(2)) {
@@ -288,7 +335,9 @@ fn longest_gap_bytes(args: Args<'_>) -> usize {
 fn bitfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let operations = parse_operations(cx, args.from_index(2))?;
     let key = cx.data.key(&args[1]);
-    let writes = operations.iter().filter(|operation| operation.action != FieldAction::Get);
+    let writes = operations
+        .iter()
+        .filter(|operation| operation.action != FieldAction::Get);
     match writes.map(FieldOperation::end).max() {
         None => read_all(cx, &key, &operations),
         Some(length) => {
@@ -304,8 +353,13 @@ fn bitfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn bitfield_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let operations = parse_operations(cx, args.from_index(2))?;
-    if operations.iter().any(|operation| operation.action != FieldAction::Get) {
-        return Err(Error::Fixed("ERR BITFIELD_RO only supports the GET subcommand"));
+    if operations
+        .iter()
+        .any(|operation| operation.action != FieldAction::Get)
+    {
+        return Err(Error::Fixed(
+            "ERR BITFIELD_RO only supports the GET subcommand",
+        ));
     }
     let key = cx.data.key(&args[1]);
     read_all(cx, &key, &operations)
@@ -373,7 +427,12 @@ fn write_field(
     let first = (operation.offset / 8) as usize;
     let touched = operation.end() - first;
     let mut window = window_at(&string_bytes(cx.data.db(key), found), first);
-    write_bits(&mut window, (operation.offset % 8) as u32, operation.encoding.bits, new);
+    write_bits(
+        &mut window,
+        (operation.offset % 8) as u32,
+        operation.encoding.bits,
+        new,
+    );
     write_at(cx, key, found, first, &window[..touched])
 }
 
@@ -420,7 +479,8 @@ fn read_window(window: &[u8; WINDOW_BYTES]) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::{
-        FieldAction, FieldOperation, IntegerType, OverflowPolicy, WINDOW_BYTES, mask, read_bits, write_bits,
+        FieldAction, FieldOperation, IntegerType, OverflowPolicy, WINDOW_BYTES, mask, read_bits,
+        write_bits,
     };
     use larder_base::rng::Rng;
 
@@ -439,7 +499,11 @@ mod tests {
             write_bits(&mut window, offset, bits, new);
             assert_eq!(read_bits(&window, u64::from(offset), bits), new);
             for at in (0..u64::from(offset)).chain(u64::from(offset + bits)..72) {
-                assert_eq!(read_bits(&window, at, 1), read_bits(&before, at, 1), "bit {at}");
+                assert_eq!(
+                    read_bits(&window, at, 1),
+                    read_bits(&before, at, 1),
+                    "bit {at}"
+                );
             }
         }
         assert_eq!(read_bits(b"\xFF", 4, 8), 0xF0);
@@ -450,7 +514,13 @@ mod tests {
     fn integers_that_do_not_fit_follow_the_overflow_policy() {
         let apply = |encoding: &str, raw: u64, action: FieldAction, overflow: OverflowPolicy| {
             let encoding = IntegerType::parse(encoding.as_bytes()).expect("an encoding");
-            let (reply, written) = FieldOperation { action, encoding, offset: 0, overflow }.apply(raw);
+            let (reply, written) = FieldOperation {
+                action,
+                encoding,
+                offset: 0,
+                overflow,
+            }
+            .apply(raw);
             (reply, written)
         };
         use FieldAction::{Increment, Set};
@@ -464,13 +534,43 @@ mod tests {
             ("u8", 100, Set(-1), Saturate, (Some(100), Some(255))),
             ("u63", 0, Set(i64::MIN), Wrap, (Some(0), Some(0))),
             ("i8", 0x7F, Increment(1), Wrap, (Some(-128), Some(0x80))),
-            ("i8", 0x80, Increment(-1), Saturate, (Some(-128), Some(0x80))),
+            (
+                "i8",
+                0x80,
+                Increment(-1),
+                Saturate,
+                (Some(-128), Some(0x80)),
+            ),
             ("i8", 0, Set(255), Wrap, (Some(0), Some(0xFF))),
-            ("i64", max as u64, Increment(1), Wrap, (Some(i64::MIN), Some(1 << 63))),
-            ("i64", max as u64, Increment(max), Saturate, (Some(max), Some(max as u64))),
-            ("i64", 1 << 63, Increment(i64::MIN), Wrap, (Some(0), Some(0))),
+            (
+                "i64",
+                max as u64,
+                Increment(1),
+                Wrap,
+                (Some(i64::MIN), Some(1 << 63)),
+            ),
+            (
+                "i64",
+                max as u64,
+                Increment(max),
+                Saturate,
+                (Some(max), Some(max as u64)),
+            ),
+            (
+                "i64",
+                1 << 63,
+                Increment(i64::MIN),
+                Wrap,
+                (Some(0), Some(0)),
+            ),
             ("i8", 0, Set(i64::MIN), Saturate, (Some(0), Some(0x7F))),
-            ("i8", 0, Set(i64::MIN + 200), Saturate, (Some(0), Some(0x80))),
+            (
+                "i8",
+                0,
+                Set(i64::MIN + 200),
+                Saturate,
+                (Some(0), Some(0x80)),
+            ),
             ("i64", 0, Set(i64::MIN), Saturate, (Some(0), Some(1 << 63))),
             ("i1", 1, Increment(-1), Wrap, (Some(0), Some(0))),
         ];

@@ -6,8 +6,8 @@
 //! - [`op`] (BITOP)
 //!
 //! Bits beyond the end of a string read as 0. No string grows by more than `maxmemory`, or beyond
-//! `proto-max-bulk-len` (a field of several bits may exceed it by a few bytes). Bits are changed in place, so
-//! that no command copies a long string.
+//! `proto-max-bulk-len` (a field of several bits may exceed it by a few bytes). Bits are changed in
+//! place, so that no command copies a long string.
 
 use crate::core::context::Cx;
 use crate::data::string::{edit, find_string};
@@ -30,7 +30,9 @@ fn bit_offset(cx: &mut Cx<'_>, text: &[u8], bits: Option<u32>) -> Result<u64, Er
         ([b'#', number @ ..], Some(bits)) => (number, i64::from(bits)),
         _ => (text, 1),
     };
-    let offset = parse_i64(number).and_then(|number| number.checked_mul(scale)).ok_or(Error::BitOffset)?;
+    let offset = parse_i64(number)
+        .and_then(|number| number.checked_mul(scale))
+        .ok_or(Error::BitOffset)?;
     let offset = u64::try_from(offset).map_err(|_| Error::BitOffset)?;
     if offset / 8 >= cx.worker.config().proto_max_bulk_len {
         return Err(Error::BitOffset);
@@ -38,8 +40,8 @@ fn bit_offset(cx: &mut Cx<'_>, text: &[u8], bits: Option<u32>) -> Result<u64, Er
     Ok(offset)
 }
 
-/// Finds the string that a command extends to at least `length` bytes. Evicts other keys first if it grows by
-/// many.
+/// Finds the string that a command extends to at least `length` bytes. Evicts other keys first if
+/// it grows by many.
 fn find_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, length: usize) -> Result<Option<Found>, Error> {
     let found = find_string(cx, key)?;
     edit::make_room(cx, key, found, length)

@@ -22,7 +22,10 @@ use larder_store::value::Value;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("bitop", bitop)
     .arity(-4)
     .flags(WRITE | DENYOOM)
-    .keys(&[KeySpec::at(2).flags(OW | UPDATE), KeySpec::range(3, -1, 1).flags(RO | ACCESS)])
+    .keys(&[
+        KeySpec::at(2).flags(OW | UPDATE),
+        KeySpec::range(3, -1, 1).flags(RO | ACCESS),
+    ])
     .group(CommandGroup::Bitmap)
     .since("2.6.0")
     .complexity("O(N) where N is the number of bytes in all strings.")
@@ -53,16 +56,26 @@ enum BitOperation {
 
 impl BitOperation {
     fn parse(word: &[u8]) -> Option<Self> {
-        let names: [(&[u8], Self); 4] =
-            [(b"and", Self::And), (b"or", Self::Or), (b"xor", Self::Xor), (b"not", Self::Not)];
-        names.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, operation)| *operation)
+        let names: [(&[u8], Self); 4] = [
+            (b"and", Self::And),
+            (b"or", Self::Or),
+            (b"xor", Self::Xor),
+            (b"not", Self::Not),
+        ];
+        names
+            .iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name))
+            .map(|(_, operation)| *operation)
     }
 
     /// Combines the result so far with one more source. Zeros extend the shorter of both.
     fn combine(self, result: &mut Vec<u8>, source: &[u8]) {
         // The caller pads the result of AND with zeros, once.
-        let length =
-            if self == Self::And { result.len().min(source.len()) } else { result.len().max(source.len()) };
+        let length = if self == Self::And {
+            result.len().min(source.len())
+        } else {
+            result.len().max(source.len())
+        };
         result.resize(length, 0);
         let pairs = result.iter_mut().zip(source);
         match self {
@@ -93,7 +106,9 @@ impl BitOperation {
 fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let operation = BitOperation::parse(&args[1]).ok_or(Error::Syntax)?;
     if operation == BitOperation::Not && args.len() != 4 {
-        return Err(Error::Fixed("ERR BITOP NOT must be called with a single source key."));
+        return Err(Error::Fixed(
+            "ERR BITOP NOT must be called with a single source key.",
+        ));
     }
     check_repeats(args.from_index(3).iter())?;
     let room_bytes = growth::room_bytes(cx);
@@ -121,8 +136,14 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         let found = cx.data.find_for_update(&key);
         let now_ms = cx.now_ms;
-        let new = NewString { bytes: &result, raw: true };
-        let stored = cx.data.db(&key).set_string(&key, found, new, ExpiryUpdate::Clear, now_ms);
+        let new = NewString {
+            bytes: &result,
+            raw: true,
+        };
+        let stored = cx
+            .data
+            .db(&key)
+            .set_string(&key, found, new, ExpiryUpdate::Clear, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;
         cx.data.dirty += 1;
         cx.data.notify(EventClass::String, "set", key.bytes);
@@ -139,7 +160,12 @@ mod tests {
     fn shorter_sources_are_extended_with_zeros() {
         type Case = (BitOperation, &'static [u8], &'static [u8], &'static [u8]);
         let cases: [Case; 7] = [
-            (BitOperation::And, b"\xFF\x0F\x01", b"\xAA\xFF", b"\xAA\x0F\x00"),
+            (
+                BitOperation::And,
+                b"\xFF\x0F\x01",
+                b"\xAA\xFF",
+                b"\xAA\x0F\x00",
+            ),
             (BitOperation::And, b"\xFF", b"\xAA\xFF", b"\xAA\x00"),
             (BitOperation::Or, b"\x01", b"\x80\x7F", b"\x81\x7F"),
             (BitOperation::Or, b"\x01\x02", b"\x80", b"\x81\x02"),

@@ -28,10 +28,19 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)
     .history(&[("6.2.0", "Added the `CH`, `NX` and `XX` options.")])
     .args(&[
         Arg::key("key", 0),
-        Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")]).optional().since("6.2.0"),
+        Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")])
+            .optional()
+            .since("6.2.0"),
         Arg::flag("change", "CH").optional().since("6.2.0"),
-        Arg::block("data", &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")])
-            .multiple(),
+        Arg::block(
+            "data",
+            &[
+                Arg::double("longitude"),
+                Arg::double("latitude"),
+                Arg::string("member"),
+            ],
+        )
+        .multiple(),
     ])
     .reply(Schema::Integer)
     .finish()];
@@ -59,9 +68,16 @@ fn geoadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut members: SmallVec<[(f64, &[u8]); 8]> = SmallVec::new();
     for at in (0..places.len()).step_by(3) {
         let place = parse_point(&places[at], &places[at + 1])?;
-        members.push((geohash::hash(place) as f64, places.get(at + 2).unwrap_or_default()));
+        members.push((
+            geohash::hash(place) as f64,
+            places.get(at + 2).unwrap_or_default(),
+        ));
     }
     let outcome = add_members(cx, &args[1], members.into_iter(), options)?;
-    cx.reply.integer(if counts_changes { outcome.added + outcome.updated } else { outcome.added });
+    cx.reply.integer(if counts_changes {
+        outcome.added + outcome.updated
+    } else {
+        outcome.added
+    });
     Ok(())
 }

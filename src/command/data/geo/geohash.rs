@@ -1,8 +1,10 @@
-//! Geohashes as Redis computes them: positions as 52-bit numbers whose order keeps near positions together.
+//! Geohashes as Redis computes them: positions as 52-bit numbers whose order keeps near positions
+//! together.
 //!
-//! A hash halves the ranges of longitude and latitude in turn, one bit each, so every even number of leading bits
-//! names a cell of a grid. Latitudes end at the limits of Web Mercator, and the earth is a sphere. Formulas run in
-//! Redis's order: results are equal to the last bit if the C library's functions are.
+//! A hash halves the ranges of longitude and latitude in turn, one bit each, so every even number
+//! of leading bits names a cell of a grid. Latitudes end at the limits of Web Mercator, and the
+//! earth is a sphere. Formulas run in Redis's order: results are equal to the last bit if the C
+//! library's functions are.
 
 use std::f64::consts::PI;
 
@@ -117,7 +119,10 @@ fn cell_of(point: GeoPoint, latitude_max: f64, step: u8) -> GeoCell {
     let offset = |value: f64, max: f64| ((value + max) / (2.0 * max) * scale) as u32;
     let latitude = offset(point.latitude, latitude_max);
     let longitude = offset(point.longitude, LONGITUDE_MAX);
-    GeoCell { bits: interleave(latitude) | interleave(longitude) << 1, step }
+    GeoCell {
+        bits: interleave(latitude) | interleave(longitude) << 1,
+        step,
+    }
 }
 
 /// Whether a position lies within the ranges that can be hashed.
@@ -132,7 +137,11 @@ pub(crate) fn hash(point: GeoPoint) -> u64 {
 
 /// The centre of the cell that a full hash names.
 pub(crate) fn cell_center(hash: u64) -> GeoPoint {
-    let area = GeoCell { bits: hash, step: STEPS_MAX }.area();
+    let area = GeoCell {
+        bits: hash,
+        step: STEPS_MAX,
+    }
+    .area();
     let middle = |(min, max): (f64, f64), limit: f64| ((min + max) / 2.0).clamp(-limit, limit);
     GeoPoint {
         longitude: middle(area.longitude, LONGITUDE_MAX),
@@ -140,7 +149,8 @@ pub(crate) fn cell_center(hash: u64) -> GeoPoint {
     }
 }
 
-/// The standard 11-character geohash string. The last character is always `0`, as in Redis: 52 bits end before it.
+/// The standard 11-character geohash string. The last character is always `0`, as in Redis: 52 bits
+/// end before it.
 pub(crate) fn geohash_text(point: GeoPoint) -> [u8; TEXT_DIGITS] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = cell_of(point, STANDARD_LATITUDE_MAX, STEPS_MAX).bits;
@@ -156,7 +166,10 @@ impl GeoCell {
         let scale = (1u64 << self.step) as f64;
         let side = |number: u32, max: f64| {
             let end = |number: f64| -max + number / scale * (2.0 * max);
-            (end(f64::from(number)), end(f64::from(number.wrapping_add(1))))
+            (
+                end(f64::from(number)),
+                end(f64::from(number.wrapping_add(1))),
+            )
         };
         GeoArea {
             longitude: side(deinterleave(self.bits >> 1), LONGITUDE_MAX),
@@ -164,19 +177,24 @@ impl GeoCell {
         }
     }
 
-    /// The adjacent cell `east` columns and `north` rows away (each -1, 0 or 1). The grid wraps around at its
-    /// edges.
+    /// The adjacent cell `east` columns and `north` rows away (each -1, 0 or 1). The grid wraps
+    /// around at its edges.
     fn neighbour(self, east: i8, north: i8) -> Self {
         let unused = 64 - 2 * u32::from(self.step);
         // Setting the other direction's bits lets a carry pass over them.
         let moved = |bits: u64, own: u64, other: u64, by: i8| match by {
             0 => bits & own,
             1.. => (bits & own).wrapping_add((other >> unused) + 1) & (own >> unused),
-            _ => (bits & own | other >> unused).wrapping_sub((other >> unused) + 1) & (own >> unused),
+            _ => {
+                (bits & own | other >> unused).wrapping_sub((other >> unused) + 1) & (own >> unused)
+            }
         };
         let longitude = moved(self.bits, LONGITUDE_BITS, LATITUDE_BITS, east);
         let latitude = moved(self.bits, LATITUDE_BITS, LONGITUDE_BITS, north);
-        Self { bits: longitude | latitude, step: self.step }
+        Self {
+            bits: longitude | latitude,
+            step: self.step,
+        }
     }
 
     /// The range of full hashes in this cell: first hash, and the first hash beyond it.
@@ -211,8 +229,13 @@ impl GeoRegion {
         };
         let latitude_delta = degrees(half_height / EARTH_RADIUS);
         // The side nearer to a pole spans more degrees.
-        let far = if center.latitude < 0.0 { -latitude_delta } else { latitude_delta };
-        let longitude_delta = degrees(half_width / EARTH_RADIUS / radians(center.latitude + far).cos());
+        let far = if center.latitude < 0.0 {
+            -latitude_delta
+        } else {
+            latitude_delta
+        };
+        let longitude_delta =
+            degrees(half_width / EARTH_RADIUS / radians(center.latitude + far).cos());
         (
             center.longitude - longitude_delta,
             center.latitude - latitude_delta,
@@ -236,12 +259,17 @@ impl GeoRegion {
     /// The distance from the centre in metres; `None` if the place lies outside the region.
     pub(crate) fn distance_inside(self, center: GeoPoint, place: GeoPoint) -> Option<f64> {
         match self {
-            Self::Circle { radius } => Some(distance(center, place)).filter(|distance| *distance <= radius),
+            Self::Circle { radius } => {
+                Some(distance(center, place)).filter(|distance| *distance <= radius)
+            }
             Self::Box { width, height } => {
                 if latitude_distance(place.latitude, center.latitude) > height / 2.0 {
                     return None;
                 }
-                let below = GeoPoint { longitude: center.longitude, latitude: place.latitude };
+                let below = GeoPoint {
+                    longitude: center.longitude,
+                    latitude: place.latitude,
+                };
                 if distance(place, below) > width / 2.0 {
                     return None;
                 }
@@ -250,8 +278,8 @@ impl GeoRegion {
         }
     }
 
-    /// The cells that cover the region around a point, in the order in which Redis searches them: the centre cell
-    /// first.
+    /// The cells that cover the region around a point, in the order in which Redis searches them:
+    /// the centre cell first.
     pub(crate) fn cells(self, center: GeoPoint) -> Vec<GeoCell> {
         let (west, south, east, north) = self.bounds(center);
         let mut step = precision_for(self.max_distance(), center.latitude);
@@ -272,12 +300,21 @@ impl GeoRegion {
                     || area.longitude.0 < west && to_east < 0
                     || area.longitude.1 > east && to_east > 0)
         };
-        let around = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+        let around = [
+            (0, 1),
+            (0, -1),
+            (1, 0),
+            (-1, 0),
+            (1, 1),
+            (-1, 1),
+            (1, -1),
+            (-1, -1),
+        ];
         let mut cells = vec![cell];
         for (to_east, to_north) in around {
             let other = cell.neighbour(to_east, to_north);
-            // At low depths, neighbours are often the same cell. Like Redis, this does not compare with the centre
-            // cell.
+            // At low depths, neighbours are often the same cell. Like Redis, this does not compare
+            // with the centre cell.
             let is_repeated = cells.len() > 1 && cells.last() == Some(&other);
             if !leaves_out(to_east, to_north) && !is_repeated {
                 cells.push(other);
@@ -296,7 +333,10 @@ mod tests {
     use larder_base::rng::Rng;
 
     fn point(longitude: f64, latitude: f64) -> GeoPoint {
-        GeoPoint { longitude, latitude }
+        GeoPoint {
+            longitude,
+            latitude,
+        }
     }
 
     fn random_point(rng: &mut Rng, latitude_max: f64) -> GeoPoint {
@@ -313,10 +353,16 @@ mod tests {
         assert_eq!(hash(catania), 3479447370796909);
         assert_eq!(&geohash_text(cell_center(hash(palermo))), b"sqc8b49rny0");
         assert_eq!(&geohash_text(cell_center(hash(catania))), b"sqdtr74hyu0");
-        assert_eq!(&geohash_text(cell_center(hash(point(-5.6, 42.6)))), b"ezs42e44yx0");
+        assert_eq!(
+            &geohash_text(cell_center(hash(point(-5.6, 42.6)))),
+            b"ezs42e44yx0"
+        );
         let found = distance(cell_center(hash(palermo)), cell_center(hash(catania)));
         assert_eq!(format!("{found:.4}"), "166274.1516");
-        assert_eq!(format!("{:.17}", cell_center(hash(palermo)).longitude), "13.36138933897018433");
+        assert_eq!(
+            format!("{:.17}", cell_center(hash(palermo)).longitude),
+            "13.36138933897018433"
+        );
     }
 
     #[test]
@@ -352,7 +398,10 @@ mod tests {
             }
         }
         // West of the westernmost cell lies the easternmost one.
-        assert_eq!(GeoCell { bits: 0, step: 1 }.neighbour(-1, 0), GeoCell { bits: 2, step: 1 });
+        assert_eq!(
+            GeoCell { bits: 0, step: 1 }.neighbour(-1, 0),
+            GeoCell { bits: 2, step: 1 }
+        );
     }
 
     #[test]
@@ -364,7 +413,10 @@ mod tests {
             let region = if rng.below(2) == 0 {
                 GeoRegion::Circle { radius: reach }
             } else {
-                GeoRegion::Box { width: reach, height: reach * 1.5 }
+                GeoRegion::Box {
+                    width: reach,
+                    height: reach * 1.5,
+                }
             };
             let turn = rng.below(360) as f64;
             let far = rng.below(1000) as f64 / 1000.0 * reach / 111_000.0;
@@ -380,7 +432,10 @@ mod tests {
                 let (first, behind) = cell.hashes();
                 (first..behind).contains(&hash(place))
             };
-            assert!(cells.iter().any(covers), "{region:?} around {center:?} misses {place:?}");
+            assert!(
+                cells.iter().any(covers),
+                "{region:?} around {center:?} misses {place:?}"
+            );
         }
     }
 }

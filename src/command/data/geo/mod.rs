@@ -19,8 +19,12 @@ pub(crate) mod read;
 pub(crate) mod search;
 
 const UNIT: Arg = Arg::one_of("unit", UNITS);
-const UNITS: &[Arg] =
-    &[Arg::flag("m", "M"), Arg::flag("km", "KM"), Arg::flag("ft", "FT"), Arg::flag("mi", "MI")];
+const UNITS: &[Arg] = &[
+    Arg::flag("m", "M"),
+    Arg::flag("km", "KM"),
+    Arg::flag("ft", "FT"),
+    Arg::flag("mi", "MI"),
+];
 
 /// Parses a unit and returns its length in metres.
 ///
@@ -37,7 +41,9 @@ fn parse_unit(text: &[u8]) -> Result<f64, Error> {
     } else if is(b"mi") {
         Ok(1609.34)
     } else {
-        Err(Error::Fixed("ERR unsupported unit provided. please use M, KM, FT, MI"))
+        Err(Error::Fixed(
+            "ERR unsupported unit provided. please use M, KM, FT, MI",
+        ))
     }
 }
 
@@ -47,18 +53,30 @@ fn parse_unit(text: &[u8]) -> Result<f64, Error> {
 /// They are not numbers, or lie outside the area that geohashes cover.
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Error> {
     let degrees = |text| parse_number(text).ok_or(Error::NotAFloat);
-    let point = GeoPoint { longitude: degrees(longitude)?, latitude: degrees(latitude)? };
+    let point = GeoPoint {
+        longitude: degrees(longitude)?,
+        latitude: degrees(latitude)?,
+    };
     if geohash::is_valid(point) {
         return Ok(point);
     }
-    let GeoPoint { longitude, latitude } = point;
-    Err(Error::err(format_args!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}")))
+    let GeoPoint {
+        longitude,
+        latitude,
+    } = point;
+    Err(Error::err(format_args!(
+        "invalid longitude,latitude pair {longitude:.6},{latitude:.6}"
+    )))
 }
 
-/// Returns the geohash of a score. As in Redis, a score that is not a geohash counts as one, negative numbers by
-/// their bits.
+/// Returns the geohash of a score. As in Redis, a score that is not a geohash counts as one,
+/// negative numbers by their bits.
 fn hash_of(score: f64) -> u64 {
-    if score < 0.0 { (score as i64).cast_unsigned() } else { score as u64 }
+    if score < 0.0 {
+        (score as i64).cast_unsigned()
+    } else {
+        score as u64
+    }
 }
 
 /// Returns the coordinates that a score represents.

@@ -39,7 +39,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("3.2.0")
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns members of a geospatial index as geohash strings.")
-        .args(&[Arg::key("key", 0), Arg::string("member").optional().multiple()])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("member").optional().multiple(),
+        ])
         .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
     Spec::new("geopos", geopos)
@@ -50,7 +53,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("3.2.0")
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns the longitude and latitude of members of a geospatial index.")
-        .args(&[Arg::key("key", 0), Arg::string("member").optional().multiple()])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("member").optional().multiple(),
+        ])
         .reply(Schema::Array(&Schema::OneOf(&[
             Schema::Null,
             Schema::Tuple(&[Schema::Double, Schema::Double]),

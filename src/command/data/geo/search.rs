@@ -1,8 +1,8 @@
-//! GEOSEARCH and the older GEORADIUS family: members within a circle or a box, optionally sorted by distance or
-//! stored.
+//! GEOSEARCH and the older GEORADIUS family: members within a circle or a box, optionally sorted by
+//! distance or stored.
 //!
-//! A search visits only the nine cells around the center. Matches borrow their members from the store until the
-//! reply is written or the result is stored.
+//! A search visits only the nine cells around the center. Matches borrow their members from the
+//! store until the reply is written or the result is stored.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,9 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::elements::write_element;
 use crate::data::geo::geohash::{self, GeoPoint};
-use crate::data::geo::{UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point};
+use crate::data::geo::{
+    UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point,
+};
 use crate::data::zset::{parse_number, store_members};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -171,26 +173,45 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const COMPLEXITY: &str =
-    "O(N+log(M)) where N is the number of members in the cells around the center and M is the total.";
+const COMPLEXITY: &str = "O(N+log(M)) where N is the number of members in the cells around the center and M is the total.";
 const FROM: Arg = Arg::one_of(
     "from",
     &[
         Arg::string("member").token("FROMMEMBER"),
-        Arg::block("fromlonlat", &[Arg::double("longitude"), Arg::double("latitude")]).token("FROMLONLAT"),
+        Arg::block(
+            "fromlonlat",
+            &[Arg::double("longitude"), Arg::double("latitude")],
+        )
+        .token("FROMLONLAT"),
     ],
 );
 const BY: Arg = Arg::one_of(
     "by",
     &[
         Arg::block("circle", &[Arg::double("radius").token("BYRADIUS"), UNIT]),
-        Arg::block("box", &[Arg::double("width").token("BYBOX"), Arg::double("height"), UNIT]),
+        Arg::block(
+            "box",
+            &[
+                Arg::double("width").token("BYBOX"),
+                Arg::double("height"),
+                UNIT,
+            ],
+        ),
     ],
 );
-const ORDER: Arg = Arg::one_of("order", &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")]).optional();
-const COUNT: Arg =
-    Arg::block("count-block", &[Arg::integer("count").token("COUNT"), Arg::flag("any", "ANY").optional()])
-        .optional();
+const ORDER: Arg = Arg::one_of(
+    "order",
+    &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
+)
+.optional();
+const COUNT: Arg = Arg::block(
+    "count-block",
+    &[
+        Arg::integer("count").token("COUNT"),
+        Arg::flag("any", "ANY").optional(),
+    ],
+)
+.optional();
 const WITHCOORD: Arg = Arg::flag("withcoord", "WITHCOORD").optional();
 const WITHDIST: Arg = Arg::flag("withdist", "WITHDIST").optional();
 const WITHHASH: Arg = Arg::flag("withhash", "WITHHASH").optional();
@@ -206,7 +227,9 @@ const FOUND: Schema = Schema::OneOf(&[
 const FOUND_OR_STORED: Schema = Schema::OneOf(&[FOUND, Schema::Integer]);
 
 const fn destination_key(word: &'static str, start_from: i32) -> KeySpec {
-    KeySpec::keyword(word, start_from).find_range(0, 1, 0).flags(OW | UPDATE)
+    KeySpec::keyword(word, start_from)
+        .find_range(0, 1, 0)
+        .flags(OW | UPDATE)
 }
 
 /// Visits the key of the index and each destination key. The last destination counts.
@@ -237,7 +260,10 @@ impl GeoCommand {
     }
 
     fn may_store(self) -> bool {
-        matches!(self, Self::Radius { may_store: true } | Self::RadiusByMember { may_store: true })
+        matches!(
+            self,
+            Self::Radius { may_store: true } | Self::RadiusByMember { may_store: true }
+        )
     }
 }
 
@@ -285,7 +311,12 @@ fn parse_circle(radius: &[u8], unit_text: &[u8]) -> Result<SearchArea, Error> {
         return Err(Error::Fixed("ERR radius cannot be negative"));
     }
     let unit = parse_unit(unit_text)?;
-    Ok(SearchArea { region: geohash::GeoRegion::Circle { radius: radius * unit }, unit_metres: unit })
+    Ok(SearchArea {
+        region: geohash::GeoRegion::Circle {
+            radius: radius * unit,
+        },
+        unit_metres: unit,
+    })
 }
 
 fn parse_rectangle(width: &[u8], height: &[u8], unit_text: &[u8]) -> Result<SearchArea, Error> {
@@ -296,13 +327,18 @@ fn parse_rectangle(width: &[u8], height: &[u8], unit_text: &[u8]) -> Result<Sear
     }
     let unit = parse_unit(unit_text)?;
     Ok(SearchArea {
-        region: geohash::GeoRegion::Box { width: width * unit, height: height * unit },
+        region: geohash::GeoRegion::Box {
+            width: width * unit,
+            height: height * unit,
+        },
         unit_metres: unit,
     })
 }
 
 fn member_point(set: SortedSetRef<'_>, member: &[u8]) -> Result<GeoPoint, Error> {
-    let score = set.score(member).ok_or(Error::Fixed("ERR could not decode requested zset member"))?;
+    let score = set
+        .score(member)
+        .ok_or(Error::Fixed("ERR could not decode requested zset member"))?;
     Ok(point_of(score))
 }
 
@@ -398,7 +434,8 @@ impl<'a> GeoSearch<'a> {
         Ok(())
     }
 
-    /// Parses an option for the center or the area. Returns how many arguments after `word` belong to it.
+    /// Parses an option for the center or the area. Returns how many arguments after `word` belong
+    /// to it.
     fn parse_area_option(
         &mut self,
         word: &[u8],
@@ -406,7 +443,8 @@ impl<'a> GeoSearch<'a> {
         set: Option<SortedSetRef<'_>>,
     ) -> Result<usize, Error> {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-        // A request has one kind of center and one kind of area. Of repeated options, the last one counts.
+        // A request has one kind of center and one kind of area. Of repeated options, the last one
+        // counts.
         let from_place = self.has_center && self.center_is_coordinates;
         if is(b"frommember") && !remaining.is_empty() && !from_place {
             if let Some(set) = set {
@@ -424,7 +462,11 @@ impl<'a> GeoSearch<'a> {
             self.area = Some(parse_circle(&remaining[0], &remaining[1])?);
             Ok(2)
         } else if is(b"bybox") && remaining.len() >= 3 && (self.area.is_none() || self.is_box()) {
-            self.area = Some(parse_rectangle(&remaining[0], &remaining[1], &remaining[2])?);
+            self.area = Some(parse_rectangle(
+                &remaining[0],
+                &remaining[1],
+                &remaining[2],
+            )?);
             Ok(3)
         } else {
             Err(Error::Syntax)
@@ -432,13 +474,23 @@ impl<'a> GeoSearch<'a> {
     }
 
     fn is_box(&self) -> bool {
-        matches!(self.area, Some(SearchArea { region: geohash::GeoRegion::Box { .. }, .. }))
+        matches!(
+            self.area,
+            Some(SearchArea {
+                region: geohash::GeoRegion::Box { .. },
+                ..
+            })
+        )
     }
 
     fn check(&self, kind: GeoCommand, name: &[u8]) -> Result<(), Error> {
         let name = String::from_utf8_lossy(name);
         if self.store.is_some() && (self.with_distance || self.with_hash || self.with_coordinates) {
-            let what = if kind.is_search() { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            let what = if kind.is_search() {
+                "GEOSEARCHSTORE"
+            } else {
+                "STORE option in GEORADIUS"
+            };
             return Err(Error::err(format_args!(
                 "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
@@ -467,7 +519,9 @@ impl<'a> GeoSearch<'a> {
         let stop_at = if self.any { self.count } else { usize::MAX };
         let mut found = search(set, center, area, stop_at);
         let by_distance = |a: &GeoMatch<'_>, b: &GeoMatch<'_>| {
-            a.distance.partial_cmp(&b.distance).unwrap_or(Ordering::Equal)
+            a.distance
+                .partial_cmp(&b.distance)
+                .unwrap_or(Ordering::Equal)
         };
         match self.order {
             // COUNT without ANY means the nearest members, even if no order is given.
@@ -516,18 +570,34 @@ struct GeoMatch<'a> {
 }
 
 /// Returns the members within an area, cell by cell. Stops once `stop_at` are found.
-fn search(set: SortedSetRef<'_>, center: GeoPoint, area: SearchArea, stop_at: usize) -> Vec<GeoMatch<'_>> {
+fn search(
+    set: SortedSetRef<'_>,
+    center: GeoPoint,
+    area: SearchArea,
+    stop_at: usize,
+) -> Vec<GeoMatch<'_>> {
     let mut found = Vec::new();
     for cell in area.region.cells(center) {
         let (first, end) = cell.hashes();
         let range = ScoreRange {
-            min: ScoreBound { score: first as f64, is_exclusive: false },
-            max: ScoreBound { score: end as f64, is_exclusive: true },
+            min: ScoreBound {
+                score: first as f64,
+                is_exclusive: false,
+            },
+            max: ScoreBound {
+                score: end as f64,
+                is_exclusive: true,
+            },
         };
         for (member, score) in set.range_of_ranks(set.ranks_by_score(&range), false) {
             let place = point_of(score);
             if let Some(distance) = area.region.distance_inside(center, place) {
-                found.push(GeoMatch { member, score, point: place, distance });
+                found.push(GeoMatch {
+                    member,
+                    score,
+                    point: place,
+                    distance,
+                });
                 if found.len() >= stop_at {
                     return found;
                 }
@@ -562,7 +632,13 @@ fn georadiusbymember_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
-    let source = args.get(if kind == GeoCommand::SearchStore { 2 } else { 1 }).unwrap_or_default();
+    let source = args
+        .get(if kind == GeoCommand::SearchStore {
+            2
+        } else {
+            1
+        })
+        .unwrap_or_default();
     let key = cx.data.key(source);
     let set = cx.data.get_value::<SortedSet>(&key)?;
     let request = GeoSearch::parse(args, kind, set, &args[0])?;
@@ -573,14 +649,30 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
     };
     let unit = request.area.map_or(1.0, |area| area.unit_metres);
     let member = |one: &GeoMatch<'_>| {
-        let score = if request.stores_distance { one.distance / unit } else { one.score };
-        (one.member.with_bytes(|bytes| SmallBytes::from(bytes)), score)
+        let score = if request.stores_distance {
+            one.distance / unit
+        } else {
+            one.score
+        };
+        (
+            one.member.with_bytes(|bytes| SmallBytes::from(bytes)),
+            score,
+        )
     };
     let members: Vec<(SmallBytes, f64)> = found.iter().map(member).collect();
     // Redis counts every member as a change.
     let further = members.len().saturating_sub(1) as u64;
     let to = cx.data.key(to);
-    store_members(cx, &to, members, if kind.is_search() { "geosearchstore" } else { "georadiusstore" })?;
+    store_members(
+        cx,
+        &to,
+        members,
+        if kind.is_search() {
+            "geosearchstore"
+        } else {
+            "georadiusstore"
+        },
+    )?;
     cx.data.dirty += further;
     Ok(())
 }

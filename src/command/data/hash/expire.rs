@@ -32,25 +32,45 @@ pub(crate) const COMMANDS: &[Spec] = &[
         "hexpire",
         hexpire,
         "Sets the time to live of hash fields in seconds.",
-        &[Arg::key("key", 0), Arg::integer("seconds"), FIELD_CONDITION, FIELDS],
+        &[
+            Arg::key("key", 0),
+            Arg::integer("seconds"),
+            FIELD_CONDITION,
+            FIELDS,
+        ],
     ),
     setter(
         "hpexpire",
         hpexpire,
         "Sets the time to live of hash fields in milliseconds.",
-        &[Arg::key("key", 0), Arg::integer("milliseconds"), FIELD_CONDITION, FIELDS],
+        &[
+            Arg::key("key", 0),
+            Arg::integer("milliseconds"),
+            FIELD_CONDITION,
+            FIELDS,
+        ],
     ),
     setter(
         "hexpireat",
         hexpireat,
         "Sets the expiration of hash fields as a Unix timestamp in seconds.",
-        &[Arg::key("key", 0), Arg::unix_time("unix-time-seconds"), FIELD_CONDITION, FIELDS],
+        &[
+            Arg::key("key", 0),
+            Arg::unix_time("unix-time-seconds"),
+            FIELD_CONDITION,
+            FIELDS,
+        ],
     ),
     setter(
         "hpexpireat",
         hpexpireat,
         "Sets the expiration of hash fields as a Unix timestamp in milliseconds.",
-        &[Arg::key("key", 0), Arg::unix_time("unix-time-milliseconds"), FIELD_CONDITION, FIELDS],
+        &[
+            Arg::key("key", 0),
+            Arg::unix_time("unix-time-milliseconds"),
+            FIELD_CONDITION,
+            FIELDS,
+        ],
     ),
     Spec::new("hpersist", hpersist)
         .arity(-5)
@@ -65,7 +85,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const fn setter(name: &'static str, handler: Handler, summary: &'static str, args: &'static [Arg]) -> Spec {
+const fn setter(
+    name: &'static str,
+    handler: Handler,
+    summary: &'static str,
+    args: &'static [Arg],
+) -> Spec {
     Spec::new(name, handler)
         .arity(-6)
         .flags(WRITE | DENYOOM | FAST)
@@ -118,7 +143,9 @@ fn set_fields_expiry(
     let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
         let each = |field| set_field_expiry(hash, field, condition, expires_at_ms, now_ms);
         let results: FieldResults = fields.iter().map(each).collect();
-        let changed = results.iter().any(|result| [EXPIRY_CHANGED, FIELD_DELETED].contains(result));
+        let changed = results
+            .iter()
+            .any(|result| [EXPIRY_CHANGED, FIELD_DELETED].contains(result));
         EditOutcome::changed_if(changed, results)
     })?;
     let Some((results, key_outcome)) = edited else {
@@ -130,7 +157,12 @@ fn set_fields_expiry(
     let deleted = count(FIELD_DELETED);
     if updated + deleted > 0 {
         cx.data.dirty += updated + deleted;
-        notify_edit(cx, if deleted > 0 { "hdel" } else { "hexpire" }, key_outcome, &key);
+        notify_edit(
+            cx,
+            if deleted > 0 { "hdel" } else { "hexpire" },
+            key_outcome,
+            &key,
+        );
     }
     write_results(cx, &results);
     Ok(())
@@ -138,7 +170,13 @@ fn set_fields_expiry(
 
 fn parse_condition_and_fields(words: Args<'_>) -> Result<(ExpireCondition, Args<'_>), Error> {
     let invalid_count = "ERR Parameter `numFields` should be greater than 0";
-    let mut options = FieldOptions::new(words, FieldList { words_per_field: 1, invalid_count });
+    let mut options = FieldOptions::new(
+        words,
+        FieldList {
+            words_per_field: 1,
+            invalid_count,
+        },
+    );
     let mut condition = ExpireCondition::default();
     while let Some(name) = options.next_name()? {
         if !condition.set(name) {
@@ -152,7 +190,8 @@ fn parse_condition_and_fields(words: Args<'_>) -> Result<(ExpireCondition, Args<
     Ok((condition, fields))
 }
 
-/// Sets the expiration time of a field if the condition holds. A time in the past deletes the field.
+/// Sets the expiration time of a field if the condition holds. A time in the past deletes the
+/// field.
 fn set_field_expiry(
     hash: &mut Hash,
     field: &[u8],

@@ -82,9 +82,17 @@ enum ExpiryChange {
 }
 
 /// Parses the arguments of HGETEX after the key.
-fn parse_change_and_fields(words: Args<'_>, now_ms: u64) -> Result<(ExpiryChange, Args<'_>), Error> {
-    let mut options =
-        FieldOptions::new(words, FieldList { words_per_field: 1, invalid_count: INVALID_COUNT });
+fn parse_change_and_fields(
+    words: Args<'_>,
+    now_ms: u64,
+) -> Result<(ExpiryChange, Args<'_>), Error> {
+    let mut options = FieldOptions::new(
+        words,
+        FieldList {
+            words_per_field: 1,
+            invalid_count: INVALID_COUNT,
+        },
+    );
     let mut change = ExpiryChange::Keep;
     while let Some(name) = options.next_name()? {
         let unit = ExpiryUnit::of_option(name);
@@ -97,9 +105,12 @@ fn parse_change_and_fields(words: Args<'_>, now_ms: u64) -> Result<(ExpiryChange
             ));
         }
         change = match unit {
-            Some(unit) => {
-                ExpiryChange::ExpireAt(parse_expires_at_ms(unit, options.expire_time()?, now_ms, "hgetex")?)
-            }
+            Some(unit) => ExpiryChange::ExpireAt(parse_expires_at_ms(
+                unit,
+                options.expire_time()?,
+                now_ms,
+                "hgetex",
+            )?),
             None => ExpiryChange::Persist,
         };
     }
@@ -147,7 +158,11 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     cx.data.dirty += updated + deleted;
     if updated > 0 {
-        let event = if matches!(change, ExpiryChange::Persist) { "hpersist" } else { "hexpire" };
+        let event = if matches!(change, ExpiryChange::Persist) {
+            "hpersist"
+        } else {
+            "hexpire"
+        };
         cx.data.notify(EventClass::Hash, event, key.bytes);
     }
     if deleted > 0 {
@@ -170,8 +185,13 @@ struct HsetexRequest<'a> {
 impl<'a> HsetexRequest<'a> {
     /// Parses the arguments after the key.
     fn parse(words: Args<'a>, now_ms: u64) -> Result<Self, Error> {
-        let mut options =
-            FieldOptions::new(words, FieldList { words_per_field: 2, invalid_count: INVALID_COUNT });
+        let mut options = FieldOptions::new(
+            words,
+            FieldList {
+                words_per_field: 2,
+                invalid_count: INVALID_COUNT,
+            },
+        );
         let mut key_exists = None;
         let mut fields_exist = None;
         let mut expiry = None;
@@ -182,7 +202,8 @@ impl<'a> HsetexRequest<'a> {
             let unit = ExpiryUnit::of_option(word);
             if unit.is_some() || is(b"keepttl") {
                 if previous.is_some_and(|before| !is(before)) {
-                    let text = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
+                    let text =
+                        "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
                     return Err(Error::Fixed(text));
                 }
                 previous = Some(word);
@@ -197,7 +218,9 @@ impl<'a> HsetexRequest<'a> {
                 });
             } else if is(b"fnx") || is(b"fxx") {
                 if *fields_exist.get_or_insert(is(b"fxx")) != is(b"fxx") {
-                    return Err(Error::Fixed("ERR Only one of FXX or FNX arguments can be specified"));
+                    return Err(Error::Fixed(
+                        "ERR Only one of FXX or FNX arguments can be specified",
+                    ));
                 }
             } else if is(b"nx") || is(b"xx") {
                 if *key_exists.get_or_insert(is(b"xx")) != is(b"xx") {
@@ -207,7 +230,12 @@ impl<'a> HsetexRequest<'a> {
                 return Err(unknown_option(word));
             }
         }
-        Ok(Self { key_exists, fields_exist, expiry, pairs: options.fields()? })
+        Ok(Self {
+            key_exists,
+            fields_exist,
+            expiry,
+            pairs: options.fields()?,
+        })
     }
 
     fn fields(&self) -> impl Iterator<Item = &'a [u8]> {
@@ -218,9 +246,12 @@ impl<'a> HsetexRequest<'a> {
     fn apply(&self, hash: &mut Hash, thresholds: &Thresholds, now_ms: u64) -> EditOutcome<bool> {
         let exists = |field: &[u8]| hash.as_ref().get(field, now_ms).is_some();
         // A missing key arrives as an empty hash.
-        let key_holds = self.key_exists.is_none_or(|wanted| hash.as_ref().is_empty(now_ms) != wanted);
-        let fields_hold =
-            self.fields_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted));
+        let key_holds = self
+            .key_exists
+            .is_none_or(|wanted| hash.as_ref().is_empty(now_ms) != wanted);
+        let fields_hold = self
+            .fields_exist
+            .is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted));
         if !key_holds || !fields_hold {
             return EditOutcome::unchanged(false);
         }
@@ -229,7 +260,13 @@ impl<'a> HsetexRequest<'a> {
             if self.is_past(now_ms) {
                 hash.remove(field, now_ms);
             } else {
-                hash.set(field, value, self.expiry.unwrap_or(FieldExpiryUpdate::Clear), thresholds, now_ms);
+                hash.set(
+                    field,
+                    value,
+                    self.expiry.unwrap_or(FieldExpiryUpdate::Clear),
+                    thresholds,
+                    now_ms,
+                );
             }
         }
         EditOutcome::changed(true)
@@ -245,8 +282,9 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     let request = HsetexRequest::parse(args.from_index(2), cx.now_ms)?;
-    let edited =
-        edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| request.apply(hash, thresholds, now_ms))?;
+    let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
+        request.apply(hash, thresholds, now_ms)
+    })?;
     let Some((true, key_outcome)) = edited else {
         cx.reply.integer(0);
         return Ok(());
@@ -255,8 +293,11 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.data.notify(EventClass::Hash, "hset", key.bytes);
     if request.is_past(now_ms) {
         // A new hash that loses all its fields at once was never stored.
-        let key_outcome =
-            if key_outcome == KeyOutcome::Untouched { KeyOutcome::Removed } else { key_outcome };
+        let key_outcome = if key_outcome == KeyOutcome::Untouched {
+            KeyOutcome::Removed
+        } else {
+            key_outcome
+        };
         notify_edit(cx, "hdel", key_outcome, &key);
     } else if matches!(request.expiry, Some(FieldExpiryUpdate::At(_))) {
         cx.data.notify(EventClass::Hash, "hexpire", key.bytes);

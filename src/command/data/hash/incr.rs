@@ -26,7 +26,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Increments the integer in a hash field. A missing field counts as 0.")
-        .args(&[Arg::key("key", 0), Arg::string("field"), Arg::integer("increment")])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("field"),
+            Arg::integer("increment"),
+        ])
         .reply(Schema::Integer)
         .finish(),
     Spec::new("hincrbyfloat", hincrbyfloat)
@@ -36,8 +40,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Hash)
         .since("2.6.0")
         .complexity("O(1).")
-        .summary("Increments the floating-point number in a hash field. A missing field counts as 0.")
-        .args(&[Arg::key("key", 0), Arg::string("field"), Arg::double("increment")])
+        .summary(
+            "Increments the floating-point number in a hash field. A missing field counts as 0.",
+        )
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("field"),
+            Arg::double("increment"),
+        ])
         .reply(Schema::Bulk)
         .finish(),
 ];
@@ -77,7 +87,9 @@ fn hincrby(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let sum = update_number(cx, args, "hincrby", |present, keep| {
         let present = present.map_or(Some(0), parse_i64);
         let present = present.ok_or(Error::Fixed("ERR hash value is not an integer"))?;
-        let sum = present.checked_add(increment).ok_or(Error::IncrementOverflow)?;
+        let sum = present
+            .checked_add(increment)
+            .ok_or(Error::IncrementOverflow)?;
         keep(IntegerText::new().format(sum));
         Ok(sum)
     })?;
@@ -91,10 +103,11 @@ fn hincrbyfloat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Fixed("ERR value is NaN or Infinity"));
     }
     let sum = update_number(cx, args, "hincrbyfloat", |present, keep| {
-        let sum = add_decimals(present.unwrap_or(b"0"), increment).map_err(|error| match error {
-            DecimalAddError::NotAFloat => Error::Fixed("ERR hash value is not a float"),
-            DecimalAddError::Infinite => Error::IncrementNotFinite,
-        })?;
+        let sum =
+            add_decimals(present.unwrap_or(b"0"), increment).map_err(|error| match error {
+                DecimalAddError::NotAFloat => Error::Fixed("ERR hash value is not a float"),
+                DecimalAddError::Infinite => Error::IncrementNotFinite,
+            })?;
         keep(sum.as_bytes());
         Ok(sum)
     })?;

@@ -7,8 +7,9 @@
 //! - [`expire`], [`ttl`], [`getex`]: expiration of fields
 //! - `options`: options before and after the list of fields
 //!
-//! Values are written from the hash straight into the reply. Expired fields are invisible to all commands. A hash
-//! that loses its last field is deleted, and the event `del` follows that of the command.
+//! Values are written from the hash straight into the reply. Expired fields are invisible to all
+//! commands. A hash that loses its last field is deleted, and the event `del` follows that of the
+//! command.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -51,23 +52,34 @@ const KEY_AND_FIELDS: &[Arg] = &[Arg::key("key", 0), FIELDS];
 const EXPIRES_AT_MAX_MS: i64 = (1 << 46) - 1;
 
 /// `FIELDS numfields field [field …]`
-const FIELDS: Arg =
-    Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).token("FIELDS");
+const FIELDS: Arg = Arg::block(
+    "fields",
+    &[Arg::integer("numfields"), Arg::string("field").multiple()],
+)
+.token("FIELDS");
 
-/// Returns the fields of `FIELDS numfields field [field …]`, which follows the key and ends the request.
+/// Returns the fields of `FIELDS numfields field [field …]`, which follows the key and ends the
+/// request.
 ///
 /// # Errors
 /// FIELDS is missing, or `numfields` is below 1 or differs from the number of fields.
 fn parse_fields(args: Args<'_>) -> Result<Args<'_>, Error> {
-    if !args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"fields")) {
+    if !args
+        .get(2)
+        .is_some_and(|word| word.eq_ignore_ascii_case(b"fields"))
+    {
         let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(Error::Fixed(text));
     }
     let number = args.get(3).and_then(parse_i64).filter(|&number| number > 0);
-    let number = number.ok_or(Error::Fixed("ERR Number of fields must be a positive integer"))?;
+    let number = number.ok_or(Error::Fixed(
+        "ERR Number of fields must be a positive integer",
+    ))?;
     let fields = args.from_index(4);
     if usize::try_from(number) != Ok(fields.len()) {
-        return Err(Error::Fixed("ERR The `numfields` parameter must match the number of arguments"));
+        return Err(Error::Fixed(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
     }
     Ok(fields)
 }
@@ -99,7 +111,9 @@ fn parse_expires_at_ms(
 /// `WRONGTYPE` if the value is not a hash.
 fn require_hash(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
     match cx.data.find_for_update(key) {
-        Some(found) if cx.data.db(key).value_type(found) != ValueType::Hash => Err(Error::WrongType),
+        Some(found) if cx.data.db(key).value_type(found) != ValueType::Hash => {
+            Err(Error::WrongType)
+        }
         _ => Ok(()),
     }
 }
@@ -135,7 +149,9 @@ fn edit_entry<R>(
     let now_ms = cx.data.now_ms();
     let reply = &mut *cx.reply;
     let db = cx.data.db(key);
-    let edited = db.edit_value(key, found, now_ms, |hash| edit(hash, reply)).map_err(edit_error)?;
+    let edited = db
+        .edit_value(key, found, now_ms, |hash| edit(hash, reply))
+        .map_err(edit_error)?;
     db.sweep_after_edit();
     if let (Some(bytes), (_, KeyOutcome::Changed)) = (expansion_bytes, &edited) {
         growth::settle_expansion(cx, key, bytes);
@@ -152,9 +168,13 @@ fn edit_replying<R>(
     key: &Key<'_>,
     edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
-    let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
+    let Some(found) = cx.data.find_for_update(key) else {
+        return Ok(None);
+    };
     let mark = cx.reply.mark();
-    edit_entry(cx, key, Some(found), edit).map(Some).inspect_err(|_| cx.reply.truncate_to(mark))
+    edit_entry(cx, key, Some(found), edit)
+        .map(Some)
+        .inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 /// Records the event of a change, and `del` if the key was deleted with its last field.

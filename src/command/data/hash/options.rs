@@ -1,4 +1,5 @@
-//! Arguments of HSETEX, HGETEX and the HEXPIRE family, whose options may precede or follow `FIELDS numfields …`.
+//! Arguments of HSETEX, HGETEX and the HEXPIRE family, whose options may precede or follow
+//! `FIELDS numfields …`.
 
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -22,7 +23,11 @@ pub(super) struct FieldOptions<'a> {
 
 impl<'a> FieldOptions<'a> {
     pub(super) fn new(words: Args<'a>, form: FieldList) -> Self {
-        Self { unread: words, form, fields: None }
+        Self {
+            unread: words,
+            form,
+            fields: None,
+        }
     }
 
     /// Returns the name of the next option, or `None` at the end of the request.
@@ -44,12 +49,14 @@ impl<'a> FieldOptions<'a> {
 
     /// Returns the argument of an option such as EX.
     pub(super) fn expire_time(&mut self) -> Result<&'a [u8], Error> {
-        self.next_word().ok_or(Error::Fixed("ERR missing expire time"))
+        self.next_word()
+            .ok_or(Error::Fixed("ERR missing expire time"))
     }
 
     /// Returns the list of fields, after all options were read.
     pub(super) fn fields(&self) -> Result<Args<'a>, Error> {
-        self.fields.ok_or(Error::Fixed("ERR missing FIELDS argument"))
+        self.fields
+            .ok_or(Error::Fixed("ERR missing FIELDS argument"))
     }
 
     fn next_word(&mut self) -> Option<&'a [u8]> {
@@ -62,7 +69,8 @@ impl<'a> FieldOptions<'a> {
         let too_short = || Error::Fixed("ERR wrong number of arguments");
         let count = parse_i64(self.next_word().ok_or_else(too_short)?);
         let count = count.filter(|count| (1..=i64::from(i32::MAX)).contains(count));
-        let words = count.ok_or(Error::Fixed(self.form.invalid_count))? as usize * self.form.words_per_field;
+        let words = count.ok_or(Error::Fixed(self.form.invalid_count))? as usize
+            * self.form.words_per_field;
         if words > self.unread.len() {
             return Err(too_short());
         }
@@ -74,5 +82,8 @@ impl<'a> FieldOptions<'a> {
 
 /// The error for a word that is no option of the command.
 pub(super) fn unknown_option(word: &[u8]) -> Error {
-    Error::err(format_args!("unknown argument: {}", String::from_utf8_lossy(word)))
+    Error::err(format_args!(
+        "unknown argument: {}",
+        String::from_utf8_lossy(word)
+    ))
 }

@@ -29,8 +29,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns random fields of a hash, optionally with their values.")
         .args(&[
             Arg::key("key", 0),
-            Arg::block("options", &[Arg::integer("count"), Arg::flag("withvalues", "WITHVALUES").optional()])
-                .optional(),
+            Arg::block(
+                "options",
+                &[
+                    Arg::integer("count"),
+                    Arg::flag("withvalues", "WITHVALUES").optional(),
+                ],
+            )
+            .optional(),
         ])
         .reply(Schema::OneOf(&[
             Schema::BulkOrNull,
@@ -65,8 +71,10 @@ fn hrandfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return random_fields(cx, args);
     }
     let stored = cx.data.get_hash(&key)?;
-    let field =
-        stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.random(&mut cx.worker.rng, now_ms));
+    let field = stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .and_then(|hash| hash.random(&mut cx.worker.rng, now_ms));
     match field {
         Some((field, _)) => write_element(cx.reply, field),
         None => cx.reply.null(),
@@ -87,7 +95,13 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let nested = with_values && cx.reply.proto() == Proto::Resp3;
-    let replies = |fields: usize| if with_values && !nested { fields * 2 } else { fields };
+    let replies = |fields: usize| {
+        if with_values && !nested {
+            fields * 2
+        } else {
+            fields
+        }
+    };
     let write = |reply: &mut Reply, field: Element<'_>, value: Element<'_>| {
         if nested {
             reply.array(2);
@@ -98,13 +112,18 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     };
     let stored = cx.data.get_hash(&key)?;
-    let hash = stored.as_ref().map(PlainHash::fields).filter(|hash| !hash.is_empty(now_ms));
+    let hash = stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .filter(|hash| !hash.is_empty(now_ms));
     let rng = &mut cx.worker.rng;
     match (hash, count) {
         (None, _) => cx.reply.array(0),
         (Some(hash), RandomCount::Distinct(count)) => {
             cx.reply.array(replies(count.min(hash.len(now_ms))));
-            hash.sample(count, rng, now_ms, |field, value| write(cx.reply, field, value));
+            hash.sample(count, rng, now_ms, |field, value| {
+                write(cx.reply, field, value)
+            });
         }
         (Some(hash), RandomCount::Repeated(count)) => {
             let start = cx.reply.mark();

@@ -43,8 +43,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         "Returns all fields and values of a hash.",
         Schema::Map(&Schema::Bulk, &Schema::Bulk),
     ),
-    whole_hash_spec("hkeys", hkeys, "Returns all fields of a hash.", Schema::Array(&Schema::Bulk)),
-    whole_hash_spec("hvals", hvals, "Returns all values of a hash.", Schema::Array(&Schema::Bulk)),
+    whole_hash_spec(
+        "hkeys",
+        hkeys,
+        "Returns all fields of a hash.",
+        Schema::Array(&Schema::Bulk),
+    ),
+    whole_hash_spec(
+        "hvals",
+        hvals,
+        "Returns all values of a hash.",
+        Schema::Array(&Schema::Bulk),
+    ),
     Spec::new("hlen", hlen)
         .arity(2)
         .flags(READONLY | FAST)
@@ -57,7 +67,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(KEY_ONLY)
         .reply(Schema::Integer)
         .finish(),
-    field_spec("hexists", hexists, "2.0.0", "Returns whether a field exists in a hash."),
+    field_spec(
+        "hexists",
+        hexists,
+        "2.0.0",
+        "Returns whether a field exists in a hash.",
+    ),
     field_spec(
         "hstrlen",
         hstrlen,
@@ -66,7 +81,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
     ),
 ];
 
-const fn whole_hash_spec(name: &'static str, handler: Handler, summary: &'static str, reply: Schema) -> Spec {
+const fn whole_hash_spec(
+    name: &'static str,
+    handler: Handler,
+    summary: &'static str,
+    reply: Schema,
+) -> Spec {
     Spec::new(name, handler)
         .arity(2)
         .flags(READONLY)
@@ -105,7 +125,11 @@ fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
-    match stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms)) {
+    match stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .and_then(|hash| hash.get(&args[2], now_ms))
+    {
         Some(value) => write_element(cx.reply, value),
         None => cx.reply.null(),
     }
@@ -171,7 +195,10 @@ fn hlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
-    let fields = stored.as_ref().map(PlainHash::fields).map_or(0, |hash| hash.len(now_ms));
+    let fields = stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .map_or(0, |hash| hash.len(now_ms));
     cx.reply.integer(fields as i64);
     Ok(())
 }
@@ -180,7 +207,10 @@ fn hexists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
-    let value = stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms));
+    let value = stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .and_then(|hash| hash.get(&args[2], now_ms));
     cx.reply.integer(i64::from(value.is_some()));
     Ok(())
 }
@@ -189,7 +219,11 @@ fn hstrlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
-    let value = stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms));
-    cx.reply.integer(value.map_or(0, |value| value.len() as i64));
+    let value = stored
+        .as_ref()
+        .map(PlainHash::fields)
+        .and_then(|hash| hash.get(&args[2], now_ms));
+    cx.reply
+        .integer(value.map_or(0, |value| value.len() as i64));
     Ok(())
 }

@@ -13,8 +13,16 @@ use larder_store::db::PlainHash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    getter("httl", httl, "Returns the time to live of hash fields in seconds."),
-    getter("hpttl", hpttl, "Returns the time to live of hash fields in milliseconds."),
+    getter(
+        "httl",
+        httl,
+        "Returns the time to live of hash fields in seconds.",
+    ),
+    getter(
+        "hpttl",
+        hpttl,
+        "Returns the time to live of hash fields in milliseconds.",
+    ),
     getter(
         "hexpiretime",
         hexpiretime,
@@ -49,11 +57,15 @@ const fn seconds(ms: u64) -> u64 {
 }
 
 fn httl(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_expiry(cx, args, |expires_at_ms, now_ms| seconds(expires_at_ms.saturating_sub(now_ms)))
+    reply_expiry(cx, args, |expires_at_ms, now_ms| {
+        seconds(expires_at_ms.saturating_sub(now_ms))
+    })
 }
 
 fn hpttl(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_expiry(cx, args, |expires_at_ms, now_ms| expires_at_ms.saturating_sub(now_ms))
+    reply_expiry(cx, args, |expires_at_ms, now_ms| {
+        expires_at_ms.saturating_sub(now_ms)
+    })
 }
 
 fn hexpiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -65,7 +77,11 @@ fn hpexpiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Replies for each field with what `convert` returns for its expiration time and the current time.
-fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u64) -> Result<(), Error> {
+fn reply_expiry(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    convert: impl Fn(u64, u64) -> u64,
+) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
@@ -73,11 +89,13 @@ fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u
     let fields = parse_fields(args)?;
     cx.reply.array(fields.len());
     for field in fields.iter() {
-        cx.reply.integer(match hash.and_then(|hash| hash.expires_at_ms(field, now_ms)) {
-            None => -2,
-            Some(None) => -1,
-            Some(Some(expires_at_ms)) => convert(expires_at_ms, now_ms) as i64,
-        });
+        cx.reply.integer(
+            match hash.and_then(|hash| hash.expires_at_ms(field, now_ms)) {
+                None => -2,
+                Some(None) => -1,
+                Some(Some(expires_at_ms)) => convert(expires_at_ms, now_ms) as i64,
+            },
+        );
     }
     Ok(())
 }

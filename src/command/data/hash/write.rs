@@ -82,8 +82,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const PAIRS: &[Arg] =
-    &[Arg::key("key", 0), Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple()];
+const PAIRS: &[Arg] = &[
+    Arg::key("key", 0),
+    Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
+];
 
 fn hset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let added = set_fields(cx, args, "hset")?;
@@ -109,7 +111,8 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
         let mut added = 0;
         let mut words = pairs.iter();
         while let (Some(field), Some(value)) = (words.next(), words.next()) {
-            added += i64::from(hash.set(field, value, FieldExpiryUpdate::Clear, thresholds, now_ms));
+            added +=
+                i64::from(hash.set(field, value, FieldExpiryUpdate::Clear, thresholds, now_ms));
         }
         EditOutcome::changed(added)
     })?;
@@ -146,7 +149,9 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let mut removed_total = 0u64;
         let mut visible = 0u64;
         for field in args.from_index(2).iter() {
-            let Some(was_visible) = hash.remove(field, now_ms) else { continue };
+            let Some(was_visible) = hash.remove(field, now_ms) else {
+                continue;
+            };
             removed_total += 1;
             visible += u64::from(was_visible);
         }

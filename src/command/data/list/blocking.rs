@@ -1,5 +1,5 @@
-//! BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH: like the commands without a B, but they block the client until an
-//! element is available.
+//! BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH: like the commands without a B, but they block the
+//! client until an element is available.
 
 use crate::core::context::Cx;
 use crate::core::pending_wait::TimeoutReply;
@@ -88,7 +88,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const HISTORY: &[(&str, &str)] = &[("6.0.0", "Added support for fractions of a second in the timeout.")];
+const HISTORY: &[(&str, &str)] = &[(
+    "6.0.0",
+    "Added support for fractions of a second in the timeout.",
+)];
 const KEYS: &[KeySpec] = &[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)];
 const ARGS: &[Arg] = &[Arg::key("key", 0).multiple(), Arg::double("timeout")];
 const REPLY: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk])]);
@@ -179,5 +182,13 @@ fn move_or_block(
 }
 
 fn block(cx: &mut Cx<'_>, keys: &[&[u8]], timeout_ms: Option<u64>) -> Result<(), Error> {
-    wait::block_client(cx, WaitRequest { keys, timeout_ms, on_timeout: TimeoutReply::NullArray, args: None })
+    wait::block_client(
+        cx,
+        WaitRequest {
+            keys,
+            timeout_ms,
+            on_timeout: TimeoutReply::NullArray,
+            args: None,
+        },
+    )
 }

@@ -116,9 +116,16 @@ fn lrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if count == i64::MIN {
         return Err(out_of_symmetric_range());
     }
-    let from = if count < 0 { ListEnd::Right } else { ListEnd::Left };
-    let most =
-        if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    let from = if count < 0 {
+        ListEnd::Right
+    } else {
+        ListEnd::Left
+    };
+    let most = if count == 0 {
+        usize::MAX
+    } else {
+        usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX)
+    };
     let key = cx.data.key(&args[1]);
     let removed = cx.edit::<List, _>(&key, CreateMissing::No, |list, thresholds| {
         let removed = list.remove(&args[3], from, most, thresholds);

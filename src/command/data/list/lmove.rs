@@ -52,8 +52,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 /// The keys of the commands here and of their blocking variants.
-pub(super) const KEYS: &[KeySpec] =
-    &[KeySpec::at(1).flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(RW | INSERT)];
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::at(1).flags(RW | ACCESS | DELETE),
+    KeySpec::at(2).flags(RW | INSERT),
+];
 
 fn lmove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let from = parse_end(&args[3])?;
@@ -73,8 +75,8 @@ fn rpoplpush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 type ElementBuf = SmallVec<[u8; ELEMENT_INLINE_BYTES]>;
 
-/// Moves an element from the list `args[1]` to the list `args[2]` and replies with it. Returns false without an
-/// element.
+/// Moves an element from the list `args[1]` to the list `args[2]` and replies with it. Returns
+/// false without an element.
 pub(super) fn move_element(
     cx: &mut Cx<'_>,
     args: Args<'_>,
@@ -96,14 +98,19 @@ pub(super) fn move_element(
         })?;
         pop_one(cx, &source, from)?
     };
-    cx.data.notify(EventClass::List, push_event(to), destination.bytes);
+    cx.data
+        .notify(EventClass::List, push_event(to), destination.bytes);
     notify_popped(cx, &source, from, 1, key_outcome);
     cx.reply.bulk(&element);
     Ok(true)
 }
 
 /// Returns a copy of the element at one end.
-fn copy_end_element(cx: &mut Cx<'_>, key: &Key<'_>, end: ListEnd) -> Result<Option<ElementBuf>, Error> {
+fn copy_end_element(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    end: ListEnd,
+) -> Result<Option<ElementBuf>, Error> {
     if cx.data.find_for_update(key).is_none() {
         return Ok(None);
     }

@@ -7,8 +7,8 @@
 //! - [`read`]: LLEN, LRANGE, LINDEX, LPOS
 //! - [`edit`]: LSET, LINSERT, LREM, LTRIM
 //!
-//! A list that loses its last element is deleted. Elements are written from the value straight into the reply.
-//! Only those that move to another key are copied.
+//! A list that loses its last element is deleted. Elements are written from the value straight into
+//! the reply. Only those that move to another key are copied.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -91,14 +91,30 @@ fn parse_index(text: &[u8]) -> Result<i64, Error> {
 /// Both ends are included. Negative ones count from the tail.
 fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
-    let from_head = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
+    let from_head = |index: i64| {
+        if index < 0 {
+            index.saturating_add(len)
+        } else {
+            index
+        }
+    };
     let start = from_head(start).max(0);
     let stop = from_head(stop).min(len - 1);
-    if start > stop { (0, 0) } else { (start as usize, (stop - start + 1) as usize) }
+    if start > stop {
+        (0, 0)
+    } else {
+        (start as usize, (stop - start + 1) as usize)
+    }
 }
 
 /// Records a pop, and `del` if the list is empty now.
-fn notify_popped(cx: &mut Cx<'_>, key: &Key<'_>, end: ListEnd, count: usize, key_outcome: KeyOutcome) {
+fn notify_popped(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    end: ListEnd,
+    count: usize,
+    key_outcome: KeyOutcome,
+) {
     cx.data.dirty += count as u64;
     cx.data.notify(EventClass::List, pop_event(end), key.bytes);
     notify_removed(cx, key, key_outcome);

@@ -16,15 +16,25 @@ use larder_store::value::list::ListEnd;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    row("lpop", lpop, "Removes and returns the first elements of a list."),
-    row("rpop", rpop, "Removes and returns the last elements of a list."),
+    row(
+        "lpop",
+        lpop,
+        "Removes and returns the first elements of a list.",
+    ),
+    row(
+        "rpop",
+        rpop,
+        "Removes and returns the last elements of a list.",
+    ),
     Spec::new("lmpop", lmpop)
         .arity(-4)
         .flags(WRITE)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RW | ACCESS | DELETE)])
         .group(CommandGroup::List)
         .since("7.0.0")
-        .complexity("O(N+M) where N is the number of keys and M is the number of elements returned.")
+        .complexity(
+            "O(N+M) where N is the number of keys and M is the number of elements returned.",
+        )
         .summary("Pops elements from the first non-empty list.")
         .args(&[
             Arg::integer("numkeys"),
@@ -38,10 +48,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const KEYS: &[KeySpec] = &[KEY.flags(RW | ACCESS | DELETE)];
 const HISTORY: &[(&str, &str)] = &[("6.2.0", "Added the `count` argument.")];
-const ARGS: &[Arg] = &[Arg::key("key", 0), Arg::integer("count").since("6.2.0").optional()];
+const ARGS: &[Arg] = &[
+    Arg::key("key", 0),
+    Arg::integer("count").since("6.2.0").optional(),
+];
 /// A key and the elements popped from it, or null.
-pub(super) const KEY_AND_ELEMENTS: Schema =
-    Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)])]);
+pub(super) const KEY_AND_ELEMENTS: Schema = Schema::OneOf(&[
+    Schema::Null,
+    Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]),
+]);
 
 const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
     Spec::new(name, handler)
@@ -54,7 +69,10 @@ const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spe
         .summary(summary)
         .history(HISTORY)
         .args(ARGS)
-        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::ArrayOrNull(&Schema::Bulk)]))
+        .reply(Schema::OneOf(&[
+            Schema::BulkOrNull,
+            Schema::ArrayOrNull(&Schema::Bulk),
+        ]))
         .finish()
 }
 
@@ -77,8 +95,9 @@ fn pop(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd, name: &'static str) -> Res
         }
         return Ok(());
     };
-    let count =
-        parse_i64(count).and_then(|count| usize::try_from(count).ok()).ok_or(Error::MustBePositive)?;
+    let count = parse_i64(count)
+        .and_then(|count| usize::try_from(count).ok())
+        .ok_or(Error::MustBePositive)?;
     if !pop_elements(cx, &key, end, count, |reply, popped| reply.array(popped))? {
         cx.reply.null_array();
     }
@@ -96,8 +115,12 @@ pub(super) struct LmpopRequest<'a> {
 impl<'a> LmpopRequest<'a> {
     /// Parses `numkeys key … <LEFT | RIGHT> [COUNT count]`, which starts at index `at`.
     pub(super) fn parse(args: Args<'a>, at: usize) -> Result<Self, Error> {
-        let numkeys = args.get(at).and_then(parse_i64).filter(|numkeys| *numkeys > 0);
-        let numkeys = usize::try_from(numkeys.ok_or(Error::NumkeysNotPositive)?).unwrap_or(usize::MAX);
+        let numkeys = args
+            .get(at)
+            .and_then(parse_i64)
+            .filter(|numkeys| *numkeys > 0);
+        let numkeys =
+            usize::try_from(numkeys.ok_or(Error::NumkeysNotPositive)?).unwrap_or(usize::MAX);
         let keys = args.from_index(at + 1);
         let end = parse_end(keys.get(numkeys).ok_or(Error::Syntax)?)?;
         let mut count = None;
@@ -110,7 +133,12 @@ impl<'a> LmpopRequest<'a> {
             let number = number.ok_or(Error::Fixed("ERR count should be greater than 0"))?;
             count = Some(usize::try_from(number).unwrap_or(usize::MAX));
         }
-        Ok(Self { keys, numkeys, end, count: count.unwrap_or(1) })
+        Ok(Self {
+            keys,
+            numkeys,
+            end,
+            count: count.unwrap_or(1),
+        })
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {

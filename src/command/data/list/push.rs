@@ -30,8 +30,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         SINCE_240,
         "Adds elements to the tail of a list. Creates the key if necessary.",
     ),
-    row("lpushx", lpushx, "2.2.0", SINCE_400, "Adds elements to the head of a list only if it exists."),
-    row("rpushx", rpushx, "2.2.0", SINCE_400, "Adds elements to the tail of a list only if it exists."),
+    row(
+        "lpushx",
+        lpushx,
+        "2.2.0",
+        SINCE_400,
+        "Adds elements to the head of a list only if it exists.",
+    ),
+    row(
+        "rpushx",
+        rpushx,
+        "2.2.0",
+        SINCE_400,
+        "Adds elements to the tail of a list only if it exists.",
+    ),
 ];
 
 type History = &'static [(&'static str, &'static str)];

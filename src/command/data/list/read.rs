@@ -128,8 +128,13 @@ struct LposSearch<'a> {
 impl<'a> LposSearch<'a> {
     fn parse(args: Args<'a>) -> Result<Self, Error> {
         let element = args.get(2).unwrap_or_default();
-        let mut search =
-            Self { target: Needle::of(element), skip: 0, from_tail: false, count: None, maxlen: 0 };
+        let mut search = Self {
+            target: Needle::of(element),
+            skip: 0,
+            from_tail: false,
+            count: None,
+            maxlen: 0,
+        };
         let mut options = Options::new(args.from_index(3));
         while let Some(name) = options.next_name() {
             let value = options.value()?;
@@ -139,8 +144,12 @@ impl<'a> LposSearch<'a> {
                     search.from_tail = rank < 0;
                     search.skip = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
                 }
-                b"count" => search.count = Some(parse_non_negative(value, "ERR COUNT can't be negative")?),
-                b"maxlen" => search.maxlen = parse_non_negative(value, "ERR MAXLEN can't be negative")?,
+                b"count" => {
+                    search.count = Some(parse_non_negative(value, "ERR COUNT can't be negative")?)
+                }
+                b"maxlen" => {
+                    search.maxlen = parse_non_negative(value, "ERR MAXLEN can't be negative")?
+                }
                 _ => return Err(Error::Syntax),
             }
         }
@@ -151,13 +160,23 @@ impl<'a> LposSearch<'a> {
     fn run(&self, list: ListRef<'_>, found: impl FnMut(usize)) {
         let len = list.len();
         if self.from_tail {
-            self.scan(list.iter().rev().enumerate().map(|(at, element)| (len - 1 - at, element)), found);
+            self.scan(
+                list.iter()
+                    .rev()
+                    .enumerate()
+                    .map(|(at, element)| (len - 1 - at, element)),
+                found,
+            );
         } else {
             self.scan(list.iter().enumerate(), found);
         }
     }
 
-    fn scan<'e>(&self, elements: impl Iterator<Item = (usize, Element<'e>)>, mut found: impl FnMut(usize)) {
+    fn scan<'e>(
+        &self,
+        elements: impl Iterator<Item = (usize, Element<'e>)>,
+        mut found: impl FnMut(usize),
+    ) {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
         for element in elements
             .take(or_all(self.maxlen))
@@ -184,11 +203,15 @@ fn parse_rank(text: &[u8]) -> Result<i64, Error> {
 
 /// Redis names the one integer without a positive counterpart as out of range.
 pub(super) fn out_of_symmetric_range() -> Error {
-    Error::Fixed("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807")
+    Error::Fixed(
+        "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+    )
 }
 
 fn parse_non_negative(text: &[u8], error: &'static str) -> Result<usize, Error> {
-    parse_i64(text).and_then(|number| usize::try_from(number).ok()).ok_or(Error::Fixed(error))
+    parse_i64(text)
+        .and_then(|number| usize::try_from(number).ok())
+        .ok_or(Error::Fixed(error))
 }
 
 fn lpos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

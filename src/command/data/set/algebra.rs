@@ -1,7 +1,8 @@
 //! SINTER, SUNION, SDIFF, their STORE variants, and SINTERCARD: set operations.
 //!
-//! All keys are looked up and their types checked first, even if a missing key already decides the result. An
-//! intersection is written to the reply member by member. A union or difference is computed before it is written.
+//! All keys are looked up and their types checked first, even if a missing key already decides the
+//! result. An intersection is written to the reply member by member. A union or difference is
+//! computed before it is written.
 
 use smallvec::SmallVec;
 
@@ -118,7 +119,10 @@ enum SetOperation {
 }
 
 /// Looks up all keys, which may remove expired ones. Each lookup counts as a hit or miss.
-fn look_up<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Result<SetKeys<'k>, Error> {
+fn look_up<'k>(
+    cx: &mut Cx<'_>,
+    names: impl Iterator<Item = &'k [u8]>,
+) -> Result<SetKeys<'k>, Error> {
     let mut keys = SetKeys::new();
     for name in names {
         let key = cx.data.key(name);
@@ -140,9 +144,12 @@ fn intersect<'a>(sets: &SetRefs<'a>, mut emit: impl FnMut(Element<'a>) -> bool) 
         let Some(set) = set else { return };
         all.push(*set);
     }
-    // Iterates over the smallest set and tests the next smallest first, because it excludes most members.
+    // Iterates over the smallest set and tests the next smallest first, because it excludes most
+    // members.
     all.sort_by_key(|set| set.len());
-    let Some((first, others)) = all.split_first() else { return };
+    let Some((first, others)) = all.split_first() else {
+        return;
+    };
     for member in first.iter() {
         if others.iter().all(|set| set.contains_element(member)) && !emit(member) {
             return;
@@ -160,15 +167,21 @@ fn unite(sets: &SetRefs<'_>, thresholds: &Thresholds) -> Set {
     result
 }
 
-/// Returns the members of the first set that are in no other set. Chooses the method that visits fewer members.
+/// Returns the members of the first set that are in no other set. Chooses the method that visits
+/// fewer members.
 fn subtract(sets: &SetRefs<'_>, thresholds: &Thresholds) -> Set {
     let mut result = Set::new();
-    let Some((Some(first), others)) = sets.split_first() else { return result };
+    let Some((Some(first), others)) = sets.split_first() else {
+        return result;
+    };
     let others = || others.iter().flatten();
     let looked_up = first.len() * (others().count() + 1) / 2;
     let copied = first.len() + others().map(|set| set.len()).sum::<usize>();
     if looked_up <= copied {
-        for member in first.iter().filter(|member| !others().any(|set| set.contains_element(*member))) {
+        for member in first
+            .iter()
+            .filter(|member| !others().any(|set| set.contains_element(*member)))
+        {
             result.add_element(member, thresholds);
         }
         return result;
@@ -249,23 +262,37 @@ fn reply_with(cx: &mut Cx<'_>, args: Args<'_>, operation: SetOperation) -> Resul
     Ok(())
 }
 
-fn store(cx: &mut Cx<'_>, args: Args<'_>, operation: SetOperation, event: &'static str) -> Result<(), Error> {
+fn store(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    operation: SetOperation,
+    event: &'static str,
+) -> Result<(), Error> {
     let keys = look_up(cx, args.from_index(2).iter())?;
     let thresholds = cx.thresholds();
     let mut result = compute(&peek_sets(&cx.data, &keys)?, operation, &thresholds);
     let key = cx.data.key(&args[1]);
     let count = result.as_ref().len();
     result.restore_intset(&thresholds);
-    cx.store_result(&key, (count > 0).then(|| result.into_value()), EventClass::Set, event)?;
+    cx.store_result(
+        &key,
+        (count > 0).then(|| result.into_value()),
+        EventClass::Set,
+        event,
+    )?;
     cx.reply.integer(count as i64);
     Ok(())
 }
 
 fn sintercard(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let numkeys = parse_i64(&args[1]).and_then(|numkeys| usize::try_from(numkeys).ok());
-    let numkeys = numkeys.filter(|&numkeys| numkeys > 0).ok_or(Error::NumkeysNotPositive)?;
+    let numkeys = numkeys
+        .filter(|&numkeys| numkeys > 0)
+        .ok_or(Error::NumkeysNotPositive)?;
     if numkeys > args.len() - 2 {
-        return Err(Error::Fixed("ERR Number of keys can't be greater than number of args"));
+        return Err(Error::Fixed(
+            "ERR Number of keys can't be greater than number of args",
+        ));
     }
     let mut limit = 0;
     let mut options = Options::new(args.from_index(2 + numkeys));

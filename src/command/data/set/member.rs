@@ -1,4 +1,5 @@
-//! SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS and SSCAN: commands on the members of one set.
+//! SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS and SSCAN: commands on the members of
+//! one set.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -171,7 +172,10 @@ fn smove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     }
-    let is_member = cx.data.peek_value::<Set>(&source)?.is_some_and(|set| set.contains(member));
+    let is_member = cx
+        .data
+        .peek_value::<Set>(&source)?
+        .is_some_and(|set| set.contains(member));
     cx.data.peek_value::<Set>(&destination)?;
     if !is_member || source.bytes == destination.bytes {
         cx.reply.integer(i64::from(is_member));
@@ -200,7 +204,10 @@ fn smove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn sismember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let is_member = cx.data.get_value::<Set>(&key)?.is_some_and(|set| set.contains(&args[2]));
+    let is_member = cx
+        .data
+        .get_value::<Set>(&key)?
+        .is_some_and(|set| set.contains(&args[2]));
     cx.reply.integer(i64::from(is_member));
     Ok(())
 }
@@ -211,7 +218,8 @@ fn smismember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let members = args.from_index(2);
     cx.reply.array(members.len());
     for member in members.iter() {
-        cx.reply.integer(i64::from(set.is_some_and(|set| set.contains(member))));
+        cx.reply
+            .integer(i64::from(set.is_some_and(|set| set.contains(member))));
     }
     Ok(())
 }

@@ -26,10 +26,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(N) where N is the number of members returned.")
-        .summary("Removes and returns random members of a set. Deletes the set with its last member.")
+        .summary(
+            "Removes and returns random members of a set. Deletes the set with its last member.",
+        )
         .history(&[("3.2.0", "Added the `count` argument.")])
-        .args(&[Arg::key("key", 0), Arg::integer("count").optional().since("3.2.0")])
-        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::Set(&Schema::Bulk)]))
+        .args(&[
+            Arg::key("key", 0),
+            Arg::integer("count").optional().since("3.2.0"),
+        ])
+        .reply(Schema::OneOf(&[
+            Schema::BulkOrNull,
+            Schema::Set(&Schema::Bulk),
+        ]))
         .finish(),
     Spec::new("srandmember", srandmember)
         .arity(-2)
@@ -41,8 +49,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of members returned.")
         .summary("Returns random members of a set. A negative count allows repetitions.")
         .history(&[("2.6.0", "Added the `count` argument.")])
-        .args(&[Arg::key("key", 0), Arg::integer("count").optional().since("2.6.0")])
-        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::Array(&Schema::Bulk)]))
+        .args(&[
+            Arg::key("key", 0),
+            Arg::integer("count").optional().since("2.6.0"),
+        ])
+        .reply(Schema::OneOf(&[
+            Schema::BulkOrNull,
+            Schema::Array(&Schema::Bulk),
+        ]))
         .finish(),
 ];
 
@@ -78,10 +92,16 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes random members and writes them. Returns their number and what became of the key, or `None` without the
-/// key.
-fn pop(cx: &mut Cx<'_>, key: &Key<'_>, count: Option<usize>) -> Result<Option<(usize, KeyOutcome)>, Error> {
-    let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
+/// Removes random members and writes them. Returns their number and what became of the key, or
+/// `None` without the key.
+fn pop(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    count: Option<usize>,
+) -> Result<Option<(usize, KeyOutcome)>, Error> {
+    let Some(found) = cx.data.find_for_update(key) else {
+        return Ok(None);
+    };
     let reply = &mut *cx.reply;
     let rng = &mut cx.worker.rng;
     let edited = cx

@@ -1,14 +1,16 @@
-//! SORT and SORT_RO: the sorted elements of a list, a set or a sorted set, or the values of keys derived from
-//! them.
+//! SORT and SORT_RO: the sorted elements of a list, a set or a sorted set, or the values of keys
+//! derived from them.
 //!
 //! - `pattern`: the patterns of BY and GET
 //! - `run`: sorting, the reply, and STORE
 //!
-//! Key specs cannot describe the keys of BY and GET patterns, so a request with such a pattern locks all shards
-//! (`follows_patterns`). In a cluster, the pattern must ensure that these keys are in the slot of the sorted
-//! key. Lookups of these keys count as hits or misses, but not as accesses.
+//! Key specs cannot describe the keys of BY and GET patterns, so a request with such a pattern
+//! locks all shards (`follows_patterns`). In a cluster, the pattern must ensure that these keys are
+//! in the slot of the sorted key. Lookups of these keys count as hits or misses, but not as
+//! accesses.
 //!
-//! ALPHA compares all bytes in every locale. Redis stops at the first NUL byte unless the result is stored.
+//! ALPHA compares all bytes in every locale. Redis stops at the first NUL byte unless the result is
+//! stored.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -69,23 +71,37 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 const SORTED: KeySpec = KeySpec::at(1).flags(RO | ACCESS);
-const BY_PATTERN: KeySpec = KeySpec::unknown()
-    .flags(RO | ACCESS)
-    .notes("The keys of BY and GET patterns depend on the elements, so they are unknown in advance.");
-const STORED: KeySpec =
-    KeySpec::unknown().flags(OW | UPDATE).notes("The key of STORE can follow any other option.");
+const BY_PATTERN: KeySpec = KeySpec::unknown().flags(RO | ACCESS).notes(
+    "The keys of BY and GET patterns depend on the elements, so they are unknown in advance.",
+);
+const STORED: KeySpec = KeySpec::unknown()
+    .flags(OW | UPDATE)
+    .notes("The key of STORE can follow any other option.");
 
 const BY: Arg = Arg::pattern("pattern").token("BY").optional();
-const GET: Arg = Arg::pattern("pattern").token("GET").optional().multiple_token();
-const LIMIT: Arg =
-    Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")]).token("LIMIT").optional();
-const ORDER: Arg = Arg::one_of("order", &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")]).optional();
+const GET: Arg = Arg::pattern("pattern")
+    .token("GET")
+    .optional()
+    .multiple_token();
+const LIMIT: Arg = Arg::block(
+    "offset_count",
+    &[Arg::integer("offset"), Arg::integer("count")],
+)
+.token("LIMIT")
+.optional();
+const ORDER: Arg = Arg::one_of(
+    "order",
+    &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
+)
+.optional();
 const ALPHA: Arg = Arg::flag("sorting", "ALPHA").optional();
 const ELEMENTS: Schema = Schema::Array(&Schema::BulkOrNull);
 
 /// Visits the sorted key and the last STORE key.
 fn find_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
-    let is_sort = args.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"sort"));
+    let is_sort = args
+        .get(0)
+        .is_some_and(|name| name.eq_ignore_ascii_case(b"sort"));
     visit(1, RO | ACCESS);
     let mut stored = None;
     let mut at = 2;
@@ -108,10 +124,14 @@ fn find_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
 
 /// Whether a request reads keys of BY or GET patterns, which can be in any shard.
 fn follows_patterns(args: Args<'_>) -> bool {
-    args.iter().zip(args.from_index(1).iter()).skip(2).any(|(option, pattern)| {
-        let has_pattern = option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get");
-        has_pattern && pattern.contains(&b'*')
-    })
+    args.iter()
+        .zip(args.from_index(1).iter())
+        .skip(2)
+        .any(|(option, pattern)| {
+            let has_pattern =
+                option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get");
+            has_pattern && pattern.contains(&b'*')
+        })
 }
 
 const BY_DENIED: Error = Error::Fixed(
@@ -145,12 +165,16 @@ struct SortOptions<'a> {
 }
 
 impl<'a> SortOptions<'a> {
-    /// Parses the arguments after the key. `slot` is that of the key in database 0 of a cluster. `may_store` allows STORE.
+    /// Parses the arguments after the key. `slot` is that of the key in database 0 of a cluster.
+    /// `may_store` allows STORE.
     fn parse(words: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, Error> {
         let mut options = Self {
             descending: false,
             alpha: false,
-            limit: Limit { offset: 0, count: -1 },
+            limit: Limit {
+                offset: 0,
+                count: -1,
+            },
             by: None,
             as_stored: false,
             gets: SmallVec::new(),
@@ -168,7 +192,10 @@ impl<'a> SortOptions<'a> {
                 _ if is(b"alpha") => options.alpha = true,
                 (Some(offset), Some(count)) if is(b"limit") => {
                     let integer = |text| parse_i64(text).ok_or(Error::NotAnInteger);
-                    options.limit = Limit { offset: integer(offset)?, count: integer(count)? };
+                    options.limit = Limit {
+                        offset: integer(offset)?,
+                        count: integer(count)?,
+                    };
                     at += 2;
                 }
                 (Some(key), _) if may_store && is(b"store") => {
@@ -184,7 +211,9 @@ impl<'a> SortOptions<'a> {
                         return Err(GET_DENIED);
                     }
                     if options.gets.len() == REPEATS_MAX {
-                        return Err(Error::err(format_args!("SORT has more than {REPEATS_MAX} GET options")));
+                        return Err(Error::err(format_args!(
+                            "SORT has more than {REPEATS_MAX} GET options"
+                        )));
                     }
                     options.gets.push(SortPattern::parse(pattern));
                     at += 1;
@@ -211,13 +240,19 @@ fn is_of_slot(pattern: &[u8], slot: Option<Slot>) -> bool {
     slot.is_none_or(|slot| pattern_slot(pattern) == Some(slot))
 }
 
-/// Returns the slot of all keys that match a pattern, if its hash tag, or the whole pattern, has no wildcard.
+/// Returns the slot of all keys that match a pattern, if its hash tag, or the whole pattern, has no
+/// wildcard.
 fn pattern_slot(pattern: &[u8]) -> Option<Slot> {
     let wildcard = pattern.iter().position(|byte| b"*?[\\".contains(byte));
     let open = pattern.iter().position(|&byte| byte == b'{');
     let fixed = &pattern[..wildcard.unwrap_or(pattern.len())];
     match open.and_then(|open| fixed.get(open + 1..)) {
-        Some(tag) if tag.iter().position(|&byte| byte == b'}').is_some_and(|length| length > 0) => {
+        Some(tag)
+            if tag
+                .iter()
+                .position(|&byte| byte == b'}')
+                .is_some_and(|length| length > 0) =>
+        {
             Some(slot_of(fixed))
         }
         _ if wildcard.is_none() => Some(slot_of(pattern)),
@@ -238,7 +273,11 @@ fn parse_and_run(cx: &mut Cx<'_>, args: Args<'_>, may_store: bool) -> Result<(),
     let slot = (cx.hub.cluster.is_enabled() && key.slot.is_hash_slot()).then_some(key.slot);
     let options = SortOptions::parse(args.from_index(2), slot, may_store).map_err(|error| {
         let is_about_slots = error == BY_DENIED || error == GET_DENIED;
-        if is_about_slots && cx.session.serves_gateway() { error.with_hash_tag_hint() } else { error }
+        if is_about_slots && cx.session.serves_gateway() {
+            error.with_hash_tag_hint()
+        } else {
+            error
+        }
     })?;
     run::run(cx, &key, options)
 }
@@ -251,10 +290,17 @@ mod tests {
 
     #[test]
     fn patterns_with_a_fixed_tag_have_a_slot() {
-        for (pattern, tag) in
-            [("{a}by*", Some("a")), ("x{tag}*->f", Some("tag")), ("whole", Some("whole")), ("{}*", None)]
-        {
-            assert_eq!(pattern_slot(pattern.as_bytes()), tag.map(|tag| slot_of(tag.as_bytes())), "{pattern}");
+        for (pattern, tag) in [
+            ("{a}by*", Some("a")),
+            ("x{tag}*->f", Some("tag")),
+            ("whole", Some("whole")),
+            ("{}*", None),
+        ] {
+            assert_eq!(
+                pattern_slot(pattern.as_bytes()),
+                tag.map(|tag| slot_of(tag.as_bytes())),
+                "{pattern}"
+            );
         }
         for pattern in ["by*", "*{a}", "{a*}", "{a", "?{a}*"] {
             let expected = (!pattern.contains(['*', '?'])).then(|| slot_of(pattern.as_bytes()));

@@ -55,7 +55,11 @@ pub(crate) enum SortPattern<'a> {
     /// Without `*`: no value.
     Nothing,
     /// A key that contains the element, and the field if the key holds a hash.
-    Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
+    Key {
+        prefix: &'a [u8],
+        suffix: &'a [u8],
+        field: Option<&'a [u8]>,
+    },
 }
 
 impl<'a> SortPattern<'a> {
@@ -70,9 +74,21 @@ impl<'a> SortPattern<'a> {
         let prefix = &text[..star];
         let rest = &text[star + 1..];
         // An arrow without a field belongs to the key.
-        match rest.windows(2).position(|pair| pair == b"->").filter(|arrow| arrow + 2 < rest.len()) {
-            Some(arrow) => Self::Key { prefix, suffix: &rest[..arrow], field: rest.get(arrow + 2..) },
-            None => Self::Key { prefix, suffix: rest, field: None },
+        match rest
+            .windows(2)
+            .position(|pair| pair == b"->")
+            .filter(|arrow| arrow + 2 < rest.len())
+        {
+            Some(arrow) => Self::Key {
+                prefix,
+                suffix: &rest[..arrow],
+                field: rest.get(arrow + 2..),
+            },
+            None => Self::Key {
+                prefix,
+                suffix: rest,
+                field: None,
+            },
         }
     }
 }
@@ -94,7 +110,11 @@ impl Lookups {
         let (prefix, suffix, field) = match pattern {
             SortPattern::Itself => return Some(element.clone()),
             SortPattern::Nothing => return None,
-            SortPattern::Key { prefix, suffix, field } => (prefix, suffix, field),
+            SortPattern::Key {
+                prefix,
+                suffix,
+                field,
+            } => (prefix, suffix, field),
         };
         self.name.clear();
         for part in [prefix, element.bytes(), suffix] {
@@ -112,7 +132,9 @@ impl Lookups {
         };
         match db?.hash(found?)? {
             PlainHash::Stored(hash) => hash.get(field, data.now_ms()).map(TextRef::from),
-            expanded => Some(TextRef::Expanded(expanded.fields().get(field, data.now_ms())?.to_vec().into())),
+            expanded => Some(TextRef::Expanded(
+                expanded.fields().get(field, data.now_ms())?.to_vec().into(),
+            )),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The execution of SORT: load the elements, determine their weights, sort, and write or store the result.
+//! The execution of SORT: load the elements, determine their weights, sort, and write or store the
+//! result.
 //!
 //! Elements are borrowed from their value while they are sorted. Only stored results are copied.
 
@@ -36,33 +37,51 @@ impl SortItem<'_> {
     fn order(&self, other: &Self) -> Ordering {
         let elements = || self.element.bytes().cmp(other.element.bytes());
         match (&self.weight, &other.weight) {
-            (SortWeight::Score(one), SortWeight::Score(two)) => {
-                one.partial_cmp(two).unwrap_or(Ordering::Equal).then_with(elements)
-            }
-            (SortWeight::Text(one), SortWeight::Text(two)) => {
-                one.as_ref().map(TextRef::bytes).cmp(&two.as_ref().map(TextRef::bytes))
-            }
+            (SortWeight::Score(one), SortWeight::Score(two)) => one
+                .partial_cmp(two)
+                .unwrap_or(Ordering::Equal)
+                .then_with(elements),
+            (SortWeight::Text(one), SortWeight::Text(two)) => one
+                .as_ref()
+                .map(TextRef::bytes)
+                .cmp(&two.as_ref().map(TextRef::bytes)),
             _ => elements(),
         }
     }
 }
 
 /// Runs a parsed request.
-pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Result<(), Error> {
+pub(crate) fn run(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    mut options: SortOptions<'_>,
+) -> Result<(), Error> {
     cx.data.get(key);
     let thresholds = cx.thresholds();
     let mut lookups = Lookups::default();
-    let entry = cx.data.existing_db(key).and_then(|db| Some((db, db.peek_live(key, cx.data.now_ms())?)));
-    let value = entry.map(|(db, found)| db.collection(found).ok_or(Error::WrongType)).transpose()?;
+    let entry = cx
+        .data
+        .existing_db(key)
+        .and_then(|db| Some((db, db.peek_live(key, cx.data.now_ms())?)));
+    let value = entry
+        .map(|(db, found)| db.collection(found).ok_or(Error::WrongType))
+        .transpose()?;
     let is_for_good = options.store.is_some() || cx.session.in_script;
     if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
-        // A set has no stable order that a stored list or a script could rely on, so it is sorted by text.
+        // A set has no stable order that a stored list or a script could rely on, so it is sorted
+        // by text.
         options.as_stored = false;
         options.alpha = true;
         options.by = None;
     }
     let outcome = match value {
-        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, growth::room_bytes(cx)),
+        Some(value) => sort_elements(
+            &cx.data,
+            value,
+            &options,
+            &mut lookups,
+            growth::room_bytes(cx),
+        ),
         None => Ok(Vec::new()),
     };
     let items = outcome?;
@@ -80,7 +99,11 @@ fn resolve_limit(limit: Limit, len: usize) -> Range<usize> {
     let Limit { offset, count } = limit;
     let bounded = |number: i64| usize::try_from(number).unwrap_or(0).min(len);
     let start = bounded(offset);
-    let end = if count < 0 { len } else { start.saturating_add(bounded(count)).min(len) };
+    let end = if count < 0 {
+        len
+    } else {
+        start.saturating_add(bounded(count)).min(len)
+    };
     start..end
 }
 
@@ -100,7 +123,10 @@ fn sort_elements<'d>(
     room_bytes -= elements.len() * ELEMENT_BYTES;
     let mut items = Vec::with_capacity(elements.len());
     if options.as_stored {
-        items.extend(elements.into_iter().map(|element| SortItem { element, weight: SortWeight::Itself }));
+        items.extend(elements.into_iter().map(|element| SortItem {
+            element,
+            weight: SortWeight::Itself,
+        }));
         return Ok(items);
     }
     let mut failure = None;
@@ -109,7 +135,9 @@ fn sort_elements<'d>(
         match weight_of(data, &element, options, lookups) {
             Ok(weight) => {
                 if let SortWeight::Text(Some(TextRef::Expanded(text))) = &weight {
-                    room_bytes = room_bytes.checked_sub(text.len()).ok_or(growth::NO_ROOM_TO_WORK)?;
+                    room_bytes = room_bytes
+                        .checked_sub(text.len())
+                        .ok_or(growth::NO_ROOM_TO_WORK)?;
                 }
                 items.push(SortItem { element, weight });
             }
@@ -121,12 +149,17 @@ fn sort_elements<'d>(
     }
     let requested = resolve_limit(options.limit, items.len());
     let order = |one: &SortItem<'_>, other: &SortItem<'_>| {
-        if options.descending { other.order(one) } else { one.order(other) }
+        if options.descending {
+            other.order(one)
+        } else {
+            one.order(other)
+        }
     };
     if requested.is_empty() {
         return Ok(Vec::new());
     }
-    // Texts from BY may be equal for different elements, which then keep their order: this needs a stable sort.
+    // Texts from BY may be equal for different elements, which then keep their order: this needs a
+    // stable sort.
     let is_total = !(options.alpha && options.by.is_some());
     if is_total && requested.end < items.len() {
         items.select_nth_unstable_by(requested.end, order);
@@ -145,27 +178,54 @@ fn load<'d>(
     elements_max: usize,
 ) -> Result<Vec<TextRef<'d>>, Error> {
     let requested = |len| {
-        let range = if options.as_stored { resolve_limit(options.limit, len) } else { 0..len };
-        if range.len() > elements_max { Err(growth::NO_ROOM_TO_WORK) } else { Ok(range) }
+        let range = if options.as_stored {
+            resolve_limit(options.limit, len)
+        } else {
+            0..len
+        };
+        if range.len() > elements_max {
+            Err(growth::NO_ROOM_TO_WORK)
+        } else {
+            Ok(range)
+        }
     };
     let is_reverse = options.as_stored && options.descending;
     Ok(match value {
         ValueRef::List(list) => {
             let range = requested(list.len())?;
             if is_reverse {
-                list.iter().rev().skip(range.start).take(range.len()).map(TextRef::from).collect()
+                list.iter()
+                    .rev()
+                    .skip(range.start)
+                    .take(range.len())
+                    .map(TextRef::from)
+                    .collect()
             } else {
-                list.iter_from(range.start).take(range.len()).map(TextRef::from).collect()
+                list.iter_from(range.start)
+                    .take(range.len())
+                    .map(TextRef::from)
+                    .collect()
             }
         }
         ValueRef::Set(set) => {
             let range = requested(set.len())?;
-            set.iter().skip(range.start).take(range.len()).map(TextRef::from).collect()
+            set.iter()
+                .skip(range.start)
+                .take(range.len())
+                .map(TextRef::from)
+                .collect()
         }
         ValueRef::SortedSet(sorted) => {
             let range = requested(sorted.len())?;
-            let first = if is_reverse { sorted.len().wrapping_sub(1 + range.start) } else { range.start };
-            sorted.range(first, range.len(), is_reverse).map(|(member, _)| TextRef::from(member)).collect()
+            let first = if is_reverse {
+                sorted.len().wrapping_sub(1 + range.start)
+            } else {
+                range.start
+            };
+            sorted
+                .range(first, range.len(), is_reverse)
+                .map(|(member, _)| TextRef::from(member))
+                .collect()
         }
         _ => return Err(Error::WrongType),
     })
@@ -187,15 +247,20 @@ fn weight_of<'d>(
     })
 }
 
-/// Parses a weight like C's `strtod`: leading blanks are skipped, a NUL byte ends the number, and an empty text
-/// is 0.
+/// Parses a weight like C's `strtod`: leading blanks are skipped, a NUL byte ends the number, and
+/// an empty text is 0.
 fn score(text: &[u8]) -> Result<f64, Error> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Ok(0.0);
     }
-    let blanks = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
-    parse_f64(&text[blanks..]).ok_or(Error::Fixed("ERR One or more scores can't be converted into double"))
+    let blanks = text
+        .iter()
+        .take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r'))
+        .count();
+    parse_f64(&text[blanks..]).ok_or(Error::Fixed(
+        "ERR One or more scores can't be converted into double",
+    ))
 }
 
 fn write(
@@ -222,7 +287,8 @@ fn write(
 /// Returns the list to store. Missing values become empty strings.
 ///
 /// # Errors
-/// `OOM` as soon as the store has no room for the list, because GET can repeat a large value for each element.
+/// `OOM` as soon as the store has no room for the list, because GET can repeat a large value for
+/// each element.
 fn collect(
     cx: &Cx<'_>,
     items: &[SortItem<'_>],
@@ -235,7 +301,9 @@ fn collect(
     let mut list = List::new();
     let mut room_bytes = growth::room_bytes(cx);
     let mut push = |text: &[u8]| {
-        room_bytes = room_bytes.checked_sub(ELEMENT_BYTES + text.len()).ok_or(Error::OutOfMemory)?;
+        room_bytes = room_bytes
+            .checked_sub(ELEMENT_BYTES + text.len())
+            .ok_or(Error::OutOfMemory)?;
         list.push(ListEnd::Right, std::iter::once(text), thresholds);
         Ok::<_, Error>(())
     };

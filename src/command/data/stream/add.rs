@@ -16,7 +16,8 @@ use larder_store::value::stream::{NewId, StreamAddError, StreamId, Trim, TrimStr
 
 /// Maximum number of nodes that approximate trimming removes without LIMIT.
 const TRIMMED_NODES_MAX: u64 = 100;
-/// Maximum number of entries that approximate trimming removes without LIMIT if nodes have no limit of entries.
+/// Maximum number of entries that approximate trimming removes without LIMIT if nodes have no limit
+/// of entries.
 const TRIMMED_DEFAULT: u64 = 10_000;
 /// Upper bound of the number of entries that approximate trimming removes without LIMIT.
 const TRIMMED_MAX: u64 = 1_000_000;
@@ -35,14 +36,22 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1) to add the entry, and O(N) to trim N entries.")
         .summary("Appends an entry to a stream and returns its ID. Creates the key if necessary.")
         .history(&[
-            ("6.2.0", "Added the `NOMKSTREAM`, `MINID` and `LIMIT` options."),
+            (
+                "6.2.0",
+                "Added the `NOMKSTREAM`, `MINID` and `LIMIT` options.",
+            ),
             ("7.0.0", "Added support for IDs of the form `<ms>-*`."),
         ])
         .args(&[
             Arg::key("key", 0),
-            Arg::flag("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
+            Arg::flag("nomkstream", "NOMKSTREAM")
+                .optional()
+                .since("6.2.0"),
             Arg::block("trim", TRIM).optional(),
-            Arg::one_of("id-selector", &[Arg::flag("auto-id", "*"), Arg::string("id")]),
+            Arg::one_of(
+                "id-selector",
+                &[Arg::flag("auto-id", "*"), Arg::string("id")],
+            ),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ])
         .reply(Schema::BulkOrNull)
@@ -54,7 +63,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .group(CommandGroup::Stream)
         .since("5.0.0")
-        .complexity("O(N) where N is the number of entries removed. Whole nodes are removed at once.")
+        .complexity(
+            "O(N) where N is the number of entries removed. Whole nodes are removed at once.",
+        )
         .summary("Removes the oldest entries of a stream and returns their number.")
         .history(&[("6.2.0", "Added the `MINID` and `LIMIT` options.")])
         .args(&[Arg::key("key", 0), Arg::block("trim", TRIM)])
@@ -63,10 +74,23 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 const TRIM: &[Arg] = &[
-    Arg::one_of("strategy", &[Arg::flag("maxlen", "MAXLEN"), Arg::flag("minid", "MINID").since("6.2.0")]),
-    Arg::one_of("operator", &[Arg::flag("equal", "="), Arg::flag("approximately", "~")]).optional(),
+    Arg::one_of(
+        "strategy",
+        &[
+            Arg::flag("maxlen", "MAXLEN"),
+            Arg::flag("minid", "MINID").since("6.2.0"),
+        ],
+    ),
+    Arg::one_of(
+        "operator",
+        &[Arg::flag("equal", "="), Arg::flag("approximately", "~")],
+    )
+    .optional(),
     Arg::string("threshold"),
-    Arg::integer("count").token("LIMIT").optional().since("6.2.0"),
+    Arg::integer("count")
+        .token("LIMIT")
+        .optional()
+        .since("6.2.0"),
 ];
 
 struct XaddOptions {
@@ -92,11 +116,14 @@ fn parse_options(cx: &mut Cx<'_>, args: Args<'_>, adds: bool) -> Result<XaddOpti
         } else if word.eq_ignore_ascii_case(b"maxlen") && more > 0 {
             keep = Some(parse_threshold(args, &mut at, keep, |text| {
                 let length = u64::try_from(parse_integer(text)?);
-                Ok(TrimStrategy::MaxLen(length.map_err(|_| Error::err("The MAXLEN argument must be >= 0."))?))
+                Ok(TrimStrategy::MaxLen(length.map_err(|_| {
+                    Error::err("The MAXLEN argument must be >= 0.")
+                })?))
             })?);
         } else if word.eq_ignore_ascii_case(b"minid") && more > 0 {
-            keep =
-                Some(parse_threshold(args, &mut at, keep, |text| Ok(TrimStrategy::MinId(parse_id(text)?)))?);
+            keep = Some(parse_threshold(args, &mut at, keep, |text| {
+                Ok(TrimStrategy::MinId(parse_id(text)?))
+            })?);
         } else if word.eq_ignore_ascii_case(b"limit") && more > 0 {
             let number = u64::try_from(parse_integer(&args[at + 1])?);
             limit = Some(number.map_err(|_| Error::err("The LIMIT argument must be >= 0."))?);
@@ -112,10 +139,16 @@ fn parse_options(cx: &mut Cx<'_>, args: Args<'_>, adds: bool) -> Result<XaddOpti
         at += 1;
     }
     let trim = trim(cx, keep, limit, adds)?;
-    Ok(XaddOptions { id_at: at, id, create, trim })
+    Ok(XaddOptions {
+        id_at: at,
+        id,
+        create,
+        trim,
+    })
 }
 
-/// Parses the operator and threshold after MAXLEN or MINID at index `at`, and moves `at` to the threshold.
+/// Parses the operator and threshold after MAXLEN or MINID at index `at`, and moves `at` to the
+/// threshold.
 fn parse_threshold(
     args: Args<'_>,
     at: &mut usize,
@@ -129,14 +162,20 @@ fn parse_threshold(
     }
     let operator = args.get(*at + 1).filter(|_| *at + 2 < args.len());
     let approximate = operator == Some(b"~");
-    *at += if approximate || operator == Some(b"=") { 2 } else { 1 };
+    *at += if approximate || operator == Some(b"=") {
+        2
+    } else {
+        1
+    };
     Ok((read(&args[*at])?, approximate))
 }
 
 fn parse_new_id(text: &[u8]) -> Result<NewId, Error> {
     match StreamId::parse(text, 0) {
         Some(id) => Ok(NewId::Explicit(id)),
-        None => StreamId::parse_open(text).map(NewId::AutoSequence).ok_or(INVALID_ID),
+        None => StreamId::parse_open(text)
+            .map(NewId::AutoSequence)
+            .ok_or(INVALID_ID),
     }
 }
 
@@ -152,9 +191,9 @@ fn trim(
             Some(1..) => Err(Error::Fixed(
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             )),
-            _ if !adds => {
-                Err(Error::Fixed("ERR syntax error, XTRIM must be called with a trimming strategy"))
-            }
+            _ if !adds => Err(Error::Fixed(
+                "ERR syntax error, XTRIM must be called with a trimming strategy",
+            )),
             Some(_) => Err(NEEDS_APPROXIMATE),
             None => Ok(None),
         };
@@ -163,10 +202,16 @@ fn trim(
         Some(_) if !approximate => return Err(NEEDS_APPROXIMATE),
         Some(0) => None,
         Some(limit) => Some(limit),
-        None if approximate => Some(default_limit(cx.thresholds().stream_node_max_entries as u64)),
+        None if approximate => Some(default_limit(
+            cx.thresholds().stream_node_max_entries as u64,
+        )),
         None => None,
     };
-    Ok(Some(Trim { strategy: keep, approximate, limit }))
+    Ok(Some(Trim {
+        strategy: keep,
+        approximate,
+        limit,
+    }))
 }
 
 const NEEDS_APPROXIMATE: Error =
@@ -187,7 +232,9 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::wrong_arity("xadd"));
     }
     if options.id == NewId::Explicit(StreamId::MIN) {
-        return Err(Error::Fixed("ERR The ID specified in XADD must be greater than 0-0"));
+        return Err(Error::Fixed(
+            "ERR The ID specified in XADD must be greater than 0-0",
+        ));
     }
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<BoxedStream, _>(&key, options.create, |stream, thresholds| {

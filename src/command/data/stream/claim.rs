@@ -1,7 +1,7 @@
 //! XCLAIM and XAUTOCLAIM: change the consumer of pending entries.
 //!
-//! A pending entry that was deleted from the stream cannot be claimed. It is removed from the pending entries
-//! instead.
+//! A pending entry that was deleted from the stream cannot be claimed. It is removed from the
+//! pending entries instead.
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -11,8 +11,8 @@ use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::stream::{
-    ENTRY, consumer_or_new, edit, no_key_or_group, notify_consumer_created, parse_id, parse_start, quoted,
-    write_entry, write_id,
+    ENTRY, consumer_or_new, edit, no_key_or_group, notify_consumer_created, parse_id, parse_start,
+    quoted, write_entry, write_id,
 };
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -138,7 +138,10 @@ impl ClaimOptions {
                 self.set_delivery_time((self.now_ms as i64).wrapping_sub(idle_ms));
             } else if is(b"time") && options.len() > 0 {
                 let text = options.next().unwrap_or_default();
-                self.set_delivery_time(number(text, "ERR Invalid TIME option argument for XCLAIM")?);
+                self.set_delivery_time(number(
+                    text,
+                    "ERR Invalid TIME option argument for XCLAIM",
+                )?);
             } else if is(b"retrycount") && options.len() > 0 {
                 let text = options.next().unwrap_or_default();
                 let count = number(text, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
@@ -186,9 +189,18 @@ fn claim_entry(
     consumer: ConsumerId,
     claim: &ClaimOptions,
 ) {
-    let counted = nack.map_or(1, |nack| nack.deliveries).wrapping_add(u64::from(!claim.just_id));
+    let counted = nack
+        .map_or(1, |nack| nack.deliveries)
+        .wrapping_add(u64::from(!claim.just_id));
     let deliveries = claim.deliveries.unwrap_or(counted);
-    group.assign(id, Nack { delivery_ms: claim.delivery_ms, deliveries, consumer });
+    group.assign(
+        id,
+        Nack {
+            delivery_ms: claim.delivery_ms,
+            deliveries,
+            consumer,
+        },
+    );
     if let Some(consumer) = group.consumer_mut(consumer) {
         consumer.active_ms = Some(claim.now_ms);
     }
@@ -199,7 +211,8 @@ fn claim_entry(
     }
 }
 
-/// Edits the group of a command that claims entries. Counts the changes, and reports a new consumer.
+/// Edits the group of a command that claims entries. Counts the changes, and reports a new
+/// consumer.
 ///
 /// # Errors
 /// `NOGROUP`, or the error of `claim`, which has then changed nothing.
@@ -245,7 +258,10 @@ fn parse_xclaim(
     let min_idle_ms =
         ClaimOptions::parse_min_idle(&args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let mut claim = ClaimOptions::new(min_idle_ms, now_ms);
-    let ids = args.from_index(5).iter().map_while(|text| parse_id(text).ok());
+    let ids = args
+        .from_index(5)
+        .iter()
+        .map_while(|text| parse_id(text).ok());
     claim.parse_options(args.from_index(5 + ids.clone().count()))?;
     Ok((claim, ids))
 }
@@ -288,8 +304,10 @@ fn claim_ids(
 
 /// Parses the options, the first ID, and the maximum number of entries.
 fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, StreamId, usize), Error> {
-    let min_idle_ms =
-        ClaimOptions::parse_min_idle(&args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let min_idle_ms = ClaimOptions::parse_min_idle(
+        &args[4],
+        "ERR Invalid min-idle-time argument for XAUTOCLAIM",
+    )?;
     let start = parse_start(&args[5])?;
     let mut claim = ClaimOptions::new(min_idle_ms, now_ms);
     let mut count = COUNT_DEFAULT;
@@ -297,7 +315,8 @@ fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, Stream
     while let Some(name) = options.next_name() {
         match name.as_bytes() {
             b"count" => {
-                let number = parse_i64(options.value()?).filter(|number| (1..=COUNT_MAX).contains(number));
+                let number =
+                    parse_i64(options.value()?).filter(|number| (1..=COUNT_MAX).contains(number));
                 count = number.ok_or(Error::Fixed("ERR COUNT must be > 0"))? as usize;
             }
             b"justid" => claim.just_id = true,
@@ -310,7 +329,9 @@ fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, Stream
 fn xautoclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (claim, start, count) = parse_xautoclaim(args, cx.now_ms)?;
     edit_claims(cx, args, |reply, log, group| {
-        Ok(claim_from(reply, log, group, &args[3], start, count, &claim))
+        Ok(claim_from(
+            reply, log, group, &args[3], start, count, &claim,
+        ))
     })
 }
 
@@ -353,7 +374,12 @@ fn claim_from(
     // The next ID precedes the claimed entries in the reply, but is known only now.
     let claimed = reply.split_off(mark);
     reply.array(3);
-    write_id(reply, next_pending(group, from).map(|(id, _)| id).unwrap_or_default());
+    write_id(
+        reply,
+        next_pending(group, from)
+            .map(|(id, _)| id)
+            .unwrap_or_default(),
+    );
     reply.array(written);
     reply.append(claimed);
     reply.array(deleted.len());
@@ -365,5 +391,8 @@ fn claim_from(
 
 /// Returns the first pending entry from `from` on.
 fn next_pending(group: &Readers, from: Option<StreamId>) -> Option<(StreamId, Nack)> {
-    group.pending_from(from?).next().map(|(id, nack)| (id, *nack))
+    group
+        .pending_from(from?)
+        .next()
+        .map(|(id, nack)| (id, *nack))
 }

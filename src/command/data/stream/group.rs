@@ -79,14 +79,20 @@ const SUBCOMMANDS: &[Spec] = &[
 
 const KEY: KeySpec = KeySpec::at(2);
 const GROUP: Arg = Arg::string("group");
-const ID: Arg = Arg::one_of("id-selector", &[Arg::string("id"), Arg::flag("new-id", "$")]);
+const ID: Arg = Arg::one_of(
+    "id-selector",
+    &[Arg::string("id"), Arg::flag("new-id", "$")],
+);
 const CONSUMER_ARGS: &[Arg] = &[Arg::key("key", 0), GROUP, Arg::string("consumer")];
 
 /// Maximum number of arguments of CREATE, with MKSTREAM and ENTRIESREAD once each.
 const CREATE_ARGS_MAX: usize = 8;
 
 const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> SpecBuilder {
-    Spec::new(name, handler).arity(arity).flags(flags).group(CommandGroup::Stream)
+    Spec::new(name, handler)
+        .arity(arity)
+        .flags(flags)
+        .group(CommandGroup::Stream)
 }
 
 struct XgroupOptions {
@@ -97,12 +103,16 @@ struct XgroupOptions {
 impl XgroupOptions {
     /// The number after ENTRIESREAD. A group cannot have read more entries than were ever added.
     fn entries_read_of(&self, meta: &StreamMeta) -> Option<u64> {
-        self.entries_read.map(|entries_read| entries_read.min(meta.entries_added))
+        self.entries_read
+            .map(|entries_read| entries_read.min(meta.entries_added))
     }
 }
 
 fn parse_options(args: Args<'_>, creates: bool) -> Result<XgroupOptions, Error> {
-    let mut options = XgroupOptions { create: CreateMissing::No, entries_read: None };
+    let mut options = XgroupOptions {
+        create: CreateMissing::No,
+        entries_read: None,
+    };
     let mut words = args.from_index(5).iter();
     while let Some(word) = words.next() {
         if creates && word.eq_ignore_ascii_case(b"mkstream") {
@@ -114,7 +124,9 @@ fn parse_options(args: Args<'_>, creates: bool) -> Result<XgroupOptions, Error> 
         }
         let number = parse_integer(words.next().ok_or_else(|| usage_error(args))?)?;
         if number < -1 {
-            return Err(Error::Fixed("ERR value for ENTRIESREAD must be positive or -1"));
+            return Err(Error::Fixed(
+                "ERR value for ENTRIESREAD must be positive or -1",
+            ));
         }
         // -1 means that the number is unknown.
         options.entries_read = u64::try_from(number).ok();
@@ -134,7 +146,8 @@ fn edit<R>(
     edit: impl FnOnce(&mut Stream) -> EditOutcome<Result<R, Error>>,
 ) -> Result<R, Error> {
     let key = cx.data.key(&args[2]);
-    let edited = cx.edit::<BoxedStream, _>(&key, create, |stream, _| edit(stream).preserve_watches())?;
+    let edited =
+        cx.edit::<BoxedStream, _>(&key, create, |stream, _| edit(stream).preserve_watches())?;
     let (outcome, _) = edited.ok_or(Error::Fixed(
         "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
          option to create an empty stream automatically.",
@@ -181,7 +194,9 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if stream.add_group(&args[3], group) {
             EditOutcome::changed(Ok(()))
         } else {
-            EditOutcome::unchanged(Err(Error::Fixed("BUSYGROUP Consumer Group name already exists")))
+            EditOutcome::unchanged(Err(Error::Fixed(
+                "BUSYGROUP Consumer Group name already exists",
+            )))
         }
     })?;
     record_change(cx, args, "xgroup-create");
@@ -199,7 +214,8 @@ fn setid(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             b"$" => Ok(meta.last_id),
             text => parse_any_id(text, 0),
         };
-        let outcome = last_id.map(|last_id| group.set_last_id(last_id, options.entries_read_of(meta)));
+        let outcome =
+            last_id.map(|last_id| group.set_last_id(last_id, options.entries_read_of(meta)));
         EditOutcome::changed_if(outcome.is_ok(), outcome)
     })?;
     record_change(cx, args, "xgroup-setid");

@@ -13,7 +13,9 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
-use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId};
+use larder_store::value::stream::{
+    Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId,
+};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)
@@ -85,16 +87,24 @@ const KEYS: &[KeySpec] = &[KeySpec::at(2).flags(RO | ACCESS)];
 const COUNT_DEFAULT: usize = 10;
 
 /// Returns the stream, and the reply to write to.
-fn get_stream<'a>(cx: &'a mut Cx<'_>, args: Args<'_>) -> Result<(&'a Stream, &'a mut Reply), Error> {
+fn get_stream<'a>(
+    cx: &'a mut Cx<'_>,
+    args: Args<'_>,
+) -> Result<(&'a Stream, &'a mut Reply), Error> {
     let key = cx.data.key(&args[2]);
-    let stream = cx.data.get_value::<BoxedStream>(&key)?.ok_or(Error::NoSuchKey)?;
+    let stream = cx
+        .data
+        .get_value::<BoxedStream>(&key)?
+        .ok_or(Error::NoSuchKey)?;
     Ok((stream, cx.reply))
 }
 
 fn consumers(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.now_ms;
     let (stream, reply) = get_stream(cx, args)?;
-    let group = stream.group(&args[3]).ok_or_else(|| no_group(&args[3], &args[2]))?;
+    let group = stream
+        .group(&args[3])
+        .ok_or_else(|| no_group(&args[3], &args[2]))?;
     reply.array(group.consumers_len());
     for consumer in group.consumers() {
         reply.map(4);
@@ -103,7 +113,11 @@ fn consumers(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         count(reply, "pending", consumer.pending_len() as u64);
         count(reply, "idle", now_ms.saturating_sub(consumer.seen_ms));
         reply.bulk_str("inactive");
-        reply.integer(consumer.active_ms.map_or(-1, |active_ms| now_ms as i64 - active_ms as i64));
+        reply.integer(
+            consumer
+                .active_ms
+                .map_or(-1, |active_ms| now_ms as i64 - active_ms as i64),
+        );
     }
     Ok(())
 }
@@ -145,14 +159,16 @@ fn stream(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 /// Returns the limit of FULL (0 for all), or `None` without FULL.
 fn parse_full(args: Args<'_>) -> Result<Option<usize>, Error> {
     let misused = || Error::bad_subcommand("xinfo", &args[1]);
-    let Some(word) = args.get(3) else { return Ok(None) };
+    let Some(word) = args.get(3) else {
+        return Ok(None);
+    };
     if (args.len() != 4 && args.len() != 6) || !word.eq_ignore_ascii_case(b"full") {
         return Err(misused());
     }
     match (args.get(4), args.get(5)) {
-        (Some(word), Some(number)) if word.eq_ignore_ascii_case(b"count") => {
-            Ok(Some(usize::try_from(parse_integer(number)?).unwrap_or(COUNT_DEFAULT)))
-        }
+        (Some(word), Some(number)) if word.eq_ignore_ascii_case(b"count") => Ok(Some(
+            usize::try_from(parse_integer(number)?).unwrap_or(COUNT_DEFAULT),
+        )),
         (Some(_), _) => Err(misused()),
         (None, _) => Ok(Some(COUNT_DEFAULT)),
     }
@@ -172,7 +188,11 @@ fn id(reply: &mut Reply, name: &str, id: StreamId) {
 fn write_entry_fields(reply: &mut Reply, stream: &Stream) {
     let marks = stream.entries().meta();
     count(reply, "length", stream.entries().length());
-    count(reply, "radix-tree-keys", stream.entries().nodes_len() as u64);
+    count(
+        reply,
+        "radix-tree-keys",
+        stream.entries().nodes_len() as u64,
+    );
     count(reply, "radix-tree-nodes", stream.radix_nodes());
     id(reply, "last-generated-id", marks.last_id);
     id(reply, "max-deleted-entry-id", marks.max_deleted_id);
@@ -182,7 +202,9 @@ fn write_entry_fields(reply: &mut Reply, stream: &Stream) {
 
 fn write_end_entry(reply: &mut Reply, stream: &Stream, name: &str, direction: Direction) {
     reply.bulk_str(name);
-    let mut cursor = stream.entries().cursor(StreamId::MIN, StreamId::MAX, direction);
+    let mut cursor = stream
+        .entries()
+        .cursor(StreamId::MIN, StreamId::MAX, direction);
     match cursor.next_id() {
         Some(id) => write_entry(reply, id, &mut cursor),
         None => reply.null(),
@@ -207,7 +229,13 @@ fn write_progress(reply: &mut Reply, stream: &Stream, group: &Readers) {
 /// Writes the fields `entries` and `groups` with up to `limit` elements in each list, or all if 0.
 fn write_full(reply: &mut Reply, stream: &Stream, limit: usize) {
     reply.bulk_str("entries");
-    write_entries(reply, stream.entries().cursor(StreamId::MIN, StreamId::MAX, Direction::Forward), limit);
+    write_entries(
+        reply,
+        stream
+            .entries()
+            .cursor(StreamId::MIN, StreamId::MAX, Direction::Forward),
+        limit,
+    );
     reply.bulk_str("groups");
     reply.array(stream.groups_len());
     let limit = if limit == 0 { usize::MAX } else { limit };

@@ -8,10 +8,11 @@
 //! - [`claim`]: XCLAIM, XAUTOCLAIM
 //! - [`group`], [`info`]: XGROUP, XINFO
 //!
-//! A stream remains when its last entry is removed. Entries are written from their node straight into the reply.
+//! A stream remains when its last entry is removed. Entries are written from their node straight
+//! into the reply.
 //!
-//! Each command checks its options before or after the lookup of the key, as in Redis, because the order decides
-//! which error a client sees. WATCH ignores changes of consumer groups.
+//! Each command checks its options before or after the lookup of the key, as in Redis, because the
+//! order decides which error a client sees. WATCH ignores changes of consumer groups.
 
 use crate::core::data::Data;
 use crate::data::access::edit_error;
@@ -43,7 +44,8 @@ type BoxedStream = Box<Stream>;
 /// An entry: its ID, and its fields and values, which are null if it was deleted.
 const ENTRY: Schema = Schema::Tuple(&[Schema::Bulk, Schema::ArrayOrNull(&Schema::Bulk)]);
 
-const INVALID_ID: Error = Error::Fixed("ERR Invalid stream ID specified as stream command argument");
+const INVALID_ID: Error =
+    Error::Fixed("ERR Invalid stream ID specified as stream command argument");
 
 /// Parses an ID. A missing sequence number is 0.
 ///
@@ -68,9 +70,9 @@ fn parse_any_id(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
 /// The text is not an ID, or is the excluded greatest ID.
 fn parse_start(text: &[u8]) -> Result<StreamId, Error> {
     match text {
-        [b'(', rest @ ..] if !rest.is_empty() => {
-            parse_id(rest)?.next().ok_or(Error::Fixed("ERR invalid start ID for the interval"))
-        }
+        [b'(', rest @ ..] if !rest.is_empty() => parse_id(rest)?
+            .next()
+            .ok_or(Error::Fixed("ERR invalid start ID for the interval")),
         text => parse_any_id(text, 0),
     }
 }
@@ -107,7 +109,8 @@ fn pairs(args: Args<'_>, index: usize) -> impl ExactSizeIterator<Item = (&[u8], 
 
 /// Edits the stream under a key, or a new one.
 ///
-/// Unlike [`Cx::edit`](crate::core::context::Cx), it lets the caller write the reply at the same time.
+/// Unlike [`Cx::edit`](crate::core::context::Cx), it lets the caller write the reply at the same
+/// time.
 fn edit<R>(
     data: &mut Data<'_>,
     key: &Key<'_>,
@@ -115,18 +118,26 @@ fn edit<R>(
 ) -> Result<(R, KeyOutcome), Error> {
     let found = data.find_for_update(key);
     let now_ms = data.now_ms();
-    data.db(key).edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream)).map_err(edit_error)
+    data.db(key)
+        .edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream))
+        .map_err(edit_error)
 }
 
 /// Finds or creates a consumer, and returns whether it was created.
-fn consumer_or_new(group: &mut ConsumerGroup, name: &[u8], now_ms: u64) -> Option<(ConsumerId, bool)> {
+fn consumer_or_new(
+    group: &mut ConsumerGroup,
+    name: &[u8],
+    now_ms: u64,
+) -> Option<(ConsumerId, bool)> {
     if let Some(consumer) = group.find_consumer(name) {
         if let Some(consumer) = group.consumer_mut(consumer) {
             consumer.seen_ms = now_ms;
         }
         return Some((consumer, false));
     }
-    group.create_consumer(name, now_ms).map(|consumer| (consumer, true))
+    group
+        .create_consumer(name, now_ms)
+        .map(|consumer| (consumer, true))
 }
 
 /// Records the creation of a consumer, by XGROUP or implicitly.
@@ -144,14 +155,18 @@ fn quoted(name: &[u8]) -> Cow<'_, str> {
 fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
     let key = quoted(key);
     let group = quoted(group);
-    Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
+    Error::Custom(format!(
+        "NOGROUP No such key '{key}' or consumer group '{group}'"
+    ))
 }
 
 /// The error for a missing group of an existing stream.
 fn no_group(group: &[u8], key: &[u8]) -> Error {
     let key = quoted(key);
     let group = quoted(group);
-    Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+    Error::Custom(format!(
+        "NOGROUP No such consumer group '{group}' for key name '{key}'"
+    ))
 }
 
 fn write_id(reply: &mut Reply, id: StreamId) {

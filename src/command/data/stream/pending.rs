@@ -7,7 +7,8 @@ use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::stream::{
-    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_integer, parse_start, write_id,
+    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_integer, parse_start,
+    write_id,
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -26,7 +27,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("5.0.0")
         .complexity("O(log(N)) for each ID, where N is the number of pending entries.")
         .summary("Acknowledges entries in a consumer group and returns how many were pending.")
-        .args(&[Arg::key("key", 0), Arg::string("group"), Arg::string("id").multiple()])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("group"),
+            Arg::string("id").multiple(),
+        ])
         .reply(Schema::Integer)
         .finish(),
     Spec::new("xpending", xpending)
@@ -37,7 +42,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(N) where N is the number of consumers, or of pending entries visited.")
-        .summary("Returns a summary of the pending entries of a consumer group, or a range of them.")
+        .summary(
+            "Returns a summary of the pending entries of a consumer group, or a range of them.",
+        )
         .history(&[("6.2.0", "Added the `IDLE` option and exclusive ranges.")])
         .args(&[
             Arg::key("key", 0),
@@ -45,7 +52,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::block(
                 "filters",
                 &[
-                    Arg::integer("min-idle-time").token("IDLE").optional().since("6.2.0"),
+                    Arg::integer("min-idle-time")
+                        .token("IDLE")
+                        .optional()
+                        .since("6.2.0"),
                     Arg::string("start"),
                     Arg::string("end"),
                     Arg::integer("count"),
@@ -61,7 +71,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
                 Schema::BulkOrNull,
                 Schema::ArrayOrNull(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk])),
             ]),
-            Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Integer, Schema::Integer])),
+            Schema::Array(&Schema::Tuple(&[
+                Schema::Bulk,
+                Schema::Bulk,
+                Schema::Integer,
+                Schema::Integer,
+            ])),
         ]))
         .finish(),
 ];
@@ -69,9 +84,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
 fn xack(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<BoxedStream, _>(&key, CreateMissing::No, |stream, _| {
-        let outcome = stream.edit_group(&args[2], |_, group| acknowledge(group, args.from_index(3)));
+        let outcome =
+            stream.edit_group(&args[2], |_, group| acknowledge(group, args.from_index(3)));
         let outcome = outcome.unwrap_or(Ok(0));
-        EditOutcome::changed_if(outcome.as_ref().is_ok_and(|count| *count > 0), outcome).preserve_watches()
+        EditOutcome::changed_if(outcome.as_ref().is_ok_and(|count| *count > 0), outcome)
+            .preserve_watches()
     })?;
     let acknowledged = edited.map_or(Ok(0), |(outcome, _)| outcome)?;
     cx.data.dirty += acknowledged as u64;
@@ -84,7 +101,11 @@ fn acknowledge(group: &mut Readers, ids: Args<'_>) -> Result<usize, Error> {
     if let Some(error) = ids.iter().find_map(|id| parse_id(id).err()) {
         return Err(error);
     }
-    Ok(ids.iter().filter_map(|id| parse_id(id).ok()).filter(|id| group.acknowledge(*id)).count())
+    Ok(ids
+        .iter()
+        .filter_map(|id| parse_id(id).ok())
+        .filter(|id| group.acknowledge(*id))
+        .count())
 }
 
 /// The filter of XPENDING.
@@ -116,13 +137,22 @@ fn parse_filter(args: Args<'_>) -> Result<Option<PendingFilter<'_>>, Error> {
     let count = parse_count(&args[at + 2])?;
     let start = parse_start(&args[at])?;
     let end = parse_end(&args[at + 1])?;
-    Ok(Some(PendingFilter { min_idle_ms, start, end, count, consumer: args.get(at + 3) }))
+    Ok(Some(PendingFilter {
+        min_idle_ms,
+        start,
+        end,
+        count,
+        consumer: args.get(at + 3),
+    }))
 }
 
 fn xpending(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let filter = parse_filter(args)?;
     let key = cx.data.key(&args[1]);
-    let group = cx.data.get_value::<BoxedStream>(&key)?.and_then(|stream| stream.group(&args[2]));
+    let group = cx
+        .data
+        .get_value::<BoxedStream>(&key)?
+        .and_then(|stream| stream.group(&args[2]));
     let group = group.ok_or_else(|| no_key_or_group(key.bytes, &args[2]))?;
     match filter {
         None => write_summary(cx.reply, group),
@@ -141,7 +171,9 @@ fn write_summary(reply: &mut Reply, group: &Readers) {
     };
     write_id(reply, first);
     write_id(reply, last);
-    let with_pending = group.consumers().filter(|consumer| consumer.pending_len() > 0);
+    let with_pending = group
+        .consumers()
+        .filter(|consumer| consumer.pending_len() > 0);
     let mark = reply.deferred_array();
     let mut written = 0;
     for consumer in with_pending {
@@ -154,11 +186,20 @@ fn write_summary(reply: &mut Reply, group: &Readers) {
 }
 
 fn write_matching(reply: &mut Reply, group: &Readers, filter: &PendingFilter<'_>, now_ms: u64) {
-    let mut out = PendingWriter { reply, now_ms, min_idle_ms: filter.min_idle_ms, written: 0 };
+    let mut out = PendingWriter {
+        reply,
+        now_ms,
+        min_idle_ms: filter.min_idle_ms,
+        written: 0,
+    };
     let mark = out.reply.deferred_array();
     if let Some(name) = filter.consumer {
-        let consumer = group.find_consumer(name).and_then(|consumer| group.consumer(consumer));
-        let ids = consumer.into_iter().flat_map(|consumer| consumer.pending_from(filter.start));
+        let consumer = group
+            .find_consumer(name)
+            .and_then(|consumer| group.consumer(consumer));
+        let ids = consumer
+            .into_iter()
+            .flat_map(|consumer| consumer.pending_from(filter.start));
         for id in ids.take_while(|id| *id <= filter.end) {
             if out.written >= filter.count {
                 break;
@@ -168,7 +209,10 @@ fn write_matching(reply: &mut Reply, group: &Readers, filter: &PendingFilter<'_>
             }
         }
     } else {
-        for (id, nack) in group.pending_from(filter.start).take_while(|(id, _)| *id <= filter.end) {
+        for (id, nack) in group
+            .pending_from(filter.start)
+            .take_while(|(id, _)| *id <= filter.end)
+        {
             if out.written >= filter.count {
                 break;
             }

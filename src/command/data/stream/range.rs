@@ -35,7 +35,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of entries returned.")
         .summary("Returns the entries of a stream within a range of IDs.")
         .history(&[("6.2.0", "Added exclusive ranges.")])
-        .args(&[Arg::key("key", 0), Arg::string("start"), Arg::string("end"), COUNT])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("start"),
+            Arg::string("end"),
+            COUNT,
+        ])
         .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
     Spec::new("xrevrange", xrevrange)
@@ -47,7 +52,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of entries returned.")
         .summary("Returns the entries of a stream within a range of IDs, in reverse order.")
         .history(&[("6.2.0", "Added exclusive ranges.")])
-        .args(&[Arg::key("key", 0), Arg::string("end"), Arg::string("start"), COUNT])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::string("end"),
+            Arg::string("start"),
+            COUNT,
+        ])
         .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
 ];
@@ -56,7 +66,10 @@ const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 
 fn xlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let length = cx.data.get_value::<BoxedStream>(&key)?.map_or(0, |stream| stream.entries().length());
+    let length = cx
+        .data
+        .get_value::<BoxedStream>(&key)?
+        .map_or(0, |stream| stream.entries().length());
     cx.reply.integer(length as i64);
     Ok(())
 }

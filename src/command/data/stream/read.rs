@@ -1,8 +1,9 @@
-//! XREAD and XREADGROUP: read new entries of several streams, and the pending entries of a consumer.
+//! XREAD and XREADGROUP: read new entries of several streams, and the pending entries of a
+//! consumer.
 //!
-//! All keys are checked before anything is written or delivered. A blocked command runs again from the start when
-//! one of its streams changes. It then has the same result as a new command, except that `$` keeps the meaning
-//! that it had at first.
+//! All keys are checked before anything is written or delivered. A blocked command runs again from
+//! the start when one of its streams changes. It then has the same result as a new command, except
+//! that `$` keeps the meaning that it had at first.
 
 use crate::core::context::Cx;
 use crate::core::pending_wait::TimeoutReply;
@@ -13,8 +14,8 @@ use crate::core::spec::rules::TimeoutArg;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::check_repeats;
 use crate::data::stream::{
-    BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id, quoted,
-    write_entries, write_entry, write_id, write_if_present,
+    BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id,
+    quoted, write_entries, write_entry, write_id, write_if_present,
 };
 use crate::dispatch::wait::{self, WaitRequest};
 use larder_base::num::parse_i64;
@@ -69,8 +70,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 const BLOCK: Arg = Arg::integer("milliseconds").token("BLOCK").optional();
-const STREAMS: Arg =
-    Arg::block("streams", &[Arg::key("key", 0).multiple(), Arg::string("id").multiple()]).token("STREAMS");
+const STREAMS: Arg = Arg::block(
+    "streams",
+    &[Arg::key("key", 0).multiple(), Arg::string("id").multiple()],
+)
+.token("STREAMS");
 
 const BY_STREAM: Schema = Schema::OneOf(&[
     Schema::Null,
@@ -90,7 +94,8 @@ pub struct XreadLayout {
 
 /// Finds the parts of a request, or `None` if it is malformed.
 ///
-/// The options are parsed as by the command itself, because STREAMS can also be the name of a group.
+/// The options are parsed as by the command itself, because STREAMS can also be the name of a
+/// group.
 pub fn layout(args: Args<'_>) -> Option<XreadLayout> {
     let mut at = 1;
     let mut block_at = None;
@@ -99,7 +104,11 @@ pub fn layout(args: Args<'_>) -> Option<XreadLayout> {
         if word.eq_ignore_ascii_case(b"streams") {
             let rest = args.len() - at - 1;
             let is_whole = rest > 0 && rest.is_multiple_of(2);
-            return is_whole.then_some(XreadLayout { block_at, keys_at: at + 1, streams: rest / 2 });
+            return is_whole.then_some(XreadLayout {
+                block_at,
+                keys_at: at + 1,
+                streams: rest / 2,
+            });
         }
         at += match word {
             word if word.eq_ignore_ascii_case(b"block") => {
@@ -119,7 +128,9 @@ fn find_timeout(args: Args<'_>) -> Option<usize> {
 }
 
 fn keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
-    let Some(layout) = layout(args) else { return false };
+    let Some(layout) = layout(args) else {
+        return false;
+    };
     for key in layout.keys_at..layout.keys_at + layout.streams {
         visit(key, RO | ACCESS);
     }
@@ -181,7 +192,11 @@ fn parse_options(cx: &Cx<'_>, args: Args<'_>, in_group: bool) -> Result<XreadOpt
             return Err(Error::Syntax);
         }
     }
-    check_repeats(args.from_index(options.keys_at).up_to(options.streams).iter())?;
+    check_repeats(
+        args.from_index(options.keys_at)
+            .up_to(options.streams)
+            .iter(),
+    )?;
     Ok(options)
 }
 
@@ -197,7 +212,11 @@ fn parse_block(cx: &Cx<'_>, text: &[u8]) -> Result<u64, Error> {
 
 #[cold]
 fn unbalanced_streams(in_group: bool) -> Error {
-    let (command, symbol) = if in_group { ("xreadgroup", '>') } else { ("xread", '$') };
+    let (command, symbol) = if in_group {
+        ("xreadgroup", '>')
+    } else {
+        ("xread", '$')
+    };
     Error::err(format!(
         "Unbalanced '{command}' list of streams: for each stream key an ID or '{symbol}' must be specified."
     ))
@@ -205,7 +224,9 @@ fn unbalanced_streams(in_group: bool) -> Error {
 
 #[cold]
 fn group_only_option(option: &str) -> Error {
-    Error::err(format!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
+    Error::err(format!(
+        "The {option} option is only supported by XREADGROUP. You called XREAD instead."
+    ))
 }
 
 #[cold]
@@ -227,7 +248,11 @@ struct StreamReplies<'a> {
 impl<'a> StreamReplies<'a> {
     fn new(reply: &'a mut Reply) -> Self {
         let mark = reply.deferred_array();
-        Self { reply, mark, streams: 0 }
+        Self {
+            reply,
+            mark,
+            streams: 0,
+        }
     }
 
     /// Starts the next stream. The caller then writes its entries.
@@ -274,14 +299,18 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut replies = StreamReplies::new(cx.reply);
     for (at, after_ids) in after_ids.iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
-        let Some(stream) = cx.data.peek_value::<BoxedStream>(&key)? else { continue };
+        let Some(stream) = cx.data.peek_value::<BoxedStream>(&key)? else {
+            continue;
+        };
         if let Some(start) = after_ids.next()
             && stream.entries().last_entry_id() >= Some(start)
         {
             let reply = replies.begin(key.bytes);
             write_entries(
                 reply,
-                stream.entries().cursor(start, StreamId::MAX, Direction::Forward),
+                stream
+                    .entries()
+                    .cursor(start, StreamId::MAX, Direction::Forward),
                 options.count,
             );
         }
@@ -298,7 +327,10 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         };
         OwnedArgs::from_slices(&args.iter().enumerate().map(word).collect::<Vec<&[u8]>>())
     };
-    let has_moment = args.from_index(options.id_at(0)).iter().any(|id| id == b"$");
+    let has_moment = args
+        .from_index(options.id_at(0))
+        .iter()
+        .any(|id| id == b"$");
     block_or_null(cx, args, &options, || has_moment.then(resolved))
 }
 
@@ -313,10 +345,22 @@ fn block_or_null(
         cx.reply.null_array();
         return Ok(());
     };
-    let keys: SmallVec<[&[u8]; 8]> = args.from_index(options.keys_at).iter().take(options.streams).collect();
+    let keys: SmallVec<[&[u8]; 8]> = args
+        .from_index(options.keys_at)
+        .iter()
+        .take(options.streams)
+        .collect();
     let timeout_ms = Some(block_ms).filter(|block_ms| *block_ms > 0);
     let on_timeout = TimeoutReply::NullArray;
-    wait::block_client(cx, WaitRequest { keys: &keys, timeout_ms, on_timeout, args: rewritten() })
+    wait::block_client(
+        cx,
+        WaitRequest {
+            keys: &keys,
+            timeout_ms,
+            on_timeout,
+            args: rewritten(),
+        },
+    )
 }
 
 /// The read of one stream by a consumer.
@@ -340,7 +384,9 @@ struct ReadOutcome {
 
 fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse_options(cx, args, true)?;
-    let group_at = options.group_at.ok_or(Error::Fixed("ERR Missing GROUP option for XREADGROUP"))?;
+    let group_at = options
+        .group_at
+        .ok_or(Error::Fixed("ERR Missing GROUP option for XREADGROUP"))?;
     let group = &args[group_at];
     let consumer = &args[group_at + 1];
     let mut after_ids: SmallVec<[Option<StreamId>; 8]> = SmallVec::new();
@@ -364,8 +410,18 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let count = options.count;
         let no_ack = options.no_ack;
         let now_ms = cx.now_ms;
-        let request = GroupRead { key: key.bytes, group, consumer, after: after_ids, count, no_ack, now_ms };
-        let (outcome, _) = edit(&mut cx.data, &key, |stream| read_group(stream, &mut replies, &request))?;
+        let request = GroupRead {
+            key: key.bytes,
+            group,
+            consumer,
+            after: after_ids,
+            count,
+            no_ack,
+            now_ms,
+        };
+        let (outcome, _) = edit(&mut cx.data, &key, |stream| {
+            read_group(stream, &mut replies, &request)
+        })?;
         if outcome.created {
             notify_consumer_created(&mut cx.data, key.bytes);
         }
@@ -388,8 +444,8 @@ fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
 
 /// Reads one stream for a consumer.
 ///
-/// A read without entries does not count as a change, which would wake the clients that are blocked on the
-/// stream.
+/// A read without entries does not count as a change, which would wake the clients that are blocked
+/// on the stream.
 fn read_group(
     stream: &mut Stream,
     replies: &mut StreamReplies<'_>,
@@ -400,9 +456,14 @@ fn read_group(
         let served = request.after.is_some() || log.last_entry_id() > Some(group.last_id());
         let delivered = match request.after {
             _ if !served => 0,
-            Some(after_ids) => {
-                write_pending(replies.begin(request.key), log, group, consumer, after_ids, request)
-            }
+            Some(after_ids) => write_pending(
+                replies.begin(request.key),
+                log,
+                group,
+                consumer,
+                after_ids,
+                request,
+            ),
             None => write_new(replies.begin(request.key), log, group, consumer, request),
         };
         Some(
@@ -410,7 +471,9 @@ fn read_group(
                 .preserve_watches(),
         )
     });
-    edited.flatten().unwrap_or(EditOutcome::unchanged(ReadOutcome::default()))
+    edited
+        .flatten()
+        .unwrap_or(EditOutcome::unchanged(ReadOutcome::default()))
 }
 
 /// Delivers new entries of the group and returns their number.
@@ -431,7 +494,14 @@ fn write_new(
         group.record_read(log, id);
         write_entry(reply, id, &mut cursor);
         if !request.no_ack {
-            group.assign(id, Nack { delivery_ms: request.now_ms, deliveries: 1, consumer });
+            group.assign(
+                id,
+                Nack {
+                    delivery_ms: request.now_ms,
+                    deliveries: 1,
+                    consumer,
+                },
+            );
         }
         delivered += 1;
     }
@@ -445,7 +515,8 @@ fn write_new(
     delivered
 }
 
-/// Delivers the consumer's pending entries again and returns their number. Deleted ones have null fields.
+/// Delivers the consumer's pending entries again and returns their number. Deleted ones have null
+/// fields.
 fn write_pending(
     reply: &mut Reply,
     log: &StreamEntries,

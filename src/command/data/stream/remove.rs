@@ -75,8 +75,11 @@ struct XsetidRequest {
 }
 
 fn parse_xsetid(args: Args<'_>) -> Result<XsetidRequest, Error> {
-    let mut request =
-        XsetidRequest { last_id: parse_id(&args[2])?, entries_added: None, max_deleted_id: None };
+    let mut request = XsetidRequest {
+        last_id: parse_id(&args[2])?,
+        entries_added: None,
+        max_deleted_id: None,
+    };
     let mut options = Options::new(args.from_index(3));
     while let Some(name) = options.next_name() {
         match name.as_bytes() {
@@ -107,12 +110,18 @@ fn check_xsetid(log: &StreamEntries, request: &XsetidRequest) -> Result<(), Erro
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
         ));
     }
-    if log.last_entry_id().is_some_and(|last| request.last_id < last) {
+    if log
+        .last_entry_id()
+        .is_some_and(|last| request.last_id < last)
+    {
         return Err(Error::Fixed(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));
     }
-    if request.entries_added.is_some_and(|added| added < log.length()) {
+    if request
+        .entries_added
+        .is_some_and(|added| added < log.length())
+    {
         return Err(Error::Fixed(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
@@ -127,7 +136,11 @@ fn xsetid(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let log = stream.entries_mut();
         let outcome = check_xsetid(log, &request);
         if outcome.is_ok() {
-            log.set_meta(request.last_id, request.entries_added, request.max_deleted_id);
+            log.set_meta(
+                request.last_id,
+                request.entries_added,
+                request.max_deleted_id,
+            );
         }
         EditOutcome::changed_if(outcome.is_ok(), outcome).preserve_watches()
     })?;

@@ -1,4 +1,5 @@
-//! Comparisons with the value of a string: DELEX, DELIFEQ, DIGEST, and the conditions that SET shares with DELEX.
+//! Comparisons with the value of a string: DELEX, DELIFEQ, DIGEST, and the conditions that SET
+//! shares with DELEX.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -89,7 +90,10 @@ impl Comparison {
             (b"ifdeq", Self::DigestEqual),
             (b"ifdne", Self::DigestNotEqual),
         ];
-        options.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, comparison)| *comparison)
+        options
+            .iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name))
+            .map(|(_, comparison)| *comparison)
     }
 
     /// Whether a value meets the condition with this operand. A missing value is equal to none.
@@ -101,7 +105,9 @@ impl Comparison {
             (_, None) => false,
             (Self::Equal | Self::NotEqual, Some(value)) => value == operand,
             _ if operand.len() != DIGEST_DIGITS => {
-                return Err(Error::Fixed("ERR must be exactly 16 hexadecimal characters"));
+                return Err(Error::Fixed(
+                    "ERR must be exactly 16 hexadecimal characters",
+                ));
             }
             (_, Some(value)) => operand.eq_ignore_ascii_case(digest_of(value).as_bytes()),
         };
@@ -128,11 +134,13 @@ fn delex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut is_spared = false;
     // As in Redis, the condition is not even checked for a missing key.
     if args.len() == 4
-        && let Some(found) = find_string(cx, &key)
-            .map_err(|_| Error::Fixed("ERR Key should be of string type if conditions are specified"))?
+        && let Some(found) = find_string(cx, &key).map_err(|_| {
+            Error::Fixed("ERR Key should be of string type if conditions are specified")
+        })?
     {
-        let comparison = Comparison::of_option(&args[2])
-            .ok_or(Error::Fixed("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
+        let comparison = Comparison::of_option(&args[2]).ok_or(Error::Fixed(
+            "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
+        ))?;
         is_spared = !comparison.holds(cx.data.db(&key).plain_string(found).as_deref(), &args[3])?;
     }
     delete_unless(cx, &key, is_spared);
@@ -147,7 +155,8 @@ fn delifeq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes the key as DEL does, unless its value has failed a condition. Replies with the number of deleted keys.
+/// Deletes the key as DEL does, unless its value has failed a condition. Replies with the number of
+/// deleted keys.
 fn delete_unless(cx: &mut Cx<'_>, key: &Key<'_>, is_spared: bool) {
     let dirty = cx.data.dirty;
     if !is_spared {

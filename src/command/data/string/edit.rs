@@ -1,7 +1,7 @@
 //! APPEND and SETRANGE: change a part of a string and keep its expiration.
 //!
-//! No string grows beyond `proto-max-bulk-len`, or by more than `maxmemory`. As in Redis, OBJECT ENCODING then
-//! shows "raw".
+//! No string grows beyond `proto-max-bulk-len`, or by more than `maxmemory`. As in Redis, OBJECT
+//! ENCODING then shows "raw".
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -32,7 +32,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::String)
         .since("2.0.0")
         .complexity("O(N) where N is the number of bytes appended, amortized over many calls.")
-        .summary("Appends to the string of a key and returns its length. Creates the key if necessary.")
+        .summary(
+            "Appends to the string of a key and returns its length. Creates the key if necessary.",
+        )
         .args(&[Arg::key("key", 0), Arg::string("value")])
         .reply(Schema::Integer)
         .finish(),
@@ -43,9 +45,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .keys(&[KEY.flags(RW | UPDATE)])
         .group(CommandGroup::String)
         .since("2.2.0")
-        .complexity("O(N) where N is the number of bytes written, including the zero bytes of a gap.")
-        .summary("Overwrites a string from an offset on and returns its length. Zero bytes fill a gap.")
-        .args(&[Arg::key("key", 0), Arg::integer("offset"), Arg::string("value")])
+        .complexity(
+            "O(N) where N is the number of bytes written, including the zero bytes of a gap.",
+        )
+        .summary(
+            "Overwrites a string from an offset on and returns its length. Zero bytes fill a gap.",
+        )
+        .args(&[
+            Arg::key("key", 0),
+            Arg::integer("offset"),
+            Arg::string("value"),
+        ])
         .reply(Schema::Integer)
         .finish(),
 ];
@@ -79,7 +89,9 @@ fn setrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         check_length(cx, offset, value.len())?;
         let found = make_room(cx, &key, found, offset + value.len())?;
-        edit(cx, &key, found, "setrange", |string| string.write_at(offset, value))?
+        edit(cx, &key, found, "setrange", |string| {
+            string.write_at(offset, value)
+        })?
     };
     cx.reply.integer(length as i64);
     Ok(())
@@ -94,7 +106,11 @@ fn edit(
     how: impl FnOnce(&mut dyn StringBuffer),
 ) -> Result<usize, Error> {
     let now_ms = cx.now_ms;
-    let length = cx.data.db(key).edit_string(key, found, now_ms, how).map_err(|_| Error::OutOfMemory)?;
+    let length = cx
+        .data
+        .db(key)
+        .edit_string(key, found, now_ms, how)
+        .map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::String, event, key.bytes);
     cx.data.dirty += 1;
     Ok(length)
@@ -103,10 +119,15 @@ fn edit(
 /// Rejects a string longer than `proto-max-bulk-len`, the limit for a value in a request.
 fn check_length(cx: &mut Cx<'_>, before: usize, added: usize) -> Result<(), Error> {
     let length = (before as u64).saturating_add(added as u64);
-    if length > cx.worker.config().proto_max_bulk_len { Err(Error::StringTooLong) } else { Ok(()) }
+    if length > cx.worker.config().proto_max_bulk_len {
+        Err(Error::StringTooLong)
+    } else {
+        Ok(())
+    }
 }
 
-/// Makes room for the string `found` to be plain and have at least `length` bytes. Returns its entry, which eviction may have removed.
+/// Makes room for the string `found` to be plain and have at least `length` bytes. Returns its
+/// entry, which eviction may have removed.
 ///
 /// # Errors
 /// `OOM`, or `WRONGTYPE` if another client has replaced the value in between.

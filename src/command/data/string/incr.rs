@@ -1,7 +1,7 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT: numbers are stored as text.
 //!
-//! The expiration stays. An integer whose text keeps its length is overwritten in place. Only INCRBYFLOAT
-//! allocates.
+//! The expiration stays. An integer whose text keeps its length is overwritten in place. Only
+//! INCRBYFLOAT allocates.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -71,7 +71,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::String)
         .since("2.6.0")
         .complexity("O(1).")
-        .summary("Increments the floating-point value of a key by a number. A missing key counts as 0.")
+        .summary(
+            "Increments the floating-point value of a key by a number. A missing key counts as 0.",
+        )
         .args(&[Arg::key("key", 0), Arg::double("increment")])
         .reply(Schema::Bulk)
         .finish(),
@@ -105,11 +107,14 @@ fn add(cx: &mut Cx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
         Some(text) => parse_i64(&text).ok_or(Error::NotAnInteger)?,
         None => 0,
     };
-    let sum = present.checked_add(increment).ok_or(Error::IncrementOverflow)?;
+    let sum = present
+        .checked_add(increment)
+        .ok_or(Error::IncrementOverflow)?;
     let mut text = IntegerText::new();
     let text = text.format(sum);
     // An edited string ("raw") must be replaced, because overwriting would keep that encoding.
-    let overwritten = found.is_some_and(|found| !db.is_raw(found) && db.overwrite(&key, found, text, now_ms));
+    let overwritten =
+        found.is_some_and(|found| !db.is_raw(found) && db.overwrite(&key, found, text, now_ms));
     if overwritten {
         cx.data.notify(EventClass::String, "incrby", key.bytes);
         cx.data.dirty += 1;
@@ -125,11 +130,21 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = find_string(cx, &key)?;
     let db = cx.data.db(&key);
     let present = found.and_then(|found| db.plain_string(found));
-    let sum = add_decimals(present.as_deref().unwrap_or(b"0"), &args[2]).map_err(|error| match error {
-        DecimalAddError::NotAFloat => Error::NotAFloat,
-        DecimalAddError::Infinite => Error::IncrementNotFinite,
-    })?;
-    store(cx, &key, found, sum.as_bytes(), "incrbyfloat", ExpiryUpdate::Keep)?;
+    let sum =
+        add_decimals(present.as_deref().unwrap_or(b"0"), &args[2]).map_err(
+            |error| match error {
+                DecimalAddError::NotAFloat => Error::NotAFloat,
+                DecimalAddError::Infinite => Error::IncrementNotFinite,
+            },
+        )?;
+    store(
+        cx,
+        &key,
+        found,
+        sum.as_bytes(),
+        "incrbyfloat",
+        ExpiryUpdate::Keep,
+    )?;
     cx.reply.bulk_str(&sum);
     Ok(())
 }

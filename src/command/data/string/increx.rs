@@ -1,4 +1,5 @@
-//! INCREX: increments an integer or a floating-point number within bounds, and sets its expiration in the same step.
+//! INCREX: increments an integer or a floating-point number within bounds, and sets its expiration
+//! in the same step.
 
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
@@ -193,7 +194,9 @@ impl<'a> IncrexOptions<'a> {
                 b"persist" if !has_expiration && !options.keeps_ttl => {
                     options.expiration = Expiration::Persist
                 }
-                name if !has_expiration => options.expiration = Expiration::parse_time(name, &mut words)?,
+                name if !has_expiration => {
+                    options.expiration = Expiration::parse_time(name, &mut words)?
+                }
                 _ => return Err(Error::Syntax),
             }
         }
@@ -202,8 +205,12 @@ impl<'a> IncrexOptions<'a> {
 
     /// The lower and the upper bound.
     fn bounds<N: Number>(&self) -> Result<[Extended<N>; 2], Error> {
-        let lower = self.lower.map_or(Ok(Extended::Finite(N::MIN)), |text| parse_option("LBOUND", text))?;
-        let upper = self.upper.map_or(Ok(Extended::Finite(N::MAX)), |text| parse_option("UBOUND", text))?;
+        let lower = self.lower.map_or(Ok(Extended::Finite(N::MIN)), |text| {
+            parse_option("LBOUND", text)
+        })?;
+        let upper = self.upper.map_or(Ok(Extended::Finite(N::MAX)), |text| {
+            parse_option("UBOUND", text)
+        })?;
         if lower > upper {
             return Err(Error::Fixed("ERR LBOUND can't be greater than UBOUND"));
         }
@@ -240,20 +247,32 @@ fn add<N: Number>(
     let [lower, upper] = options.bounds::<N>()?;
     let expiry = options.expiry(cx.now_ms)?;
     let found = find_string(cx, key)?;
-    let present =
-        match found.and_then(|found| cx.data.db(key).plain_string(found)).map(|text| N::parse(&text)) {
-            None => N::ZERO,
-            Some(Some(Extended::Finite(present))) => present,
-            Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),
-            Some(None) => return Err(N::INVALID),
-        };
-    let overflow = if increment < N::ZERO { Extended::TooLow } else { Extended::TooHigh };
-    let sum = present.checked_add(increment).map_or(overflow, Extended::Finite);
+    let present = match found
+        .and_then(|found| cx.data.db(key).plain_string(found))
+        .map(|text| N::parse(&text))
+    {
+        None => N::ZERO,
+        Some(Some(Extended::Finite(present))) => present,
+        Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),
+        Some(None) => return Err(N::INVALID),
+    };
+    let overflow = if increment < N::ZERO {
+        Extended::TooLow
+    } else {
+        Extended::TooHigh
+    };
+    let sum = present
+        .checked_add(increment)
+        .map_or(overflow, Extended::Finite);
     let bounded = sum.clamp(lower, upper);
     let [value, applied] = match bounded {
         Extended::Finite(value) if bounded == sum || options.saturates => {
             let applied = value.checked_sub(present).ok_or(N::OVERFLOW)?;
-            let expiry = if options.keeps_ttl { unless_present(cx, key, found, expiry) } else { expiry };
+            let expiry = if options.keeps_ttl {
+                unless_present(cx, key, found, expiry)
+            } else {
+                expiry
+            };
             write(cx, key, found, value, expiry)?;
             [value, applied]
         }
@@ -273,8 +292,13 @@ fn unless_present(
     found: Option<Found>,
     expiry: ExpiryUpdate,
 ) -> ExpiryUpdate {
-    let present_ms = found.and_then(|found| rule_effects::requested_expires_at_ms(cx.data.db(key), found));
-    if present_ms.is_some() { ExpiryUpdate::Keep } else { expiry }
+    let present_ms =
+        found.and_then(|found| rule_effects::requested_expires_at_ms(cx.data.db(key), found));
+    if present_ms.is_some() {
+        ExpiryUpdate::Keep
+    } else {
+        expiry
+    }
 }
 
 /// Stores the new value. As in Redis, an expiration in the past deletes the key instead.

@@ -1,10 +1,11 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The algorithm fills the classic table of lengths, but keeps only one row of it, and one bit per cell to trace
-//! the result back.
+//! The algorithm fills the classic table of lengths, but keeps only one row of it, and one bit per
+//! cell to trace the result back.
 //!
-//! Redis keeps four bytes per cell and rejects a table above `proto-max-bulk-len`. Larder rejects the same
-//! requests, because this also limits the running time. Its table takes at most a 32nd of that.
+//! Redis keeps four bytes per cell and rejects a table above `proto-max-bulk-len`. Larder rejects
+//! the same requests, because this also limits the running time. Its table takes at most a 32nd of
+//! that.
 
 use bytes::Bytes;
 
@@ -37,10 +38,16 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
         Arg::key("key2", 0),
         Arg::flag("len", "LEN").optional(),
         Arg::flag("idx", "IDX").optional(),
-        Arg::integer("min-match-len").token("MINMATCHLEN").optional(),
+        Arg::integer("min-match-len")
+            .token("MINMATCHLEN")
+            .optional(),
         Arg::flag("withmatchlen", "WITHMATCHLEN").optional(),
     ])
-    .reply(Schema::OneOf(&[Schema::Bulk, Schema::Integer, Schema::Map(&Schema::Bulk, &Schema::Any)]))
+    .reply(Schema::OneOf(&[
+        Schema::Bulk,
+        Schema::Integer,
+        Schema::Map(&Schema::Bulk, &Schema::Any),
+    ]))
     .finish()];
 
 /// Size of a cell in Redis's table.
@@ -85,7 +92,11 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let right_found = get_string(cx, &right).map_err(|_| Error::LcsTypes)?;
     let options = LcsRequest::parse(args.from_index(3))?;
     // Reading the second key may remove an expired entry, which invalidates the first result.
-    let left_found = if left_found.is_some() { cx.data.find(&left) } else { None };
+    let left_found = if left_found.is_some() {
+        cx.data.find(&left)
+    } else {
+        None
+    };
     let left_length = string_length(cx.data.db(&left), left_found);
     let right_length = string_length(cx.data.db(&right), right_found);
     check_size(cx, left_length, right_length)?;
@@ -107,7 +118,9 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Returns the string, empty without an entry. Long strings are shared, not copied.
 fn value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Bytes {
-    found.and_then(|found| cx.data.db(key).string(found)?.to_bytes()).unwrap_or_default()
+    found
+        .and_then(|found| cx.data.db(key).string(found)?.to_bytes())
+        .unwrap_or_default()
 }
 
 /// Rejects strings whose table would be too large in Redis.
@@ -123,7 +136,8 @@ fn check_size(cx: &mut Cx<'_>, left: usize, right: usize) -> Result<(), Error> {
 
 /// Fills the table row by row and returns the length of the longest common subsequence.
 ///
-/// `visit` gets each cell whose bytes differ, and whether the length above it is greater than that to its left.
+/// `visit` gets each cell whose bytes differ, and whether the length above it is greater than that
+/// to its left.
 fn walk(left: &[u8], right: &[u8], mut visit: impl FnMut(usize, usize, bool)) -> usize {
     let mut row = vec![0u32; right.len() + 1];
     for (at_left, left_byte) in left.iter().enumerate() {
@@ -164,8 +178,8 @@ struct CommonSubsequence {
 }
 
 impl CommonSubsequence {
-    /// Finds the same subsequence as Redis. If both directions are equal, the search steps back in the right
-    /// string.
+    /// Finds the same subsequence as Redis. If both directions are equal, the search steps back in
+    /// the right string.
     ///
     /// # Errors
     /// There is not enough memory for the table.
@@ -191,16 +205,28 @@ impl CommonSubsequence {
             if left[i] == right[j] {
                 match parts.last_mut() {
                     Some(part) if open => {
-                        *part = MatchingRange { left: i, right: j, length: part.length + 1 }
+                        *part = MatchingRange {
+                            left: i,
+                            right: j,
+                            length: part.length + 1,
+                        }
                     }
-                    _ => parts.push(MatchingRange { left: i, right: j, length: 1 }),
+                    _ => parts.push(MatchingRange {
+                        left: i,
+                        right: j,
+                        length: 1,
+                    }),
                 }
                 open = true;
                 at_left = i;
                 at_right = j;
             } else {
                 open = false;
-                if up[i * words_a_row + j / 64] >> (j % 64) & 1 == 1 { at_left = i } else { at_right = j }
+                if up[i * words_a_row + j / 64] >> (j % 64) & 1 == 1 {
+                    at_left = i
+                } else {
+                    at_right = j
+                }
             }
         }
         Ok(Self { parts, length })
@@ -250,16 +276,38 @@ mod tests {
     #[test]
     fn ranges_are_found_from_the_last_to_the_first() {
         let matches = find("ohmytext", "mynewtext");
-        let expected =
-            [MatchingRange { left: 4, right: 5, length: 4 }, MatchingRange { left: 2, right: 0, length: 2 }];
-        assert_eq!(matches, CommonSubsequence { parts: expected.to_vec(), length: 6 });
+        let expected = [
+            MatchingRange {
+                left: 4,
+                right: 5,
+                length: 4,
+            },
+            MatchingRange {
+                left: 2,
+                right: 0,
+                length: 2,
+            },
+        ];
+        assert_eq!(
+            matches,
+            CommonSubsequence {
+                parts: expected.to_vec(),
+                length: 6
+            }
+        );
         assert_eq!(matches.text(b"ohmytext"), b"mytext");
     }
 
     #[test]
     fn ties_step_back_in_the_right_string() {
         assert_eq!(find("ab", "ba").text(b"ab"), b"b".as_slice());
-        assert_eq!(find("", "ba"), CommonSubsequence { parts: vec![], length: 0 });
+        assert_eq!(
+            find("", "ba"),
+            CommonSubsequence {
+                parts: vec![],
+                length: 0
+            }
+        );
     }
 
     #[test]
@@ -268,8 +316,12 @@ mod tests {
             let words: Vec<&str> = line.split_whitespace().collect();
             LcsRequest::parse(OwnedArgs::from_slices(&words).as_args())
         };
-        let expected =
-            LcsRequest { ranges: true, with_lengths: true, length_min: -4, ..LcsRequest::default() };
+        let expected = LcsRequest {
+            ranges: true,
+            with_lengths: true,
+            length_min: -4,
+            ..LcsRequest::default()
+        };
         assert_eq!(parse("idx WITHMATCHLEN MINMATCHLEN -4"), Ok(expected));
         assert_eq!(parse("LEN IDX"), Err(Error::LcsOptions));
         assert_eq!(parse("LEN IDX junk"), Err(Error::Syntax));

@@ -10,8 +10,9 @@
 //! - [`increx`] (INCREX)
 //! - [`lcs`] (LCS)
 //!
-//! A command must check the type of an entry with [`require_string`] before it reads the value. A value is copied
-//! once, from the request into the store. Long values are shared with replies instead of copied.
+//! A command must check the type of an entry with [`require_string`] before it reads the value. A
+//! value is copied once, from the request into the store. Long values are shared with replies
+//! instead of copied.
 
 use std::borrow::Cow;
 
@@ -46,7 +47,9 @@ pub(crate) fn require_string(
     found: Option<Found>,
 ) -> Result<Option<Found>, Error> {
     match found {
-        Some(found) if cx.data.read_db(key).value_type(found) != ValueType::String => Err(Error::WrongType),
+        Some(found) if cx.data.read_db(key).value_type(found) != ValueType::String => {
+            Err(Error::WrongType)
+        }
         found => Ok(found),
     }
 }
@@ -72,19 +75,26 @@ pub(crate) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found
 #[inline]
 fn expand(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
     let Some(found) = found else { return Ok(None) };
-    cx.data.db(key).expand(key, found).map_err(|_| Error::OutOfMemory)
+    cx.data
+        .db(key)
+        .expand(key, found)
+        .map_err(|_| Error::OutOfMemory)
 }
 
 /// The bytes of an entry's string. A missing or damaged one has none.
 #[inline]
 pub(crate) fn string_bytes(db: &Db, found: Option<Found>) -> PlainString<'_> {
-    found.and_then(|found| db.string(found)?.read()).unwrap_or(PlainString::Direct(Cow::Borrowed(&[])))
+    found
+        .and_then(|found| db.string(found)?.read())
+        .unwrap_or(PlainString::Direct(Cow::Borrowed(&[])))
 }
 
 /// The length of an entry's string, or 0 without an entry.
 #[inline]
 pub(crate) fn string_length(db: &Db, found: Option<Found>) -> usize {
-    found.and_then(|found| db.string(found)).map_or(0, StoredString::len)
+    found
+        .and_then(|found| db.string(found))
+        .map_or(0, StoredString::len)
 }
 
 /// Writes an entry's string, or null without an entry and for another type.
@@ -96,14 +106,17 @@ pub(crate) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
     }
 }
 
-/// Reads a key and writes its string. Returns whether the value is a string, or `None` if the key is missing.
+/// Reads a key and writes its string. Returns whether the value is a string, or `None` if the key
+/// is missing.
 #[inline(always)]
 fn read_and_write(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<bool> {
     cx.data.read(
         key,
         #[inline(always)]
         |entry| {
-            let Some(value) = entry.string() else { return false };
+            let Some(value) = entry.string() else {
+                return false;
+            };
             write_string(cx.reply, value);
             true
         },
@@ -129,8 +142,9 @@ fn write_compressed(reply: &mut Reply, compressed: CompressedValue<'_>) {
     }
 }
 
-/// Stores a string, counts the change and records it as `event`. As in Redis, a key with an expiration in the past
-/// is created as well and expires at once, so that applications that wait for its expiry hear of it.
+/// Stores a string, counts the change and records it as `event`. As in Redis, a key with an
+/// expiration in the past is created as well and expires at once, so that applications that wait
+/// for its expiry hear of it.
 ///
 /// # Errors
 /// `OOM` if the store has no room for another entry. An error changes nothing.
@@ -146,19 +160,28 @@ fn store(
     let now_ms = cx.now_ms;
     let stored = match kept_value(cx, value) {
         Some(value) => cx.data.db(key).set_value(key, found, value, expiry, now_ms),
-        None => {
-            cx.data.db(key).set_string(key, found, NewString { bytes: value, raw: false }, expiry, now_ms)
-        }
+        None => cx.data.db(key).set_string(
+            key,
+            found,
+            NewString {
+                bytes: value,
+                raw: false,
+            },
+            expiry,
+            now_ms,
+        ),
     };
     stored.map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, event, expiry);
     Ok(())
 }
 
-/// A long value that keeps the buffer of its request, if that takes hardly more memory than the store counts for it.
+/// A long value that keeps the buffer of its request, if that takes hardly more memory than the
+/// store counts for it.
 #[inline(always)]
 fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
-    /// The part of a value that may be uncounted. The rest of the request takes one more page if the value fills its last one.
+    /// The part of a value that may be uncounted. The rest of the request takes one more page if
+    /// the value fills its last one.
     const UNCOUNTED_DIVISOR: usize = 64;
     let input = cx.worker.long_input.as_ref()?;
     let allowed_bytes = allocated_bytes(value.len()) + value.len() / UNCOUNTED_DIVISOR;
@@ -166,7 +189,8 @@ fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
         return None;
     }
     let shared = input.share(value)?;
-    cx.hub.hand_over_input(&cx.session.client, cx.worker.config());
+    cx.hub
+        .hand_over_input(&cx.session.client, cx.worker.config());
     Some(Value::Str(shared))
 }
 

@@ -1,4 +1,5 @@
-//! MGET, MSET, MSETNX and MSETEX: atomic commands on several keys, under the locks of all their shards.
+//! MGET, MSET, MSETNX and MSETEX: atomic commands on several keys, under the locks of all their
+//! shards.
 
 use crate::cache::guard;
 use crate::core::context::Cx;
@@ -107,7 +108,10 @@ fn mset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn msetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_pairs(args, "msetnx")?;
-    let options = SetOptions { condition: SetCondition::IfAbsent, ..SetOptions::default() };
+    let options = SetOptions {
+        condition: SetCondition::IfAbsent,
+        ..SetOptions::default()
+    };
     let is_set = set_all(cx, args.from_index(1), &options)?;
     cx.reply.integer(is_set.into());
     Ok(())
@@ -134,7 +138,11 @@ impl<'a> MsetexRequest<'a> {
             return Err(Error::Fixed("ERR wrong number of key-value pairs"));
         }
         let option_words = rest.from_index(words);
-        Ok(Self { pairs: rest.up_to(words), option_words, options: SetOptions::parse_msetex(option_words)? })
+        Ok(Self {
+            pairs: rest.up_to(words),
+            option_words,
+            options: SetOptions::parse_msetex(option_words)?,
+        })
     }
 
     /// Whether it has NX or XX, which concern all keys together.
@@ -151,11 +159,15 @@ fn msetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn check_pairs(args: Args<'_>, command: &'static str) -> Result<(), Error> {
-    if args.len().is_multiple_of(2) { Err(Error::wrong_arity(command)) } else { Ok(()) }
+    if args.len().is_multiple_of(2) {
+        Err(Error::wrong_arity(command))
+    } else {
+        Ok(())
+    }
 }
 
-/// Sets every pair if the condition holds for all keys, and returns whether it does. The last value of a repeated key
-/// counts.
+/// Sets every pair if the condition holds for all keys, and returns whether it does. The last value
+/// of a repeated key counts.
 fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result<bool, Error> {
     let expiry = options.expiry(cx.now_ms, "msetex")?;
     if options.condition != SetCondition::Always {
@@ -177,7 +189,8 @@ fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result
     Ok(true)
 }
 
-/// Stops the fills of the missing keys of an update that has failed, because its client has newer values.
+/// Stops the fills of the missing keys of an update that has failed, because its client has newer
+/// values.
 fn stop_fills(cx: &mut Cx<'_>, pairs: Args<'_>) {
     for bytes in pairs.iter().step_by(2) {
         let key = cx.data.key(bytes);

@@ -1,7 +1,7 @@
 //! GET, STRLEN, GETRANGE and SUBSTR: read-only commands.
 //!
-//! They change only access data and counters, and allocate nothing, except for the fill lease of a miss under GUARD. GETRANGE
-//! also expands a compressed string in the store.
+//! They change only access data and counters, and allocate nothing, except for the fill lease of a
+//! miss under GUARD. GETRANGE also expands a compressed string in the store.
 
 use crate::cache::guard::{self, GuardedRead};
 use crate::core::context::Cx;
@@ -69,7 +69,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const RANGE: &[Arg] = &[Arg::key("key", 0), Arg::integer("start"), Arg::integer("end")];
+const RANGE: &[Arg] = &[
+    Arg::key("key", 0),
+    Arg::integer("start"),
+    Arg::integer("end"),
+];
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
@@ -80,8 +84,8 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(true) => {}
         Some(false) => return Err(Error::WrongType),
         None => {
-            let waits =
-                cx.data.rules.is_some() && matches!(guard::read_after_miss(cx, &key)?, GuardedRead::Waiting);
+            let waits = cx.data.rules.is_some()
+                && matches!(guard::read_after_miss(cx, &key)?, GuardedRead::Waiting);
             if !waits {
                 cx.reply.null();
             }
@@ -92,7 +96,8 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn strlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let length = get_string(cx, &key)?.map_or(0, |found| string_length(cx.data.read_db(&key), Some(found)));
+    let length =
+        get_string(cx, &key)?.map_or(0, |found| string_length(cx.data.read_db(&key), Some(found)));
     cx.reply.integer(length as i64);
     Ok(())
 }
@@ -112,17 +117,27 @@ fn getrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Resolves a range of bytes in a string of `length` bytes. As in Redis, an end before the first byte counts as
-/// the first.
+/// Resolves a range of bytes in a string of `length` bytes. As in Redis, an end before the first
+/// byte counts as the first.
 fn range(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
     if length == 0 || (start < 0 && end < 0 && start > end) {
         return 0..0;
     }
     let length = length as i64;
-    let absolute = |position: i64| if position < 0 { (length + position).max(0) } else { position };
+    let absolute = |position: i64| {
+        if position < 0 {
+            (length + position).max(0)
+        } else {
+            position
+        }
+    };
     let start = absolute(start);
     let end = absolute(end).min(length - 1);
-    if start > end { 0..0 } else { start as usize..end as usize + 1 }
+    if start > end {
+        0..0
+    } else {
+        start as usize..end as usize + 1
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! SET and its older variants (SETNX, SETEX, PSETEX, GETSET), and reads that also write: GETEX, GETDEL.
+//! SET and its older variants (SETNX, SETEX, PSETEX, GETSET), and reads that also write: GETEX,
+//! GETDEL.
 //!
-//! All options are checked before the key is looked up. Value and expiration are replaced in one step, so that no
-//! reader sees one without the other.
+//! All options are checked before the key is looked up. Value and expiration are replaced in one
+//! step, so that no reader sees one without the other.
 
 use crate::cache::fill::Fill;
 use crate::cache::guard::{self, GuardedRead};
@@ -15,7 +16,8 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::string::set_options::{
-    Expiration, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms, parse_getex, set_keys,
+    Expiration, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms, parse_getex,
+    set_keys,
 };
 use crate::data::string::{get_string, kept_value, record_write, store, write_value};
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -159,8 +161,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
 pub(super) const SET_EXPIRATION: &[Arg] = &[
     Arg::integer("seconds").token("EX").since("2.6.12"),
     Arg::integer("milliseconds").token("PX").since("2.6.12"),
-    Arg::unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
-    Arg::unix_time("unix-time-milliseconds").token("PXAT").since("6.2.0"),
+    Arg::unix_time("unix-time-seconds")
+        .token("EXAT")
+        .since("6.2.0"),
+    Arg::unix_time("unix-time-milliseconds")
+        .token("PXAT")
+        .since("6.2.0"),
     Arg::flag("keepttl", "KEEPTTL").since("6.0.0"),
 ];
 
@@ -187,7 +193,10 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     if cx.is_overtaken(&key)
         && !options.get
-        && matches!(options.condition, SetCondition::Always | SetCondition::IfAbsent)
+        && matches!(
+            options.condition,
+            SetCondition::Always | SetCondition::IfAbsent
+        )
     {
         // NX would have found the key, and the later write has revoked any fill lease.
         if options.is_unconditional() && options.token.is_none() {
@@ -207,11 +216,16 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     }
-    let found = if options.get { get_string(cx, &key)? } else { cx.data.find_for_update(&key) };
+    let found = if options.get {
+        get_string(cx, &key)?
+    } else {
+        cx.data.find_for_update(&key)
+    };
     let writes = options.condition == SetCondition::Always
         || options.condition.holds(cx.data.db(&key), found)?
         || options.condition == SetCondition::IfAbsent && !options.get && refresh::hides(cx, &key);
-    // The old value is written to the reply before it is replaced. If that fails, the reply is truncated.
+    // The old value is written to the reply before it is replaced. If that fails, the reply is
+    // truncated.
     let mark = cx.reply.mark();
     if options.get {
         write_value(cx.reply, cx.data.db(&key), found);
@@ -242,7 +256,8 @@ struct ImpliedAttributes {
     has_rule_ttl: bool,
 }
 
-/// As [`store`], with the attributes that the options request, and the effects of the key's rule and fill lease.
+/// As [`store`], with the attributes that the options request, and the effects of the key's rule
+/// and fill lease.
 #[inline(always)]
 fn store_by_rule(
     cx: &mut Cx<'_>,
@@ -275,13 +290,20 @@ fn store_with_attributes(
     let value = kept_value(cx, value).map_or(NewValue::String(value.into()), NewValue::Decoded);
     let db = cx.data.db(key);
     let expires_at_ms = expiry.resolve(|| db.expires_at_ms(found?));
-    let cost_ms = implied.fill.map_or(0, |fill| fill.stored_cost_ms(expires_at_ms, cx.now_ms));
+    let cost_ms = implied
+        .fill
+        .map_or(0, |fill| fill.stored_cost_ms(expires_at_ms, cx.now_ms));
     let mut attributes = options.attributes(db, found, cost_ms)?;
     if implied.has_rule_ttl {
         attributes = attributes.with_rule_ttl();
     }
-    let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
-    db.put(key, found, value, metadata, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
+    let metadata = Metadata {
+        expires_at_ms,
+        raw: false,
+        attributes: attributes.as_attributes(),
+    };
+    db.put(key, found, value, metadata, cx.now_ms)
+        .map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, "set", expiry);
     if let Some(fill) = implied.fill {
         fill.finish(cx, key);
@@ -321,7 +343,13 @@ fn set_with_ttl(
 
 fn set_until(cx: &mut Cx<'_>, name: &[u8], value: &[u8], expires_at_ms: u64) -> Result<(), Error> {
     let key = cx.data.key(name);
-    set_key(cx, &key, value, ExpiryUpdate::At(expires_at_ms), &SetOptions::default())?;
+    set_key(
+        cx,
+        &key,
+        value,
+        ExpiryUpdate::At(expires_at_ms),
+        &SetOptions::default(),
+    )?;
     cx.reply.ok();
     Ok(())
 }
@@ -343,7 +371,8 @@ pub(super) fn set_key(
     store_by_rule(cx, key, found, value, expiry, options, fill)
 }
 
-/// The expiration with the jitter of the key's rule. An absolute time is meant exactly, so it gets none.
+/// The expiration with the jitter of the key's rule. An absolute time is meant exactly, so it gets
+/// none.
 #[inline(always)]
 fn with_jitter(
     cx: &mut Cx<'_>,
@@ -352,7 +381,10 @@ fn with_jitter(
     options: &SetOptions<'_>,
 ) -> ExpiryUpdate {
     let is_absolute = || {
-        matches!(options.expiration, Expiration::Time(ExpiryUnit::AtSeconds | ExpiryUnit::AtMilliseconds, _))
+        matches!(
+            options.expiration,
+            Expiration::Time(ExpiryUnit::AtSeconds | ExpiryUnit::AtMilliseconds, _)
+        )
     };
     if cx.data.rules.is_some() && options.is_unconditional() && !is_absolute() {
         return rule_effects::jittered(cx, key.bytes, expiry);
@@ -386,14 +418,18 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     // The command usually extends the TTL, so REFRESH does not apply to it.
-    let GuardedRead::Entry(found) = guard::read(cx, &key)? else { return Ok(()) };
+    let GuardedRead::Entry(found) = guard::read(cx, &key)? else {
+        return Ok(());
+    };
     let Some(found) = found else {
         cx.reply.null();
         return Ok(());
     };
     let db = cx.data.db(&key);
     let expires_at_ms = match expiration {
-        Expiration::Time(unit, number) => Some(parse_expires_at_ms(unit, number, cx.now_ms, "getex")?),
+        Expiration::Time(unit, number) => {
+            Some(parse_expires_at_ms(unit, number, cx.now_ms, "getex")?)
+        }
         Expiration::Persist if db.expires_at_ms(found).is_some() => None,
         _ => {
             write_value(cx.reply, db, Some(found));
@@ -410,7 +446,11 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.truncate_to(mark);
         return Err(Error::OutOfMemory);
     }
-    let event = if expires_at_ms.is_some() { "expire" } else { "persist" };
+    let event = if expires_at_ms.is_some() {
+        "expire"
+    } else {
+        "persist"
+    };
     cx.data.notify(EventClass::Generic, event, key.bytes);
     cx.data.dirty += 1;
     Ok(())

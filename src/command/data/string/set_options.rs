@@ -1,7 +1,7 @@
 //! The options of SET, MSETEX and GETEX.
 //!
-//! The key's flags for ACL rules and the wait for replicas follow from the parsed options, so a value or a tag that
-//! reads like an option changes neither.
+//! The key's flags for ACL rules and the wait for replicas follow from the parsed options, so a
+//! value or a tag that reads like an option changes neither.
 
 use crate::core::options::Options;
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, OW, RW, UPDATE};
@@ -18,31 +18,49 @@ const INVALID_STALE_TIME: Error = Error::Fixed("ERR invalid stale time in 'set' 
 
 /// Visits SET's key, whose flags depend on the options.
 pub(super) fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
-    let reads = SetOptions::parse(args.from_index(3))
-        .is_ok_and(|options| options.get || matches!(options.condition, SetCondition::Compares(..)));
-    visit(1, if reads { RW | ACCESS | UPDATE } else { OW | UPDATE });
+    let reads = SetOptions::parse(args.from_index(3)).is_ok_and(|options| {
+        options.get || matches!(options.condition, SetCondition::Compares(..))
+    });
+    visit(
+        1,
+        if reads {
+            RW | ACCESS | UPDATE
+        } else {
+            OW | UPDATE
+        },
+    );
     true
 }
 
 /// Whether SET has a condition or returns the old value, as a lock or a swap needs.
 pub(super) fn has_condition_or_get(args: Args<'_>) -> bool {
     let is_usual = args.len() <= 3 || args.len() == 5 && args[3].eq_ignore_ascii_case(b"ex");
-    !is_usual && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_unconditional())
+    !is_usual
+        && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_unconditional())
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.
 ///
 /// # Errors
-/// The text is not an integer, or the number is not positive or too large. The error names `command`.
+/// The text is not an integer, or the number is not positive or too large. The error names
+/// `command`.
 pub(super) fn parse_expires_at_ms(
     unit: ExpiryUnit,
     number: &[u8],
     now_ms: u64,
     command: &'static str,
 ) -> Result<u64, Error> {
-    let Some(number) = parse_i64(number) else { return Err(Error::NotAnInteger) };
-    let expires_at_ms = if number > 0 { unit.timestamp_ms(number, now_ms) } else { None };
-    expires_at_ms.map(i64::unsigned_abs).ok_or_else(|| Error::invalid_expire_time(command))
+    let Some(number) = parse_i64(number) else {
+        return Err(Error::NotAnInteger);
+    };
+    let expires_at_ms = if number > 0 {
+        unit.timestamp_ms(number, now_ms)
+    } else {
+        None
+    };
+    expires_at_ms
+        .map(i64::unsigned_abs)
+        .ok_or_else(|| Error::invalid_expire_time(command))
 }
 
 /// The expiration that the options request.
@@ -62,7 +80,9 @@ impl<'a> Expiration<'a> {
     /// Parses EX, PX, EXAT or PXAT with its number.
     #[inline]
     pub(super) fn parse_time(name: &[u8], words: &mut Options<'a>) -> Result<Self, Error> {
-        let Some(unit) = ExpiryUnit::of_option(name) else { return Err(Error::Syntax) };
+        let Some(unit) = ExpiryUnit::of_option(name) else {
+            return Err(Error::Syntax);
+        };
         Ok(Self::Time(unit, words.value()?))
     }
 
@@ -100,18 +120,22 @@ impl SetCondition<'_> {
     /// Whether the condition holds.
     ///
     /// # Errors
-    /// `WRONGTYPE` if it compares with a value that is not a string, or the error of the comparison.
+    /// `WRONGTYPE` if it compares with a value that is not a string, or the error of the
+    /// comparison.
     pub(super) fn holds(self, db: &Db, found: Option<Found>) -> Result<bool, Error> {
         Ok(match self {
             Self::Always => true,
             Self::IfAbsent => found.is_none(),
             Self::IfPresent => found.is_some(),
-            Self::Compares(..) if found.is_some_and(|found| db.value_type(found) != ValueType::String) => {
+            Self::Compares(..)
+                if found.is_some_and(|found| db.value_type(found) != ValueType::String) =>
+            {
                 return Err(Error::WrongType);
             }
-            Self::Compares(comparison, operand) => {
-                comparison.holds(found.and_then(|found| db.plain_string(found)).as_deref(), operand)?
-            }
+            Self::Compares(comparison, operand) => comparison.holds(
+                found.and_then(|found| db.plain_string(found)).as_deref(),
+                operand,
+            )?,
         })
     }
 }
@@ -156,7 +180,9 @@ impl<'a> SetOptions<'a> {
                     options.stale_seconds = Some(seconds.map_err(|_| INVALID_STALE_TIME)?);
                 }
                 b"tags" if options.tags.is_none() => options.tags = Some(parse_tags(&mut words)?),
-                name => options.expiration.replace(Expiration::parse_time(name, &mut words)?)?,
+                name => options
+                    .expiration
+                    .replace(Expiration::parse_time(name, &mut words)?)?,
             }
         }
         Ok(options)
@@ -174,10 +200,17 @@ impl<'a> SetOptions<'a> {
     /// As for [`Self::parse`].
     pub(super) fn parse_msetex(words: Args<'a>) -> Result<Self, Error> {
         let options = Self::parse(words).map_err(|_| Error::Syntax)?;
-        let allowed =
-            Self { condition: options.condition, expiration: options.expiration, ..Self::default() };
+        let allowed = Self {
+            condition: options.condition,
+            expiration: options.expiration,
+            ..Self::default()
+        };
         let compares = matches!(options.condition, SetCondition::Compares(..));
-        if options == allowed && !compares { Ok(options) } else { Err(Error::Syntax) }
+        if options == allowed && !compares {
+            Ok(options)
+        } else {
+            Err(Error::Syntax)
+        }
     }
 
     /// The expiration to store.
@@ -201,7 +234,8 @@ impl<'a> SetOptions<'a> {
         self.stale_seconds.is_some() || self.tags.is_some() || self.expiration == Expiration::Keep
     }
 
-    /// The attributes of the value that replaces `found`. KEEPTTL keeps the stale window, but not the tags.
+    /// The attributes of the value that replaces `found`. KEEPTTL keeps the stale window, but not
+    /// the tags.
     ///
     /// # Errors
     /// The key would have a stale window, but no TTL.
@@ -213,14 +247,27 @@ impl<'a> SetOptions<'a> {
     ) -> Result<AttributesBuf, Error> {
         let kept = found.filter(|_| self.expiration == Expiration::Keep);
         let kept = kept.map(|found| db.metadata(found)).unwrap_or_default();
-        let stale_seconds = self.stale_seconds.unwrap_or(kept.attributes.stale_seconds());
-        let has_ttl = kept.expires_at_ms.is_some() || matches!(self.expiration, Expiration::Time(..));
+        let stale_seconds = self
+            .stale_seconds
+            .unwrap_or(kept.attributes.stale_seconds());
+        let has_ttl =
+            kept.expires_at_ms.is_some() || matches!(self.expiration, Expiration::Time(..));
         if stale_seconds > 0 && !has_ttl {
-            return Err(Error::Fixed("ERR STALE needs a TTL: add EX, PX, EXAT or PXAT"));
+            return Err(Error::Fixed(
+                "ERR STALE needs a TTL: add EX, PX, EXAT or PXAT",
+            ));
         }
-        let tags = self.tags.into_iter().flat_map(Args::iter).filter_map(CacheTag::new);
+        let tags = self
+            .tags
+            .into_iter()
+            .flat_map(Args::iter)
+            .filter_map(CacheTag::new);
         let attributes = AttributesBuf::new(stale_seconds, cost_ms, tags);
-        Ok(if kept.attributes.has_rule_ttl() { attributes.with_rule_ttl() } else { attributes })
+        Ok(if kept.attributes.has_rule_ttl() {
+            attributes.with_rule_ttl()
+        } else {
+            attributes
+        })
     }
 
     fn require(&mut self, condition: SetCondition<'a>) -> Result<(), Error> {
@@ -235,9 +282,14 @@ impl<'a> SetOptions<'a> {
 /// Parses the number of tags and their names.
 #[inline(never)]
 fn parse_tags<'a>(words: &mut Options<'a>) -> Result<Args<'a>, Error> {
-    let count = usize::try_from(words.integer()?).ok().filter(|&count| count <= TAGS_MAX);
-    let count =
-        count.ok_or_else(|| Error::err(format!("the number of tags must be between 0 and {TAGS_MAX}")))?;
+    let count = usize::try_from(words.integer()?)
+        .ok()
+        .filter(|&count| count <= TAGS_MAX);
+    let count = count.ok_or_else(|| {
+        Error::err(format!(
+            "the number of tags must be between 0 and {TAGS_MAX}"
+        ))
+    })?;
     let names = words.values(count)?;
     check_tags(names)?;
     Ok(names)
@@ -249,7 +301,9 @@ fn parse_tags<'a>(words: &mut Options<'a>) -> Result<Args<'a>, Error> {
 /// One of them is empty or too long.
 pub(crate) fn check_tags(names: Args<'_>) -> Result<(), Error> {
     if names.iter().any(|name| CacheTag::new(name).is_none()) {
-        return Err(Error::err(format!("a tag must have between 1 and {TAG_BYTES_MAX} bytes")));
+        return Err(Error::err(format!(
+            "a tag must have between 1 and {TAG_BYTES_MAX} bytes"
+        )));
     }
     Ok(())
 }
@@ -288,21 +342,79 @@ mod tests {
         let seconds = |number| Expiration::Time(ExpiryUnit::Seconds, number);
         let accepted = [
             ("", any),
-            ("nx", SetOptions { condition: SetCondition::IfAbsent, ..any }),
-            ("NX NX", SetOptions { condition: SetCondition::IfAbsent, ..any }),
-            ("get XX", SetOptions { condition: SetCondition::IfPresent, get: true, ..any }),
-            ("NX GET", SetOptions { condition: SetCondition::IfAbsent, get: true, ..any }),
+            (
+                "nx",
+                SetOptions {
+                    condition: SetCondition::IfAbsent,
+                    ..any
+                },
+            ),
+            (
+                "NX NX",
+                SetOptions {
+                    condition: SetCondition::IfAbsent,
+                    ..any
+                },
+            ),
+            (
+                "get XX",
+                SetOptions {
+                    condition: SetCondition::IfPresent,
+                    get: true,
+                    ..any
+                },
+            ),
+            (
+                "NX GET",
+                SetOptions {
+                    condition: SetCondition::IfAbsent,
+                    get: true,
+                    ..any
+                },
+            ),
             (
                 "IFEQ nx GET",
-                SetOptions { condition: SetCondition::Compares(Comparison::Equal, b"nx"), get: true, ..any },
+                SetOptions {
+                    condition: SetCondition::Compares(Comparison::Equal, b"nx"),
+                    get: true,
+                    ..any
+                },
             ),
-            ("EX ex", SetOptions { expiration: seconds(b"ex"), ..any }),
-            ("EX 1 EX 2", SetOptions { expiration: seconds(b"2"), ..any }),
-            ("KEEPTTL KEEPTTL", SetOptions { expiration: Expiration::Keep, ..any }),
-            ("PXAT 5", SetOptions { expiration: Expiration::Time(ExpiryUnit::AtMilliseconds, b"5"), ..any }),
+            (
+                "EX ex",
+                SetOptions {
+                    expiration: seconds(b"ex"),
+                    ..any
+                },
+            ),
+            (
+                "EX 1 EX 2",
+                SetOptions {
+                    expiration: seconds(b"2"),
+                    ..any
+                },
+            ),
+            (
+                "KEEPTTL KEEPTTL",
+                SetOptions {
+                    expiration: Expiration::Keep,
+                    ..any
+                },
+            ),
+            (
+                "PXAT 5",
+                SetOptions {
+                    expiration: Expiration::Time(ExpiryUnit::AtMilliseconds, b"5"),
+                    ..any
+                },
+            ),
         ];
         for (line, expected) in accepted {
-            assert_eq!(SetOptions::parse(words(line).as_args()), Ok(expected), "{line}");
+            assert_eq!(
+                SetOptions::parse(words(line).as_args()),
+                Ok(expected),
+                "{line}"
+            );
         }
         for line in [
             "NX XX",
@@ -325,7 +437,11 @@ mod tests {
             "TAGS 1 a b",
             "TAGS 1 a TAGS 1 b",
         ] {
-            assert_eq!(SetOptions::parse(words(line).as_args()), Err(Error::Syntax), "{line}");
+            assert_eq!(
+                SetOptions::parse(words(line).as_args()),
+                Err(Error::Syntax),
+                "{line}"
+            );
         }
     }
 
@@ -334,13 +450,28 @@ mod tests {
         let accepted = [
             ("", Expiration::Unspecified),
             ("persist PERSIST", Expiration::Persist),
-            ("PX 1 px 2", Expiration::Time(ExpiryUnit::Milliseconds, b"2")),
+            (
+                "PX 1 px 2",
+                Expiration::Time(ExpiryUnit::Milliseconds, b"2"),
+            ),
         ];
         for (line, expected) in accepted {
             assert_eq!(parse_getex(words(line).as_args()), Ok(expected), "{line}");
         }
-        for line in ["KEEPTTL", "PERSIST EX 1", "EX 1 PERSIST", "EX 1 PX 1", "EX", "NX", "GET"] {
-            assert_eq!(parse_getex(words(line).as_args()), Err(Error::Syntax), "{line}");
+        for line in [
+            "KEEPTTL",
+            "PERSIST EX 1",
+            "EX 1 PERSIST",
+            "EX 1 PX 1",
+            "EX",
+            "NX",
+            "GET",
+        ] {
+            assert_eq!(
+                parse_getex(words(line).as_args()),
+                Err(Error::Syntax),
+                "{line}"
+            );
         }
     }
 
@@ -351,7 +482,11 @@ mod tests {
             (ExpiryUnit::Seconds, "10", NOW_MS + 10_000),
             (ExpiryUnit::Milliseconds, "10", NOW_MS + 10),
             (ExpiryUnit::AtSeconds, "10", 10_000),
-            (ExpiryUnit::AtMilliseconds, "9223372036854775807", i64::MAX as u64),
+            (
+                ExpiryUnit::AtMilliseconds,
+                "9223372036854775807",
+                i64::MAX as u64,
+            ),
         ];
         for (unit, number, expected) in accepted {
             assert_eq!(
@@ -387,7 +522,8 @@ mod tests {
     fn set_reads_its_key_only_with_get_or_ifeq() {
         let flags = |line: &str| {
             let mut seen = Vec::new();
-            assert!(set_keys(words(line).as_args(), &mut |at, flags| seen.push((at, flags))));
+            assert!(set_keys(words(line).as_args(), &mut |at, flags| seen
+                .push((at, flags))));
             seen
         };
         assert_eq!(flags("SET get get"), [(1, OW | UPDATE)]);
@@ -398,7 +534,11 @@ mod tests {
 
     #[test]
     fn a_tag_is_no_condition() {
-        assert!(!has_condition_or_get(words("SET k v TAGS 2 nx get").as_args()));
-        assert!(has_condition_or_get(words("SET k v TAGS 1 nx get").as_args()));
+        assert!(!has_condition_or_get(
+            words("SET k v TAGS 2 nx get").as_args()
+        ));
+        assert!(has_condition_or_get(
+            words("SET k v TAGS 1 nx get").as_args()
+        ));
     }
 }

@@ -26,7 +26,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(log(N)) for each member added, where N is the size of the sorted set.")
-        .summary("Adds members to a sorted set, or updates their scores. Creates the key if necessary.")
+        .summary(
+            "Adds members to a sorted set, or updates their scores. Creates the key if necessary.",
+        )
         .history(&[
             ("2.4.0", "Added support for several members."),
             ("3.0.2", "Added the `XX`, `NX`, `CH` and `INCR` options."),
@@ -37,9 +39,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")])
                 .optional()
                 .since("3.0.2"),
-            Arg::one_of("comparison", &[Arg::flag("gt", "GT"), Arg::flag("lt", "LT")])
-                .optional()
-                .since("6.2.0"),
+            Arg::one_of(
+                "comparison",
+                &[Arg::flag("gt", "GT"), Arg::flag("lt", "LT")],
+            )
+            .optional()
+            .since("6.2.0"),
             Arg::flag("change", "CH").optional().since("3.0.2"),
             Arg::flag("increment", "INCR").optional().since("3.0.2"),
             Arg::block("data", &[Arg::double("score"), Arg::string("member")]).multiple(),
@@ -54,7 +59,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("1.2.0")
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Increments the score of a member in a sorted set. A missing member counts as 0.")
-        .args(&[Arg::key("key", 0), Arg::double("increment"), Arg::string("member")])
+        .args(&[
+            Arg::key("key", 0),
+            Arg::double("increment"),
+            Arg::string("member"),
+        ])
         .reply(Schema::DoubleOrNull)
         .finish(),
 ];
@@ -64,10 +73,18 @@ fn zadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn zincrby(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    add(cx, args, AddOptions { incr: true, ..AddOptions::default() })
+    add(
+        cx,
+        args,
+        AddOptions {
+            incr: true,
+            ..AddOptions::default()
+        },
+    )
 }
 
-/// Parses the options before the first score. Returns them, whether CH is among them, and the index of the score.
+/// Parses the options before the first score. Returns them, whether CH is among them, and the index
+/// of the score.
 fn parse_options(args: Args<'_>, mut options: AddOptions) -> (AddOptions, bool, usize) {
     let mut at = 2;
     let mut counts_changes = false;
@@ -100,34 +117,53 @@ fn add(cx: &mut Cx<'_>, args: Args<'_>, preset: AddOptions) -> Result<(), Error>
         return Err(Error::Syntax);
     }
     check(options, pairs.len() / 2)?;
-    let scores = pairs.iter().step_by(2).map(|text| parse_number(text).ok_or(Error::NotAFloat));
+    let scores = pairs
+        .iter()
+        .step_by(2)
+        .map(|text| parse_number(text).ok_or(Error::NotAFloat));
     let scores = scores.collect::<Result<SmallVec<[f64; 8]>, Error>>()?;
     let members = pairs.iter().skip(1).step_by(2);
     let outcome = add_members(cx, &args[1], scores.iter().copied().zip(members), options)?;
     if options.incr {
         match outcome.last {
-            ZaddOutcome::New(score) | ZaddOutcome::Updated(score) | ZaddOutcome::Unchanged(score) => {
-                cx.reply.double(score)
-            }
+            ZaddOutcome::New(score)
+            | ZaddOutcome::Updated(score)
+            | ZaddOutcome::Unchanged(score) => cx.reply.double(score),
             ZaddOutcome::Skipped | ZaddOutcome::NotANumber => cx.reply.null(),
         }
     } else {
-        let count = if counts_changes { outcome.added + outcome.updated } else { outcome.added };
+        let count = if counts_changes {
+            outcome.added + outcome.updated
+        } else {
+            outcome.added
+        };
         cx.reply.integer(count);
     }
     Ok(())
 }
 
 fn check(options: AddOptions, pairs: usize) -> Result<(), Error> {
-    let AddOptions { nx, xx, gt, lt, incr } = options;
+    let AddOptions {
+        nx,
+        xx,
+        gt,
+        lt,
+        incr,
+    } = options;
     if nx && xx {
-        return Err(Error::Fixed("ERR XX and NX options at the same time are not compatible"));
+        return Err(Error::Fixed(
+            "ERR XX and NX options at the same time are not compatible",
+        ));
     }
     if nx && (gt || lt) || gt && lt {
-        return Err(Error::Fixed("ERR GT, LT, and/or NX options at the same time are not compatible"));
+        return Err(Error::Fixed(
+            "ERR GT, LT, and/or NX options at the same time are not compatible",
+        ));
     }
     if incr && pairs > 1 {
-        return Err(Error::Fixed("ERR INCR option supports a single increment-element pair"));
+        return Err(Error::Fixed(
+            "ERR INCR option supports a single increment-element pair",
+        ));
     }
     Ok(())
 }
@@ -142,7 +178,8 @@ pub(crate) struct AddedMembers {
     last: ZaddOutcome,
 }
 
-/// Adds members with their scores to a sorted set, which is created if necessary, and records the event.
+/// Adds members with their scores to a sorted set, which is created if necessary, and records the
+/// event.
 ///
 /// # Errors
 /// `WRONGTYPE`, or the score that results from INCR is not a number.
@@ -153,18 +190,34 @@ pub(crate) fn add_members<'a>(
     options: AddOptions,
 ) -> Result<AddedMembers, Error> {
     let key = cx.data.key(key);
-    let create = if options.xx { CreateMissing::No } else { CreateMissing::Yes };
-    let edited = cx.edit(&key, create, |set: &mut SortedSet, thresholds: &Thresholds| {
-        let mut outcome = AddedMembers { added: 0, updated: 0, last: ZaddOutcome::Skipped };
-        for (score, member) in members {
-            outcome.last = set.add(member, score, options, thresholds);
-            outcome.added += i64::from(matches!(outcome.last, ZaddOutcome::New(_)));
-            outcome.updated += i64::from(matches!(outcome.last, ZaddOutcome::Updated(_)));
-        }
-        EditOutcome::changed_if(outcome.added + outcome.updated > 0, outcome)
-    })?;
+    let create = if options.xx {
+        CreateMissing::No
+    } else {
+        CreateMissing::Yes
+    };
+    let edited = cx.edit(
+        &key,
+        create,
+        |set: &mut SortedSet, thresholds: &Thresholds| {
+            let mut outcome = AddedMembers {
+                added: 0,
+                updated: 0,
+                last: ZaddOutcome::Skipped,
+            };
+            for (score, member) in members {
+                outcome.last = set.add(member, score, options, thresholds);
+                outcome.added += i64::from(matches!(outcome.last, ZaddOutcome::New(_)));
+                outcome.updated += i64::from(matches!(outcome.last, ZaddOutcome::Updated(_)));
+            }
+            EditOutcome::changed_if(outcome.added + outcome.updated > 0, outcome)
+        },
+    )?;
     let Some((outcome, _)) = edited else {
-        return Ok(AddedMembers { added: 0, updated: 0, last: ZaddOutcome::Skipped });
+        return Ok(AddedMembers {
+            added: 0,
+            updated: 0,
+            last: ZaddOutcome::Skipped,
+        });
     };
     if outcome.last == ZaddOutcome::NotANumber {
         return Err(Error::Fixed("ERR resulting score is not a number (NaN)"));
@@ -172,7 +225,11 @@ pub(crate) fn add_members<'a>(
     let changed = outcome.added + outcome.updated;
     if changed > 0 {
         cx.data.dirty += changed.unsigned_abs();
-        cx.data.notify(EventClass::Zset, if options.incr { "zincr" } else { "zadd" }, key.bytes);
+        cx.data.notify(
+            EventClass::Zset,
+            if options.incr { "zincr" } else { "zadd" },
+            key.bytes,
+        );
     }
     Ok(outcome)
 }

@@ -1,8 +1,8 @@
-//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD: set operations. Unsorted sets can take part, with a
-//! score of 1 for each member.
+//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD: set operations. Unsorted sets can
+//! take part, with a score of 1 for each member.
 //!
-//! The inputs are borrowed from the store, and only the result is copied. The work consists of looking up each
-//! member of one input (for a union, of all inputs) in the others.
+//! The inputs are borrowed from the store, and only the result is copied. The work consists of
+//! looking up each member of one input (for a union, of all inputs) in the others.
 
 use std::collections::HashSet;
 
@@ -120,13 +120,20 @@ const UNION_COMPLEXITY: &str =
     "O(N+M*log(M)) where N is the total size of the sets and M is the size of the result.";
 const INTER_COMPLEXITY: &str =
     "O(N*K+M*log(M)) with N members in the smallest of K sets and M in the result.";
-const DIFF_COMPLEXITY: &str = "O(N*K+M*log(M)) with N members in the first of K sets and M in the result.";
+const DIFF_COMPLEXITY: &str =
+    "O(N*K+M*log(M)) with N members in the first of K sets and M in the result.";
 const NUMKEYS: Arg = Arg::integer("numkeys");
 const WEIGHTS: Arg = Arg::double("weight").token("WEIGHTS").multiple().optional();
-const AGGREGATE: Arg =
-    Arg::one_of("aggregate", &[Arg::flag("sum", "SUM"), Arg::flag("min", "MIN"), Arg::flag("max", "MAX")])
-        .token("AGGREGATE")
-        .optional();
+const AGGREGATE: Arg = Arg::one_of(
+    "aggregate",
+    &[
+        Arg::flag("sum", "SUM"),
+        Arg::flag("min", "MIN"),
+        Arg::flag("max", "MAX"),
+    ],
+)
+.token("AGGREGATE")
+.optional();
 const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
 const MEMBERS: Schema = Schema::OneOf(&[
     Schema::Array(&Schema::Bulk),
@@ -159,7 +166,8 @@ impl Aggregate {
     }
 }
 
-/// As in Redis, a sum of opposite infinities counts as 0, and so does an infinity with the weight 0.
+/// As in Redis, a sum of opposite infinities counts as 0, and so does an infinity with the
+/// weight 0.
 fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -189,16 +197,26 @@ impl AlgebraOptions {
         operation: ZsetOperation,
         kind: ResultKind,
     ) -> Result<Self, Error> {
-        let mut options = Self { weights: None, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
+        let mut options = Self {
+            weights: None,
+            aggregate: Aggregate::Sum,
+            with_scores: false,
+            limit: 0,
+        };
         let joins = operation != ZsetOperation::Diff && kind != ResultKind::Counts;
         let mut at = 0;
         while let Some(word) = words.get(at) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             let remaining = words.len() - at - 1;
             if joins && remaining >= key_count && is(b"weights") {
-                let weights = words.from_index(at + 1).iter().take(key_count).map(parse_number);
+                let weights = words
+                    .from_index(at + 1)
+                    .iter()
+                    .take(key_count)
+                    .map(parse_number);
                 let weights: Option<Vec<f64>> = weights.collect();
-                options.weights = Some(weights.ok_or(Error::Fixed("ERR weight value is not a float"))?);
+                options.weights =
+                    Some(weights.ok_or(Error::Fixed("ERR weight value is not a float"))?);
                 at += key_count;
             } else if joins && remaining >= 1 && is(b"aggregate") {
                 options.aggregate = parse_aggregate(&words[at + 1]).ok_or(Error::Syntax)?;
@@ -206,8 +224,11 @@ impl AlgebraOptions {
             } else if kind == ResultKind::Returns && is(b"withscores") {
                 options.with_scores = true;
             } else if kind == ResultKind::Counts && remaining >= 1 && is(b"limit") {
-                options.limit =
-                    parse_at_least(&words[at + 1], 0, Error::Fixed("ERR LIMIT can't be negative"))?;
+                options.limit = parse_at_least(
+                    &words[at + 1],
+                    0,
+                    Error::Fixed("ERR LIMIT can't be negative"),
+                )?;
                 at += 1;
             } else {
                 return Err(Error::Syntax);
@@ -284,7 +305,8 @@ impl InputMembers<'_> {
     }
 }
 
-/// Looks up the keys, which counts as an access. A value of another type is an error before any other.
+/// Looks up the keys, which counts as an access. A value of another type is an error before any
+/// other.
 fn look_up(cx: &mut Cx<'_>, keys: &[&[u8]]) -> Result<(), Error> {
     check_repeats(keys.iter().copied())?;
     for name in keys {
@@ -300,7 +322,11 @@ fn look_up(cx: &mut Cx<'_>, keys: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// Borrows the sets of keys that were looked up before.
-fn inputs<'d>(data: &'d Data<'_>, keys: &[&[u8]], weights: Option<&[f64]>) -> Vec<WeightedInput<'d>> {
+fn inputs<'d>(
+    data: &'d Data<'_>,
+    keys: &[&[u8]],
+    weights: Option<&[f64]>,
+) -> Vec<WeightedInput<'d>> {
     let members = |name: &[u8]| {
         let key = data.key(name);
         let db = data.existing_db(&key)?;
@@ -311,18 +337,27 @@ fn inputs<'d>(data: &'d Data<'_>, keys: &[&[u8]], weights: Option<&[f64]>) -> Ve
             _ => None,
         }
     };
-    let weight = |position| weights.and_then(|weights| weights.get(position)).copied().unwrap_or(1.0);
-    let inputs = keys.iter().enumerate().map(|(position, name)| WeightedInput {
-        members: members(name).unwrap_or(InputMembers::None),
-        weight: weight(position),
-    });
+    let weight = |position| {
+        weights
+            .and_then(|weights| weights.get(position))
+            .copied()
+            .unwrap_or(1.0)
+    };
+    let inputs = keys
+        .iter()
+        .enumerate()
+        .map(|(position, name)| WeightedInput {
+            members: members(name).unwrap_or(InputMembers::None),
+            weight: weight(position),
+        });
     inputs.collect()
 }
 
 /// Memory of a member of the result while it is built, beside a long text.
 const MEMBER_BYTES: usize = 96;
 
-/// Returns the members of all inputs, or more than `max` of them. Scores are combined in the order of the inputs.
+/// Returns the members of all inputs, or more than `max` of them. Scores are combined in the order
+/// of the inputs.
 fn union(inputs: &[WeightedInput<'_>], aggregate: Aggregate, max: usize) -> Vec<(SmallBytes, f64)> {
     let mut result: Vec<(SmallBytes, f64)> = Vec::new();
     let mut index: HashTable<usize> = HashTable::new();
@@ -344,8 +379,8 @@ fn union(inputs: &[WeightedInput<'_>], aggregate: Aggregate, max: usize) -> Vec<
     result
 }
 
-/// Calls `visit` with the members of the intersection until it returns false. The first input must be the
-/// smallest.
+/// Calls `visit` with the members of the intersection until it returns false. The first input must
+/// be the smallest.
 fn inter(
     inputs: &[WeightedInput<'_>],
     aggregate: Aggregate,
@@ -357,7 +392,9 @@ fn inter(
     first.members.visit(|member, score| {
         let mut joined = nan_to_zero(first.weight * score);
         for other in others {
-            let Some(score) = other.members.score(member) else { return true };
+            let Some(score) = other.members.score(member) else {
+                return true;
+            };
             joined = aggregate.combine(joined, other.weight * score);
         }
         visit(member, joined)
@@ -370,10 +407,13 @@ const SMALL_INPUT_DIVISOR: usize = 8;
 /// Returns the members of the first input that are in no other input, or more than `max` of them.
 fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
     let mut result = Vec::new();
-    let Some((first, others)) = inputs.split_first() else { return result };
+    let Some((first, others)) = inputs.split_first() else {
+        return result;
+    };
     // Asking a small input about each member of a large one would be quadratic in all.
-    let (small, large): (Vec<&WeightedInput<'_>>, Vec<_>) =
-        others.iter().partition(|other| other.members.len() < first.members.len() / SMALL_INPUT_DIVISOR);
+    let (small, large): (Vec<&WeightedInput<'_>>, Vec<_>) = others
+        .iter()
+        .partition(|other| other.members.len() < first.members.len() / SMALL_INPUT_DIVISOR);
     let mut excluded: HashSet<Vec<u8>> = HashSet::new();
     for input in small {
         input.members.visit(|member, _| {
@@ -383,7 +423,11 @@ fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
     }
     first.members.visit(|member, score| {
         let is_excluded = member.with_bytes(|bytes| excluded.contains(bytes));
-        if !is_excluded && large.iter().all(|other| other.members.score(member).is_none()) {
+        if !is_excluded
+            && large
+                .iter()
+                .all(|other| other.members.score(member).is_none())
+        {
             result.push((to_small_bytes(member), score));
         }
         result.len() <= max
@@ -392,17 +436,26 @@ fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
 }
 
 /// Parses the number of keys at index `at`. Returns the keys and the arguments after them.
-fn parse_keys<'a>(args: Args<'a>, at: usize, command: &str) -> Result<(Vec<&'a [u8]>, Args<'a>), Error> {
+fn parse_keys<'a>(
+    args: Args<'a>,
+    at: usize,
+    command: &str,
+) -> Result<(Vec<&'a [u8]>, Args<'a>), Error> {
     let count = parse_i64(args.get(at).unwrap_or_default()).ok_or(Error::NotAnInteger)?;
     if count < 1 {
-        return Err(Error::Custom(format!("ERR at least 1 input key is needed for '{command}' command")));
+        return Err(Error::Custom(format!(
+            "ERR at least 1 input key is needed for '{command}' command"
+        )));
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let remaining = args.from_index(at + 1);
     if count > remaining.len() {
         return Err(Error::Syntax);
     }
-    Ok((remaining.iter().take(count).collect(), remaining.from_index(count)))
+    Ok((
+        remaining.iter().take(count).collect(),
+        remaining.from_index(count),
+    ))
 }
 
 /// Computes the result for the keys from index `at` on.
@@ -456,7 +509,12 @@ fn reply_members(cx: &mut Cx<'_>, args: Args<'_>, operation: ZsetOperation) -> R
     sort(&mut members);
     write_header(cx.reply, members.len(), options.with_scores);
     for (member, score) in &members {
-        write_member(cx.reply, Element::Bytes(member), *score, options.with_scores);
+        write_member(
+            cx.reply,
+            Element::Bytes(member),
+            *score,
+            options.with_scores,
+        );
     }
     Ok(())
 }
@@ -487,7 +545,8 @@ fn store(
 fn zintercard(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (keys, words) = parse_keys(args, 1, &cx.command.full_name)?;
     look_up(cx, &keys)?;
-    let options = AlgebraOptions::parse(words, keys.len(), ZsetOperation::Inter, ResultKind::Counts)?;
+    let options =
+        AlgebraOptions::parse(words, keys.len(), ZsetOperation::Inter, ResultKind::Counts)?;
     let mut inputs = inputs(&cx.data, &keys, None);
     inputs.sort_by_key(|input| input.members.len());
     let mut count = 0;

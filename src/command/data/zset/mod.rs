@@ -8,11 +8,11 @@
 //! - [`random`]: ZRANDMEMBER, ZSCAN
 //! - [`algebra`]: union, intersection and difference
 //!
-//! Ranges of ranks, scores or members are first resolved to a range of ranks. Members are written from the store
-//! straight into the reply.
+//! Ranges of ranks, scores or members are first resolved to a range of ranks. Members are written
+//! from the store straight into the reply.
 //!
-//! Scores are never NaN. A request with a NaN is an error. Sums and products that are NaN are errors or count as
-//! 0, as in Redis.
+//! Scores are never NaN. A request with a NaN is an error. Sums and products that are NaN are
+//! errors or count as 0, as in Redis.
 
 use crate::core::context::Cx;
 use crate::data::elements::write_element;
@@ -26,7 +26,9 @@ use larder_store::key::Key;
 use larder_store::value::Typed;
 use larder_store::value::listpack::Element;
 use larder_store::value::small_bytes::SmallBytes;
-use larder_store::value::zset::{LexBound, LexRange, ScoreBound, ScoreRange, SortedSet, SortedSetIter};
+use larder_store::value::zset::{
+    LexBound, LexRange, ScoreBound, ScoreRange, SortedSet, SortedSetIter,
+};
 
 pub(crate) mod add;
 pub(crate) mod algebra;
@@ -36,13 +38,17 @@ pub(crate) mod range;
 pub(crate) mod read;
 pub(crate) mod remove;
 
-/// Parses a score or another floating-point number: the formats of [`parse_f64`], and hexadecimal ones as in C.
+/// Parses a score or another floating-point number: the formats of [`parse_f64`], and hexadecimal
+/// ones as in C.
 pub(crate) fn parse_number(text: &[u8]) -> Option<f64> {
     parse_f64(text).or_else(|| parse_hexadecimal(text).filter(|number| number.is_finite()))
 }
 
 fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
-    let digits = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(text);
+    let digits = text
+        .strip_prefix(b"-")
+        .or_else(|| text.strip_prefix(b"+"))
+        .unwrap_or(text);
     if !digits.starts_with(b"0x") && !digits.starts_with(b"0X") {
         return None;
     }
@@ -54,8 +60,8 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
 
 /// Parses one end of a range of scores like C's `strtod`.
 ///
-/// Leading blanks are skipped, a NUL byte ends the number, an empty text is 0, and a number that is too large is
-/// infinite.
+/// Leading blanks are skipped, a NUL byte ends the number, an empty text is 0, and a number that is
+/// too large is infinite.
 fn parse_score_bound(text: &[u8]) -> Option<ScoreBound> {
     let (number, is_exclusive) = match text {
         [b'(', number @ ..] => (number, true),
@@ -63,14 +69,20 @@ fn parse_score_bound(text: &[u8]) -> Option<ScoreBound> {
     };
     let number = number.split(|byte| *byte == 0).next().unwrap_or_default();
     if number.is_empty() {
-        return Some(ScoreBound { score: 0.0, is_exclusive });
+        return Some(ScoreBound {
+            score: 0.0,
+            is_exclusive,
+        });
     }
     let number = number.trim_ascii_start();
     let score = match std::str::from_utf8(number).ok()?.parse() {
         Ok(score) => score,
         Err(_) => parse_hexadecimal(number)?,
     };
-    (!score.is_nan()).then_some(ScoreBound { score, is_exclusive })
+    (!score.is_nan()).then_some(ScoreBound {
+        score,
+        is_exclusive,
+    })
 }
 
 /// Parses a range of scores.
@@ -118,15 +130,27 @@ fn parse_rank_range(start: &[u8], stop: &[u8]) -> Result<(i64, i64), Error> {
 /// Resolves a range of ranks in a set of `len` members.
 fn resolve_rank_range(start: i64, stop: i64, len: usize) -> std::ops::Range<usize> {
     let signed = i64::try_from(len).unwrap_or(i64::MAX);
-    let from_end = |rank: i64| if rank < 0 { rank.saturating_add(signed) } else { rank };
+    let from_end = |rank: i64| {
+        if rank < 0 {
+            rank.saturating_add(signed)
+        } else {
+            rank
+        }
+    };
     let start = from_end(start).max(0);
     let stop = from_end(stop).min(signed - 1);
-    if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
+    if start > stop {
+        0..0
+    } else {
+        start as usize..stop as usize + 1
+    }
 }
 
 /// Parses an integer of at least `min`, or returns `error`.
 fn parse_at_least(text: &[u8], min: i64, error: Error) -> Result<usize, Error> {
-    let number = parse_i64(text).filter(|number| *number >= min).ok_or(error)?;
+    let number = parse_i64(text)
+        .filter(|number| *number >= min)
+        .ok_or(error)?;
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
@@ -193,7 +217,12 @@ mod tests {
     #[test]
     fn bounds_are_read_as_redis_reads_them() {
         let read = |text: &str| parse_score_bound(text.as_bytes());
-        let bound = |score, is_exclusive| Some(ScoreBound { score, is_exclusive });
+        let bound = |score, is_exclusive| {
+            Some(ScoreBound {
+                score,
+                is_exclusive,
+            })
+        };
         assert_eq!(read("1.5"), bound(1.5, false));
         assert_eq!(read("(1.5"), bound(1.5, true));
         assert_eq!(read("+inf"), bound(f64::INFINITY, false));
@@ -233,7 +262,11 @@ mod tests {
             (0, i64::MIN, 5, 0..0),
             (0, -1, 0, 0..0),
         ] {
-            assert_eq!(resolve_rank_range(start, stop, len), expected, "{start} {stop}");
+            assert_eq!(
+                resolve_rank_range(start, stop, len),
+                expected,
+                "{start} {stop}"
+            );
         }
     }
 }

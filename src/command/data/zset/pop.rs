@@ -1,4 +1,5 @@
-//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants: remove and return members from one end of a sorted set.
+//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants: remove and return members from one end of a
+//! sorted set.
 
 use smallvec::SmallVec;
 
@@ -114,11 +115,16 @@ const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 
 const PAIRS: Schema = Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double]));
 /// A flat array, or an array of pairs in RESP3 with a count.
-const POPPED: Schema =
-    Schema::OneOf(&[PAIRS, Schema::Array(&Schema::Bulk), Schema::Tuple(&[Schema::Bulk, Schema::Double])]);
+const POPPED: Schema = Schema::OneOf(&[
+    PAIRS,
+    Schema::Array(&Schema::Bulk),
+    Schema::Tuple(&[Schema::Bulk, Schema::Double]),
+]);
 const POPPED_OF: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, PAIRS])]);
-const POPPED_ONE_OF: Schema =
-    Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Double])]);
+const POPPED_ONE_OF: Schema = Schema::OneOf(&[
+    Schema::Null,
+    Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Double]),
+]);
 
 /// The end from which members are popped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,7 +159,14 @@ fn pop_one(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Error> {
         2 => (1, PopReplyForm::Flat),
         3 => {
             let count = parse_at_least(&args[2], 0, Error::MustBePositive)?;
-            (count, if cx.reply.proto() == Proto::Resp3 { PopReplyForm::Pairs } else { PopReplyForm::Flat })
+            (
+                count,
+                if cx.reply.proto() == Proto::Resp3 {
+                    PopReplyForm::Pairs
+                } else {
+                    PopReplyForm::Flat
+                },
+            )
         }
         _ => return Err(Error::Syntax),
     };
@@ -199,14 +212,20 @@ impl<'a> ZmpopRequest<'a> {
             let error = Error::Fixed("ERR count should be greater than 0");
             count = Some(parse_at_least(options.value()?, 1, error)?);
         }
-        Ok(Self { keys: args.from_index(1), key_count, end, count: count.unwrap_or(1) })
+        Ok(Self {
+            keys: args.from_index(1),
+            key_count,
+            end,
+            count: count.unwrap_or(1),
+        })
     }
 
     fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
         self.keys.iter().take(self.key_count)
     }
 
-    /// Pops from the first existing set and replies. Returns false, without a reply, if no set exists.
+    /// Pops from the first existing set and replies. Returns false, without a reply, if no set
+    /// exists.
     fn pop(&self, cx: &mut Cx<'_>) -> Result<bool, Error> {
         for key in self.keys() {
             if pop(cx, key, self.end, self.count, PopReplyForm::PairsOfKey)? {
@@ -236,7 +255,12 @@ fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Err
     }
     wait::block_client(
         cx,
-        WaitRequest { keys: &keys, timeout_ms, on_timeout: TimeoutReply::NullArray, args: None },
+        WaitRequest {
+            keys: &keys,
+            timeout_ms,
+            on_timeout: TimeoutReply::NullArray,
+            args: None,
+        },
     )
 }
 
@@ -249,30 +273,56 @@ fn bzmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let keys: Vec<&[u8]> = request.keys().collect();
     wait::block_client(
         cx,
-        WaitRequest { keys: &keys, timeout_ms, on_timeout: TimeoutReply::NullArray, args: None },
+        WaitRequest {
+            keys: &keys,
+            timeout_ms,
+            on_timeout: TimeoutReply::NullArray,
+            args: None,
+        },
     )
 }
 
-/// Pops up to `count` members from one end of a set and replies with them. Returns false, without a reply, if the
-/// set does not exist.
-fn pop(cx: &mut Cx<'_>, key: &[u8], end: ZsetEnd, count: usize, form: PopReplyForm) -> Result<bool, Error> {
+/// Pops up to `count` members from one end of a set and replies with them. Returns false, without a
+/// reply, if the set does not exist.
+fn pop(
+    cx: &mut Cx<'_>,
+    key: &[u8],
+    end: ZsetEnd,
+    count: usize,
+    form: PopReplyForm,
+) -> Result<bool, Error> {
     let key = cx.data.key(key);
-    let popped = cx.edit(&key, CreateMissing::No, |set: &mut SortedSet, _: &Thresholds| {
-        let len = set.len();
-        let count = count.min(len);
-        let span = if end == ZsetEnd::Min { 0..count } else { len - count..len };
-        let members = set.as_ref().range_of_ranks(span.clone(), end == ZsetEnd::Max);
-        let members: SmallVec<[(SmallBytes, f64); 1]> =
-            members.map(|(member, score)| (to_small_bytes(member), score)).collect();
-        set.remove_ranks(span);
-        EditOutcome::changed_if(count > 0, members)
-    })?;
+    let popped = cx.edit(
+        &key,
+        CreateMissing::No,
+        |set: &mut SortedSet, _: &Thresholds| {
+            let len = set.len();
+            let count = count.min(len);
+            let span = if end == ZsetEnd::Min {
+                0..count
+            } else {
+                len - count..len
+            };
+            let members = set
+                .as_ref()
+                .range_of_ranks(span.clone(), end == ZsetEnd::Max);
+            let members: SmallVec<[(SmallBytes, f64); 1]> = members
+                .map(|(member, score)| (to_small_bytes(member), score))
+                .collect();
+            set.remove_ranks(span);
+            EditOutcome::changed_if(count > 0, members)
+        },
+    )?;
     let Some((members, key_outcome)) = popped else {
         return Ok(false);
     };
     if !members.is_empty() {
         cx.data.dirty += members.len() as u64;
-        let event = if end == ZsetEnd::Min { "zpopmin" } else { "zpopmax" };
+        let event = if end == ZsetEnd::Min {
+            "zpopmin"
+        } else {
+            "zpopmax"
+        };
         notify_removal(cx, &key, event, key_outcome);
     }
     write(cx.reply, key.bytes, &members, form);

@@ -33,8 +33,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns random members of a sorted set. A negative count allows repetitions.")
         .args(&[
             Arg::key("key", 0),
-            Arg::block("options", &[Arg::integer("count"), Arg::flag("withscores", "WITHSCORES").optional()])
-                .optional(),
+            Arg::block(
+                "options",
+                &[
+                    Arg::integer("count"),
+                    Arg::flag("withscores", "WITHSCORES").optional(),
+                ],
+            )
+            .optional(),
         ])
         .reply(Schema::OneOf(&[
             Schema::BulkOrNull,
@@ -83,7 +89,9 @@ fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let rng = &mut cx.worker.rng;
     let start = cx.reply.mark();
     match count {
-        RandomCount::Distinct(count) if count >= len => write_members(cx.reply, set.iter(), with_scores),
+        RandomCount::Distinct(count) if count >= len => {
+            write_members(cx.reply, set.iter(), with_scores)
+        }
         RandomCount::Distinct(count) => {
             write_header(cx.reply, count, with_scores);
             for number in sample(rng, count, len) {
@@ -107,7 +115,8 @@ fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn random_member(cx: &mut Cx<'_>, key: &[u8]) -> Result<(), Error> {
     let key = cx.data.key(key);
     let set = cx.data.get_value::<SortedSet>(&key)?;
-    let chosen = set.and_then(|set| set.nth_unordered(cx.worker.rng.below(set.len() as u64) as usize));
+    let chosen =
+        set.and_then(|set| set.nth_unordered(cx.worker.rng.below(set.len() as u64) as usize));
     match chosen {
         Some((member, _)) => write_element(cx.reply, member),
         None => cx.reply.null(),
@@ -121,7 +130,8 @@ fn random_member(cx: &mut Cx<'_>, key: &[u8]) -> Result<(), Error> {
 fn sample(rng: &mut Rng, count: usize, len: usize) -> Vec<usize> {
     let mut seen = HashSet::with_capacity(count);
     let mut chosen = Vec::with_capacity(count);
-    // Floyd's algorithm: a repeated number is replaced by the newest one, which cannot have been drawn before.
+    // Floyd's algorithm: a repeated number is replaced by the newest one, which cannot have been
+    // drawn before.
     for newest in len - count..len {
         let drawn = rng.below(newest as u64 + 1) as usize;
         let number = if seen.insert(drawn) { drawn } else { newest };
@@ -177,6 +187,9 @@ mod tests {
             }
         }
         let expected = 4000 / 2;
-        assert!(times.iter().all(|time| time.abs_diff(expected) < 200), "{times:?}");
+        assert!(
+            times.iter().all(|time| time.abs_diff(expected) < 200),
+            "{times:?}"
+        );
     }
 }

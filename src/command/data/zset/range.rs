@@ -9,8 +9,8 @@ use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::zset::{
-    parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range, store_members, to_small_bytes,
-    write_members,
+    parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range, store_members,
+    to_small_bytes, write_members,
 };
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -132,10 +132,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const COMPLEXITY: &str =
     "O(log(N)+M) where N is the size of the sorted set and M is the number of members returned.";
 const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
-const LIMIT: Arg =
-    Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).token("LIMIT").optional();
-const SORT_BY: Arg =
-    Arg::one_of("sortby", &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")]).optional();
+const LIMIT: Arg = Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
+    .token("LIMIT")
+    .optional();
+const SORT_BY: Arg = Arg::one_of(
+    "sortby",
+    &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")],
+)
+.optional();
 /// Members. With scores, RESP3 has a pair for each.
 const MEMBERS: Schema = Schema::OneOf(&[
     Schema::Array(&Schema::Bulk),
@@ -212,9 +216,15 @@ impl<'a> RangeRequest<'a> {
             ));
         }
         if with_scores && by == RangeBy::Lex {
-            return Err(Error::Fixed("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
+            return Err(Error::Fixed(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
         }
-        let (min, max) = if is_reverse { (stop, start) } else { (start, stop) };
+        let (min, max) = if is_reverse {
+            (stop, start)
+        } else {
+            (start, stop)
+        };
         let selector = match by {
             RangeBy::Rank => {
                 let (start, stop) = parse_rank_range(start, stop)?;
@@ -225,7 +235,13 @@ impl<'a> RangeRequest<'a> {
             RangeBy::Score => RangeSelector::Scores(parse_score_range(min, max)?),
             RangeBy::Lex => RangeSelector::Members(parse_lex_range(min, max)?),
         };
-        Ok(Self { selector, is_reverse, with_scores, offset, limit })
+        Ok(Self {
+            selector,
+            is_reverse,
+            with_scores,
+            offset,
+            limit,
+        })
     }
 
     /// Returns the requested range of ranks, counted from the lowest score.
@@ -234,14 +250,22 @@ impl<'a> RangeRequest<'a> {
         let span = match &self.selector {
             RangeSelector::Ranks(start, stop) => {
                 let span = resolve_rank_range(*start, *stop, len);
-                if self.is_reverse { len - span.end..len - span.start } else { span }
+                if self.is_reverse {
+                    len - span.end..len - span.start
+                } else {
+                    span
+                }
             }
             RangeSelector::Scores(range) => set.ranks_by_score(range),
             RangeSelector::Members(range) => set.ranks_by_lex(range),
         };
         // As in Redis, a negative offset is beyond the end.
-        let offset = usize::try_from(self.offset).unwrap_or(usize::MAX).min(span.len());
-        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(span.len() - offset);
+        let offset = usize::try_from(self.offset)
+            .unwrap_or(usize::MAX)
+            .min(span.len());
+        let limit = usize::try_from(self.limit)
+            .unwrap_or(usize::MAX)
+            .min(span.len() - offset);
         if self.is_reverse {
             let end = span.end - offset;
             end - limit..end
@@ -257,23 +281,63 @@ fn zrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn zrevrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(cx, args, RangePreset { by: Some(RangeBy::Rank), is_reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        RangePreset {
+            by: Some(RangeBy::Rank),
+            is_reverse: Some(true),
+            stores: false,
+        },
+    )
 }
 
 fn zrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(cx, args, RangePreset { by: Some(RangeBy::Score), is_reverse: Some(false), stores: false })
+    reply_range(
+        cx,
+        args,
+        RangePreset {
+            by: Some(RangeBy::Score),
+            is_reverse: Some(false),
+            stores: false,
+        },
+    )
 }
 
 fn zrevrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(cx, args, RangePreset { by: Some(RangeBy::Score), is_reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        RangePreset {
+            by: Some(RangeBy::Score),
+            is_reverse: Some(true),
+            stores: false,
+        },
+    )
 }
 
 fn zrangebylex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(cx, args, RangePreset { by: Some(RangeBy::Lex), is_reverse: Some(false), stores: false })
+    reply_range(
+        cx,
+        args,
+        RangePreset {
+            by: Some(RangeBy::Lex),
+            is_reverse: Some(false),
+            stores: false,
+        },
+    )
 }
 
 fn zrevrangebylex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(cx, args, RangePreset { by: Some(RangeBy::Lex), is_reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        RangePreset {
+            by: Some(RangeBy::Lex),
+            is_reverse: Some(true),
+            stores: false,
+        },
+    )
 }
 
 fn reply_range(cx: &mut Cx<'_>, args: Args<'_>, preset: RangePreset) -> Result<(), Error> {
@@ -290,14 +354,21 @@ fn reply_range(cx: &mut Cx<'_>, args: Args<'_>, preset: RangePreset) -> Result<(
 }
 
 fn zrangestore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let request =
-        RangeRequest::parse(args.from_index(3), RangePreset { stores: true, ..RangePreset::default() })?;
+    let request = RangeRequest::parse(
+        args.from_index(3),
+        RangePreset {
+            stores: true,
+            ..RangePreset::default()
+        },
+    )?;
     let to = cx.data.key(&args[1]);
     let from = cx.data.key(&args[2]);
     let members = match cx.data.get_value::<SortedSet>(&from)? {
         Some(set) => {
             let members = set.range_of_ranks(request.span(set), false);
-            members.map(|(member, score)| (to_small_bytes(member), score)).collect()
+            members
+                .map(|(member, score)| (to_small_bytes(member), score))
+                .collect()
         }
         None => Vec::new(),
     };
@@ -313,7 +384,8 @@ mod tests {
     use larder_store::value::zset::SortedSet;
 
     fn span(line: &str, preset: RangePreset) -> Result<std::ops::Range<usize>, Error> {
-        let members = (0..5).map(|number| (format!("m{number}").as_bytes().into(), f64::from(number)));
+        let members =
+            (0..5).map(|number| (format!("m{number}").as_bytes().into(), f64::from(number)));
         let set = SortedSet::from_members(members.collect(), &Thresholds::default());
         let words: Vec<&str> = line.split(' ').collect();
         let request = OwnedArgs::from_slices(&words);
@@ -337,18 +409,37 @@ mod tests {
             ("+ (m3 BYLEX REV", 4..5),
         ] {
             let found = span(line, RangePreset::default()).expect("well-formed");
-            assert!(found == expected || found.is_empty() && expected.is_empty(), "{line}: {found:?}");
+            assert!(
+                found == expected || found.is_empty() && expected.is_empty(),
+                "{line}: {found:?}"
+            );
         }
     }
 
     #[test]
     fn options_implied_by_the_name_are_errors_in_the_request() {
-        let scores = RangePreset { by: Some(RangeBy::Score), is_reverse: Some(true), stores: false };
+        let scores = RangePreset {
+            by: Some(RangeBy::Score),
+            is_reverse: Some(true),
+            stores: false,
+        };
         assert_eq!(span("3 (1", scores), Ok(2..4));
         for line in ["1 3 BYSCORE", "1 3 REV", "1 3 LIMIT 1"] {
             assert_eq!(span(line, scores), Err(Error::Syntax), "{line}");
         }
-        assert_eq!(span("0 1 WITHSCORES", RangePreset { stores: true, ..scores }), Err(Error::Syntax));
-        assert_eq!(span("0 x LIMIT 0 x", RangePreset::default()), Err(Error::NotAnInteger));
+        assert_eq!(
+            span(
+                "0 1 WITHSCORES",
+                RangePreset {
+                    stores: true,
+                    ..scores
+                }
+            ),
+            Err(Error::Syntax)
+        );
+        assert_eq!(
+            span("0 x LIMIT 0 x", RangePreset::default()),
+            Err(Error::NotAnInteger)
+        );
     }
 }

@@ -100,11 +100,16 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const RANK_ARGS: &[Arg] = &[
     Arg::key("key", 0),
     Arg::string("member"),
-    Arg::flag("withscore", "WITHSCORE").optional().since("7.2.0"),
+    Arg::flag("withscore", "WITHSCORE")
+        .optional()
+        .since("7.2.0"),
 ];
 
-const RANK_REPLY: Schema =
-    Schema::OneOf(&[Schema::Integer, Schema::Null, Schema::Tuple(&[Schema::Integer, Schema::Double])]);
+const RANK_REPLY: Schema = Schema::OneOf(&[
+    Schema::Integer,
+    Schema::Null,
+    Schema::Tuple(&[Schema::Integer, Schema::Double]),
+]);
 
 /// Looks up a sorted set for reading.
 fn find<'d>(cx: &'d mut Cx<'_>, key: &[u8]) -> Result<Option<SortedSetRef<'d>>, Error> {
@@ -158,7 +163,11 @@ fn rank(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<(), Er
     let len = set.map_or(0, SortedSetRef::len);
     match set.and_then(|set| set.rank(&args[2])) {
         Some((rank, score)) => {
-            let rank = if command == "zrank" { rank } else { len - 1 - rank };
+            let rank = if command == "zrank" {
+                rank
+            } else {
+                len - 1 - rank
+            };
             if with_score {
                 cx.reply.array(2);
             }

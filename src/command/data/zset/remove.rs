@@ -87,17 +87,23 @@ fn zrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn zremrangebyrank(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (start, stop) = parse_rank_range(&args[2], &args[3])?;
-    remove_span(cx, &args[1], "zremrangebyrank", |set| resolve_rank_range(start, stop, set.len()))
+    remove_span(cx, &args[1], "zremrangebyrank", |set| {
+        resolve_rank_range(start, stop, set.len())
+    })
 }
 
 fn zremrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let range = parse_score_range(&args[2], &args[3])?;
-    remove_span(cx, &args[1], "zremrangebyscore", |set| set.ranks_by_score(&range))
+    remove_span(cx, &args[1], "zremrangebyscore", |set| {
+        set.ranks_by_score(&range)
+    })
 }
 
 fn zremrangebylex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let range = parse_lex_range(&args[2], &args[3])?;
-    remove_span(cx, &args[1], "zremrangebylex", |set| set.ranks_by_lex(&range))
+    remove_span(cx, &args[1], "zremrangebylex", |set| {
+        set.ranks_by_lex(&range)
+    })
 }
 
 fn remove_span(
@@ -120,10 +126,14 @@ fn remove(
     remove: impl FnOnce(&mut SortedSet) -> usize,
 ) -> Result<(), Error> {
     let key = cx.data.key(key);
-    let edited = cx.edit(&key, CreateMissing::No, |set: &mut SortedSet, _: &Thresholds| {
-        let removed = remove(set);
-        EditOutcome::changed_if(removed > 0, removed)
-    })?;
+    let edited = cx.edit(
+        &key,
+        CreateMissing::No,
+        |set: &mut SortedSet, _: &Thresholds| {
+            let removed = remove(set);
+            EditOutcome::changed_if(removed > 0, removed)
+        },
+    )?;
     let removed = match edited {
         Some((removed, key_outcome)) if removed > 0 => {
             cx.data.dirty += removed as u64;

@@ -1,9 +1,10 @@
 //! Reads of hot keys, which share the lock of their shard.
 //!
-//! A read records its access in the entry, so it needs the exclusive lock. But if a key is read several times a second,
-//! nearly all reads find the highest frequency and the present access clock there, and change nothing. Each worker
-//! remembers such keys in [`HotKeys`]. For their next read it takes the shared lock, and checks under it that this read
-//! will change nothing either. Otherwise it takes the exclusive lock after all, before the handler runs.
+//! A read records its access in the entry, so it needs the exclusive lock. But if a key is read
+//! several times a second, nearly all reads find the highest frequency and the present access clock
+//! there, and change nothing. Each worker remembers such keys in [`HotKeys`]. For their next read
+//! it takes the shared lock, and checks under it that this read will change nothing either.
+//! Otherwise it takes the exclusive lock after all, before the handler runs.
 
 use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
@@ -35,8 +36,9 @@ pub(crate) fn lock_key<'a>(
     cx.data.lock_key(bytes, target);
 }
 
-/// Locks the shards of a command's `keys`, which `targets` describe, if some of them are hot. Shards with only hot keys
-/// get a shared lock. Returns false if the caller must lock all shards exclusively instead.
+/// Locks the shards of a command's `keys`, which `targets` describe, if some of them are hot.
+/// Shards with only hot keys get a shared lock. Returns false if the caller must lock all shards
+/// exclusively instead.
 #[inline(never)]
 pub(crate) fn lock_keys<'k>(
     cx: &mut Cx<'_>,
@@ -48,21 +50,34 @@ pub(crate) fn lock_keys<'k>(
         return false;
     }
     let shards_of = |is_hot| -> ShardSet {
-        targets.iter().filter(|target| target.is_hot == is_hot).map(PrefetchTarget::shard).collect()
+        targets
+            .iter()
+            .filter(|target| target.is_hot == is_hot)
+            .map(PrefetchTarget::shard)
+            .collect()
     };
     let hot = shards_of(true);
     let cold = shards_of(false);
-    cx.data.locked.lock(cx.data.keyspace, hot | cold, hot.without(cold));
-    targets.iter().zip(keys).all(|(target, bytes)| match cx.data.locked.get(target.shard()) {
-        Some(ShardLock::Shared(guard)) => find_unchanged(cx, hot_keys, guard, &target.key(bytes)).is_some(),
-        _ => true,
-    })
+    cx.data
+        .locked
+        .lock(cx.data.keyspace, hot | cold, hot.without(cold));
+    targets
+        .iter()
+        .zip(keys)
+        .all(|(target, bytes)| match cx.data.locked.get(target.shard()) {
+            Some(ShardLock::Shared(guard)) => {
+                find_unchanged(cx, hot_keys, guard, &target.key(bytes)).is_some()
+            }
+            _ => true,
+        })
 }
 
-/// Whether nothing but the entry records a read of this client. Tracking, a wait for a fill, and reads that wait for
-/// replicas all need the exclusive lock.
+/// Whether nothing but the entry records a read of this client. Tracking, a wait for a fill, and
+/// reads that wait for replicas all need the exclusive lock.
 fn may_share(cx: &Cx<'_>) -> bool {
-    !cx.session.caching.on && !wait::has_waited(cx) && cx.worker.config().cluster_write_acks != WriteAcks::All
+    !cx.session.caching.on
+        && !wait::has_waited(cx)
+        && cx.worker.config().cluster_write_acks != WriteAcks::All
 }
 
 /// Finds the entry of a key if its read will change nothing. Otherwise the key is no longer hot.

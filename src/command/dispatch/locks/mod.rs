@@ -1,11 +1,11 @@
 //! Shard locks of a command: which shards it locks, and what must happen before it unlocks them.
 //!
-//! A command locks its shards in ascending order before its handler runs. Under the locks it checks once more
-//! that this node still serves its slot. Before it unlocks them, it queues events and collects the keys that
-//! it has changed.
+//! A command locks its shards in ascending order before its handler runs. Under the locks it checks
+//! once more that this node still serves its slot. Before it unlocks them, it queues events and
+//! collects the keys that it has changed.
 //!
-//! The locks are exclusive, except for [`hot_reads`]. Under them, [`write_order`] keeps a write that has waited from
-//! overtaking a later one.
+//! The locks are exclusive, except for [`hot_reads`]. Under them, [`write_order`] keeps a write
+//! that has waited from overtaking a later one.
 
 pub(crate) mod hot_reads;
 pub(crate) mod write_order;
@@ -33,8 +33,8 @@ use larder_store::shard_set::ShardSet;
 
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
-/// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
-/// shards too. In a database from 1 to 15, so do scripts and commands without keys.
+/// A migration takes a slot only while it holds the shard's lock, so commands with shard channels
+/// lock their shards too. In a database from 1 to 15, so do scripts and commands without keys.
 #[inline(always)]
 pub(crate) fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
     let spec = cx.command.spec;
@@ -72,9 +72,16 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     let has_simple_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
     let hashed = has_simple_keys.then(|| hash_keys(&cx.data, lookahead, spec, args));
     let Some(shards) = hashed.flatten() else {
-        return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
+        return cx
+            .data
+            .lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
-    let Lookahead { command_keys, has_hot_key, hot_keys, .. } = lookahead;
+    let Lookahead {
+        command_keys,
+        has_hot_key,
+        hot_keys,
+        ..
+    } = lookahead;
     // The lookahead has only the first keys of a very long command.
     let shares_locks = spec.shares_locks && command_keys.len() == args.len() - 1;
     cx.data.hot_keys = shares_locks.then_some(&*hot_keys);
@@ -88,8 +95,14 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     cx.data.hashed_keys = command_keys;
 }
 
-/// Hashes the keys of a command into the lookahead. Returns their shards, or `None` if the request is malformed.
-fn hash_keys(data: &Data<'_>, lookahead: &mut Lookahead, spec: &Spec, args: Args<'_>) -> Option<ShardSet> {
+/// Hashes the keys of a command into the lookahead. Returns their shards, or `None` if the request
+/// is malformed.
+fn hash_keys(
+    data: &Data<'_>,
+    lookahead: &mut Lookahead,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Option<ShardSet> {
     lookahead.begin_command_keys();
     let mut shards = ShardSet::EMPTY;
     if spec.all_keys && spec.key_finder.is_none() {
@@ -97,16 +110,22 @@ fn hash_keys(data: &Data<'_>, lookahead: &mut Lookahead, spec: &Spec, args: Args
             shards.insert(lookahead.add_command_key(data.keyspace, data.db, bytes));
         }
     } else {
-        let add = |at: usize, _| shards.insert(lookahead.add_command_key(data.keyspace, data.db, &args[at]));
+        let add = |at: usize, _| {
+            shards.insert(lookahead.add_command_key(data.keyspace, data.db, &args[at]))
+        };
         keys::for_each_key(spec, args, add).ok()?;
     }
     Some(shards)
 }
 
-/// Prefetches the entries of a command's keys under its locks, so that each lock is taken only once.
+/// Prefetches the entries of a command's keys under its locks, so that each lock is taken only
+/// once.
 fn prefetch_keys(data: &Data<'_>, targets: &mut [PrefetchTarget]) {
     // One key has no other to overlap with.
-    for batch in targets.chunks_mut(PREFETCHED_KEYS_MAX).filter(|batch| batch.len() > 1) {
+    for batch in targets
+        .chunks_mut(PREFETCHED_KEYS_MAX)
+        .filter(|batch| batch.len() > 1)
+    {
         let mut parts = BatchParts::default();
         for (target, part) in batch.iter().zip(&mut parts) {
             *part = data.locked_part(target.shard());
@@ -134,8 +153,8 @@ fn single_declared_key<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]
 
 /// Returns the shards that a command accesses.
 ///
-/// `keeps_locks` means that the caller keeps the locks across several commands. A command that visits shards
-/// one by one then needs all of them.
+/// `keeps_locks` means that the caller keeps the locks across several commands. A command that
+/// visits shards one by one then needs all of them.
 pub(crate) fn needed_shards(
     data: &Data<'_>,
     command: &Command,
@@ -147,15 +166,23 @@ pub(crate) fn needed_shards(
         return ShardSet::of(data.key(key).shard);
     }
     if spec.has_keys() {
-        if spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args)) {
+        if spec
+            .hidden_keys
+            .is_some_and(|has_hidden_keys| has_hidden_keys(args))
+        {
             return data.shard_map().database_set();
         }
         let mut shards = ShardSet::EMPTY;
-        let visited = keys::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
-        // With malformed arguments the handler fails, but may access any shard first. A script without keys
-        // needs no locks at first.
+        let visited =
+            keys::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
+        // With malformed arguments the handler fails, but may access any shard first. A script
+        // without keys needs no locks at first.
         let is_whole = visited.is_ok() || spec.has(NO_MANDATORY_KEYS);
-        return if is_whole { shards } else { data.shard_map().database_set() };
+        return if is_whole {
+            shards
+        } else {
+            data.shard_map().database_set()
+        };
     }
     let visits_data = spec.has(WRITE) || (keeps_locks && spec.has(READONLY));
     // Such commands visit all shards, which must be locked in ascending order.
@@ -169,13 +196,18 @@ pub(crate) fn needed_shards(
 
 /// Returns the shards that a command without keys may visit.
 fn visited_shards(data: &Data<'_>, command: &Command) -> ShardSet {
-    if command.spec.whole_database { data.shard_map().database_set() } else { data.keyspace.all_shards() }
+    if command.spec.whole_database {
+        data.shard_map().database_set()
+    } else {
+        data.keyspace.all_shards()
+    }
 }
 
 /// Unlocks the shards and then delivers keyspace events.
 #[inline(always)]
 pub(crate) fn unlock(cx: &mut Cx<'_>) {
-    let is_observed = cx.data.event_classes != 0 || cx.hub.clients.blocked.any() || cx.hub.tracking.any();
+    let is_observed =
+        cx.data.event_classes != 0 || cx.hub.clients.blocked.any() || cx.hub.tracking.any();
     if is_observed {
         let events = publish_changes(cx);
         cx.data.unlock();
@@ -185,15 +217,23 @@ pub(crate) fn unlock(cx: &mut Cx<'_>) {
     }
 }
 
-/// Queues keyspace events, and collects changed keys for blocked and tracking clients. The shards must still be
-/// locked.
+/// Queues keyspace events, and collects changed keys for blocked and tracking clients. The shards
+/// must still be locked.
 #[inline(never)]
 fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
-    let changes = if cx.data.event_classes != 0 { cx.data.take_events() } else { Vec::new() };
+    let changes = if cx.data.event_classes != 0 {
+        cx.data.take_events()
+    } else {
+        Vec::new()
+    };
     let events = if changes.is_empty() {
         None
     } else {
-        Some(cx.hub.keyspace_events.queue(cx.data.locked_shards(), changes))
+        Some(
+            cx.hub
+                .keyspace_events
+                .queue(cx.data.locked_shards(), changes),
+        )
     };
     if cx.hub.clients.blocked.any() {
         cx.data.take_ready_keys(&mut cx.worker.ready_keys);
@@ -204,8 +244,8 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
     events
 }
 
-/// Unlocks the shards early, for a handler that has finished its reads and writes but has long work left. No
-/// effect within a transaction or script.
+/// Unlocks the shards early, for a handler that has finished its reads and writes but has long work
+/// left. No effect within a transaction or script.
 pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
         record_effects(cx, cx.command, &args);
@@ -213,8 +253,8 @@ pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     }
 }
 
-/// Records the effects of a command while its shards are locked: keys read by a tracking client, and
-/// writes that replicas must acknowledge.
+/// Records the effects of a command while its shards are locked: keys read by a tracking client,
+/// and writes that replicas must acknowledge.
 #[inline]
 pub(crate) fn record_effects(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     remember_reads(cx, command, args);
@@ -229,7 +269,8 @@ fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     }
 }
 
-/// Checks, under the locks, that this node still serves the slot and that no script has reserved the shards.
+/// Checks, under the locks, that this node still serves the slot and that no script has reserved
+/// the shards.
 ///
 /// `changes_all` is true if the command, or one in a transaction, [changes all
 /// keys](route::changes_all_keys). Such a command waits while slots change owners.
@@ -260,7 +301,8 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
     Err(reject_or_retry(cx, error))
 }
 
-/// Returns the error of a command that does not run here, and marks the command for a retry if that helps.
+/// Returns the error of a command that does not run here, and marks the command for a retry if that
+/// helps.
 fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
     match error {
         AdmitError::Rejected(error) => error,
@@ -274,9 +316,9 @@ fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
 
 /// Checks, after a command of a transaction, that this node still owns the slot.
 ///
-/// Some commands release the locks for a while. A migration waits for the transaction, but a failover does not:
-/// the client must then repeat all of it. Its first changes are lost with the slot, unless this node returns soon
-/// with its keys.
+/// Some commands release the locks for a while. A migration waits for the transaction, but a
+/// failover does not: the client must then repeat all of it. Its first changes are lost with the
+/// slot, unless this node returns soon with its keys.
 ///
 /// # Errors
 /// As [`recheck_ownership`].
@@ -296,13 +338,17 @@ pub(crate) fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
     }
 }
 
-/// Returns an error if a long script has reserved one of the command's shards. For a command that reads all
-/// keys, any reservation in its database counts.
+/// Returns an error if a long script has reserved one of the command's shards. For a command that
+/// reads all keys, any reservation in its database counts.
 #[cold]
 fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     let spec = cx.command.spec;
     let reads_all = !cx.data.has_locks() && spec.has(READONLY) && !spec.has_keys();
-    let shards = if reads_all { visited_shards(&cx.data, cx.command) } else { cx.data.locked_shards() };
+    let shards = if reads_all {
+        visited_shards(&cx.data, cx.command)
+    } else {
+        cx.data.locked_shards()
+    };
     if !cx.hub.keyspace.reserved_shards().intersects(shards) {
         return Ok(());
     }
@@ -310,8 +356,8 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     Err(wait_for_script(cx, shards))
 }
 
-/// Marks a command for a retry, because a script has these shards. Returns BUSY instead if that script is over
-/// `busy-reply-threshold`.
+/// Marks a command for a retry, because a script has these shards. Returns BUSY instead if that
+/// script is over `busy-reply-threshold`.
 fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     // Clients that waited before the script started keep waiting.
     let has_waited = cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some();
@@ -330,7 +376,8 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     Error::BusyScript
 }
 
-/// Takes the [script lock](larder_hub::scripting::script_lock). The command's shards may be unlocked in between.
+/// Takes the [script lock](larder_hub::scripting::script_lock). The command's shards may be
+/// unlocked in between.
 ///
 /// # Errors
 /// As [`without_locks`], also if a long script has the script lock.
@@ -340,7 +387,8 @@ pub(crate) fn take_script_lock<'a>(cx: &mut Cx<'a>) -> Result<ScriptLockGuard<'a
         Some(script_lock) => script_lock,
         None => wait_for_script_lock(cx)?,
     };
-    // The last holder may not have evicted for its writes yet, and this one needs the room below the ceiling.
+    // The last holder may not have evicted for its writes yet, and this one needs the room below
+    // the ceiling.
     let keyspace = &cx.hub.keyspace;
     let budget = keyspace.ledger.budget();
     if budget.data > budget.level + budget.allowance() {
@@ -370,13 +418,16 @@ pub(crate) fn changes_all_keys(cx: &Cx<'_>) -> bool {
 
 /// Unlocks the command's shards, calls `run`, and locks them again.
 ///
-/// Other commands may run in between, so look up entries again. Use [`with_reservation`] within a transaction
-/// or script.
+/// Other commands may run in between, so look up entries again. Use [`with_reservation`] within a
+/// transaction or script.
 ///
 /// # Errors
 /// As [`recheck_ownership`]. The handler must have changed nothing, and must return the error.
 pub(crate) fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, Error> {
-    debug_assert!(!cx.data.keeps_locks, "a transaction or a script cannot be retried");
+    debug_assert!(
+        !cx.data.keeps_locks,
+        "a transaction or a script cannot be retried"
+    );
     let shards = cx.data.locked_shards();
     unlock(cx);
     let result = run();
@@ -386,8 +437,8 @@ pub(crate) fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Resu
     Ok(result)
 }
 
-/// Reserves the command's shards while `run` locks shards itself. No other command can access them and no
-/// migration takes their slots, so a transaction stays atomic.
+/// Reserves the command's shards while `run` locks shards itself. No other command can access them
+/// and no migration takes their slots, so a transaction stays atomic.
 pub(crate) fn with_reservation<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> R {
     let shards = cx.data.locked_shards();
     if shards.is_empty() {

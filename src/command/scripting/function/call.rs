@@ -5,7 +5,8 @@ use crate::core::spec::Spec;
 use crate::core::spec::flags::{MAY_REPLICATE, READONLY};
 use crate::core::spec::rules::ScriptSource;
 use crate::scripting::eval::{
-    READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row, run_on_engine,
+    READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row,
+    run_on_engine,
 };
 use crate::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction, NOT_FOUND};
 use crate::scripting::function::manage::with_cache;
@@ -63,16 +64,34 @@ fn run_loaded(
     read_only: bool,
 ) -> Result<(), Error> {
     let function = loaded.function();
-    let (keys, argv) = parse_keys_and_argv(args, 2, Error::Fixed("ERR Bad number of keys provided"))?;
+    let (keys, argv) =
+        parse_keys_and_argv(args, 2, Error::Fixed("ERR Bad number of keys provided"))?;
     let permissions = permissions(cx, function.flags, read_only, true)?;
     let reply = cache.reply.take().unwrap_or_default();
     let interpreter = cache.interpreter(cx)?;
-    let Some(code) = interpreter.function(loaded.number) else { return Err(NOT_FOUND) };
-    let script_run = ScriptRun::start(cx, ScriptKind::Function, &function.name, args, permissions.read_only)?;
-    let input = RunInput { name: &function.name, keys, argv };
-    let reply = run_on_engine(cx, interpreter.engine(), script_run, permissions, reply, |engine, host| {
-        engine.run(host, &code, input)
-    });
+    let Some(code) = interpreter.function(loaded.number) else {
+        return Err(NOT_FOUND);
+    };
+    let script_run = ScriptRun::start(
+        cx,
+        ScriptKind::Function,
+        &function.name,
+        args,
+        permissions.read_only,
+    )?;
+    let input = RunInput {
+        name: &function.name,
+        keys,
+        argv,
+    };
+    let reply = run_on_engine(
+        cx,
+        interpreter.engine(),
+        script_run,
+        permissions,
+        reply,
+        |engine, host| engine.run(host, &code, input),
+    );
     cache.reply = Some(reply);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! FUNCTION DUMP and FUNCTION RESTORE. The payload format is Redis's, so libraries can move between Redis and
-//! Larder.
+//! FUNCTION DUMP and FUNCTION RESTORE. The payload format is Redis's, so libraries can move between
+//! Redis and Larder.
 //!
 //! RESTORE runs every library of the payload before it registers any: it restores all or none.
 
@@ -17,14 +17,17 @@ use larder_resp::error::Error;
 /// FUNCTION DUMP. Never fails.
 pub(crate) fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let all = cx.hub.scripting.functions.current();
-    cx.reply.bulk(&function_dump::write(all.iter().map(|library| &library.source[..])));
+    cx.reply.bulk(&function_dump::write(
+        all.iter().map(|library| &library.source[..]),
+    ));
     Ok(())
 }
 
 /// FUNCTION RESTORE.
 ///
 /// # Errors
-/// The payload is invalid, a library fails to load, or a name exists already and the policy keeps it.
+/// The payload is invalid, a library fails to load, or a name exists already and the policy keeps
+/// it.
 pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let policy = match args.get(3) {
         _ if args.len() > 4 => return Err(Error::bad_subcommand("function", &args[1])),
@@ -32,7 +35,9 @@ pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(word) => policy(word)?,
     };
     if expansion::of_functions(&args[2]) as u64 > cx.worker.config().lua_limit_bytes() {
-        return Err(Error::Fixed("ERR The libraries of the payload are too large: raise lua-memory-limit"));
+        return Err(Error::Fixed(
+            "ERR The libraries of the payload are too large: raise lua-memory-limit",
+        ));
     }
     let sources = function_dump::read(&args[2]).map_err(refusal_error)?;
     if cx.hub.cluster.is_enabled() {
@@ -57,7 +62,9 @@ fn policy(word: &[u8]) -> Result<RestorePolicy, Error> {
         ("append", RestorePolicy::Append),
         ("replace", RestorePolicy::Replace),
     ];
-    let found = known.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    let found = known
+        .into_iter()
+        .find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, policy)| policy).ok_or(Error::Fixed(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
     ))
@@ -72,7 +79,8 @@ fn refusal_error(error: InvalidFunctionDump) -> Error {
     })
 }
 
-/// Runs libraries to learn their functions. Their names, and those of their functions, must be unique.
+/// Runs libraries to learn their functions. Their names, and those of their functions, must be
+/// unique.
 pub(super) fn describe_all(cx: &mut Cx<'_>, sources: &[Vec<u8>]) -> Result<Vec<Library>, Error> {
     let mut all = Vec::with_capacity(sources.len());
     let mut names = HashSet::new();

@@ -1,8 +1,9 @@
 //! A worker's interpreter for functions, and the node's libraries that it has loaded.
 //!
-//! The interpreter is created when the worker first needs a library. A library is loaded on the first call of
-//! one of its functions, and unloaded when a later look-up finds it deleted. A tainted interpreter is
-//! replaced, and its libraries are loaded again on demand. FUNCTION LOAD runs a library only to learn its functions.
+//! The interpreter is created when the worker first needs a library. A library is loaded on the
+//! first call of one of its functions, and unloaded when a later look-up finds it deleted. A
+//! tainted interpreter is replaced, and its libraries are loaded again on demand. FUNCTION LOAD
+//! runs a library only to learn its functions.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -57,7 +58,8 @@ pub(crate) struct FunctionCache {
     removals: u64,
     /// Loaded libraries by library ID.
     loaded: HashMap<u64, LoadedLibrary, RandomState>,
-    /// The functions that were called, by name. A call so changes no reference count that the workers share.
+    /// The functions that were called, by name. A call so changes no reference count that the
+    /// workers share.
     called: HashMap<Vec<u8>, Rc<LoadedFunction>, RandomState>,
     reported_memory: ReportedMemory,
     /// The buffer for replies of `redis.call`; empty between runs.
@@ -69,25 +71,39 @@ impl FunctionCache {
     ///
     /// # Errors
     /// The function is unknown, or its library fails to load.
-    pub(crate) fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<Rc<LoadedFunction>, Error> {
+    pub(crate) fn find(
+        &mut self,
+        cx: &mut Cx<'_>,
+        name: &[u8],
+    ) -> Result<Rc<LoadedFunction>, Error> {
         self.clear_if_tainted();
         self.unload_removed(cx.hub);
         if let Some(function) = self.called.get(name) {
             return Ok(Rc::clone(function));
         }
         let function = Rc::new(self.find_in_libraries(cx, name)?);
-        self.called.insert(function.function().name.as_bytes().to_vec(), Rc::clone(&function));
+        self.called.insert(
+            function.function().name.as_bytes().to_vec(),
+            Rc::clone(&function),
+        );
         Ok(function)
     }
 
     fn find_in_libraries(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<LoadedFunction, Error> {
-        let found =
-            cx.hub.scripting.functions.current().find(name).map(|(library, at)| (Arc::clone(library), at));
+        let found = cx
+            .hub
+            .scripting
+            .functions
+            .current()
+            .find(name)
+            .map(|(library, at)| (Arc::clone(library), at));
         let (library, at) = found.ok_or(NOT_FOUND)?;
         if !self.loaded.contains_key(&library.id) {
             let registered = self.load(cx, &library.source)?.1;
-            let is_same =
-                registered.iter().map(|one| &one.name).eq(library.functions.iter().map(|one| &one.name));
+            let is_same = registered
+                .iter()
+                .map(|one| &one.name)
+                .eq(library.functions.iter().map(|one| &one.name));
             let numbers = registered.iter().map(|function| function.number);
             if !is_same {
                 // A library must register the same functions on every worker.
@@ -97,11 +113,23 @@ impl FunctionCache {
                     library.name
                 )));
             }
-            self.loaded
-                .insert(library.id, LoadedLibrary { name: library.name.clone(), numbers: numbers.collect() });
+            self.loaded.insert(
+                library.id,
+                LoadedLibrary {
+                    name: library.name.clone(),
+                    numbers: numbers.collect(),
+                },
+            );
         }
-        let number = self.loaded.get(&library.id).and_then(|loaded| loaded.numbers.get(at).copied());
-        Ok(LoadedFunction { library, index: at, number: number.ok_or(NOT_FOUND)? })
+        let number = self
+            .loaded
+            .get(&library.id)
+            .and_then(|loaded| loaded.numbers.get(at).copied());
+        Ok(LoadedFunction {
+            library,
+            index: at,
+            number: number.ok_or(NOT_FOUND)?,
+        })
     }
 
     /// Unloads libraries that the node no longer has.
@@ -115,7 +143,11 @@ impl FunctionCache {
         let current = hub.scripting.functions.current();
         let removed: Vec<i64> = self
             .loaded
-            .extract_if(|id, loaded| current.get(&loaded.name).is_none_or(|library| library.id != *id))
+            .extract_if(|id, loaded| {
+                current
+                    .get(&loaded.name)
+                    .is_none_or(|library| library.id != *id)
+            })
             .flat_map(|(_, loaded)| loaded.numbers)
             .collect();
         self.unload(removed.into_iter());
@@ -127,9 +159,14 @@ impl FunctionCache {
         }
     }
 
-    /// Drops a tainted interpreter. Call only where no number of a function is in use: the next one gives them to others.
+    /// Drops a tainted interpreter. Call only where no number of a function is in use: the next one
+    /// gives them to others.
     fn clear_if_tainted(&mut self) {
-        if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
+        if self
+            .interpreter
+            .as_mut()
+            .is_some_and(|old| old.engine().is_tainted())
+        {
             self.clear();
         }
     }
@@ -138,14 +175,19 @@ impl FunctionCache {
     ///
     /// # Errors
     /// Out of memory.
-    pub(crate) fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
+    pub(crate) fn interpreter(
+        &mut self,
+        cx: &mut Cx<'_>,
+    ) -> Result<&mut FunctionInterpreter, Error> {
         let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
         if self.interpreter.is_none() {
             let version = cx.worker.config().redis_version;
             self.interpreter =
                 Some(FunctionInterpreter::new(limit_bytes, version).map_err(failure_to_error)?);
         }
-        let Some(interpreter) = &mut self.interpreter else { return Err(Error::OutOfMemory) };
+        let Some(interpreter) = &mut self.interpreter else {
+            return Err(Error::OutOfMemory);
+        };
         interpreter.engine().set_limit(limit_bytes);
         Ok(interpreter)
     }
@@ -160,7 +202,18 @@ impl FunctionCache {
         self.unload(registered.iter().map(|function| function.number));
         let functions = registered
             .into_iter()
-            .map(|RegisteredFunction { name, description, flags, .. }| Function { name, description, flags })
+            .map(
+                |RegisteredFunction {
+                     name,
+                     description,
+                     flags,
+                     ..
+                 }| Function {
+                    name,
+                    description,
+                    flags,
+                },
+            )
             .collect();
         Ok(Library {
             id: cx.hub.scripting.functions.next_library_id(),
@@ -171,22 +224,36 @@ impl FunctionCache {
     }
 
     /// Loads a library. Returns its name and the functions that it registered.
-    fn load(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<(String, Vec<RegisteredFunction>), Error> {
+    fn load(
+        &mut self,
+        cx: &mut Cx<'_>,
+        source: &[u8],
+    ) -> Result<(String, Vec<RegisteredFunction>), Error> {
         let library = header::parse(source).map_err(Error::err)?;
         if !library.engine.eq_ignore_ascii_case("lua") {
-            return Err(Error::err(format_args!("Engine '{}' not found", library.engine)));
+            return Err(Error::err(format_args!(
+                "Engine '{}' not found",
+                library.engine
+            )));
         }
         let clock = cx.worker.clock.clone();
-        let deadline_ns = clock.mono_ns().saturating_add(LIBRARY_LOAD_MAX_MS * 1_000_000);
+        let deadline_ns = clock
+            .mono_ns()
+            .saturating_add(LIBRARY_LOAD_MAX_MS * 1_000_000);
         let mut host = LoadHost { clock, deadline_ns };
-        let registered = self.interpreter(cx)?.load(&mut host, library.code).map_err(Error::err)?;
+        let registered = self
+            .interpreter(cx)?
+            .load(&mut host, library.code)
+            .map_err(Error::err)?;
         Ok((library.name, registered))
     }
 
     /// Reports the interpreter's memory to the hub. Call after every run.
     pub(crate) fn report_memory(&mut self, hub: &Hub) {
-        let used_bytes =
-            self.interpreter.as_mut().map_or(0, |interpreter| interpreter.engine().free_result());
+        let used_bytes = self
+            .interpreter
+            .as_mut()
+            .map_or(0, |interpreter| interpreter.engine().free_result());
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.functions.add_interpreter_bytes(change);
         }
@@ -200,7 +267,8 @@ impl FunctionCache {
     }
 }
 
-/// The host of a library that is being loaded: it provides logging and a time limit, but no commands.
+/// The host of a library that is being loaded: it provides logging and a time limit, but no
+/// commands.
 struct LoadHost {
     clock: Clock,
     deadline_ns: u64,
@@ -208,7 +276,9 @@ struct LoadHost {
 
 impl Host for LoadHost {
     fn call(&mut self, _: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
-        reply.extend_from_slice(b"-ERR redis.call/pcall can only be called inside a script invocation\r\n");
+        reply.extend_from_slice(
+            b"-ERR redis.call/pcall can only be called inside a script invocation\r\n",
+        );
         Ok(())
     }
 
@@ -216,7 +286,9 @@ impl Host for LoadHost {
         if self.now_ns() < self.deadline_ns {
             Ok(())
         } else {
-            Err(ScriptAbort { error: "ERR FUNCTION LOAD timeout".into() })
+            Err(ScriptAbort {
+                error: "ERR FUNCTION LOAD timeout".into(),
+            })
         }
     }
 

@@ -23,10 +23,15 @@ pub(crate) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if !with_source && word.eq_ignore_ascii_case(b"withcode") {
             with_source = true;
         } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-            let name = rest.next().ok_or(Error::Fixed("ERR library name argument was not given"))?;
+            let name = rest
+                .next()
+                .ok_or(Error::Fixed("ERR library name argument was not given"))?;
             pattern = Some(checked_pattern(name)?);
         } else {
-            return Err(Error::err(format_args!("Unknown argument {}", String::from_utf8_lossy(word))));
+            return Err(Error::err(format_args!(
+                "Unknown argument {}",
+                String::from_utf8_lossy(word)
+            )));
         }
     }
     let libraries = cx.hub.scripting.functions.current();

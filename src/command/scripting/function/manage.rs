@@ -117,23 +117,32 @@ const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> 
         .since("7.0.0")
 }
 
-/// The error for a library that was refused. FUNCTION LOAD quotes the library's name; FUNCTION RESTORE does
-/// not.
+/// The error for a library that was refused. FUNCTION LOAD quotes the library's name; FUNCTION
+/// RESTORE does not.
 pub(crate) fn conflict_error(conflict: LibraryError, quotes: bool) -> Error {
     match conflict {
-        LibraryError::Library(name) if quotes => Error::err(format_args!("Library '{name}' already exists")),
+        LibraryError::Library(name) if quotes => {
+            Error::err(format_args!("Library '{name}' already exists"))
+        }
         LibraryError::Library(name) => Error::err(format_args!("Library {name} already exists")),
         LibraryError::Function(name) => Error::err(format_args!("Function {name} already exists")),
-        LibraryError::TooLarge => {
-            Error::Fixed("ERR Function libraries exceed their memory limit: delete a library and try again")
-        }
+        LibraryError::TooLarge => Error::Fixed(
+            "ERR Function libraries exceed their memory limit: delete a library and try again",
+        ),
     }
 }
 
-/// Calls `run` with the worker's function cache, and reports the cache's memory afterwards. Functions cannot run
-/// functions, so the cache is always there to be taken out.
-pub(crate) fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut FunctionCache) -> T) -> T {
-    let cache = cx.worker.function_cache.take().and_then(|cache| cache.downcast::<FunctionCache>().ok());
+/// Calls `run` with the worker's function cache, and reports the cache's memory afterwards.
+/// Functions cannot run functions, so the cache is always there to be taken out.
+pub(crate) fn with_cache<T>(
+    cx: &mut Cx<'_>,
+    run: impl FnOnce(&mut Cx<'_>, &mut FunctionCache) -> T,
+) -> T {
+    let cache = cx
+        .worker
+        .function_cache
+        .take()
+        .and_then(|cache| cache.downcast::<FunctionCache>().ok());
     let mut cache = cache.unwrap_or_default();
     let outcome = run(cx, &mut cache);
     cache.report_memory(cx.hub);
@@ -153,7 +162,11 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let source = &args[args.len() - 1];
     let name = header::parse(source).map_err(Error::err)?;
     if cx.hub.cluster.is_enabled() {
-        let policy = if replaces { RestorePolicy::Replace } else { RestorePolicy::Append };
+        let policy = if replaces {
+            RestorePolicy::Replace
+        } else {
+            RestorePolicy::Append
+        };
         if shared::add(cx, &[source.to_vec()], policy, true)? {
             cx.reply.bulk(name.name.as_bytes());
         }
@@ -167,17 +180,24 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(conflict_error(LibraryError::Library(name.name), true));
     }
     let present = cx.hub.scripting.functions.current();
-    let replaced_bytes = present.get(&name.name).map_or(0, |library| library.source.len());
+    let replaced_bytes = present
+        .get(&name.name)
+        .map_or(0, |library| library.source.len());
     let bytes = (present.bytes() + source.len()).saturating_sub(replaced_bytes);
     drop(present);
-    // The libraries are outside of `maxmemory`, so a small server must not take the most that a set can have.
+    // The libraries are outside of `maxmemory`, so a small server must not take the most that a set
+    // can have.
     if bytes as u64 > cx.worker.config().lua_limit_bytes() {
         return Err(Error::Fixed(
             "ERR Function libraries exceed lua-memory-limit: delete a library and try again",
         ));
     }
     let library = with_cache(cx, |cx, cache| cache.describe(cx, source))?;
-    cx.hub.scripting.functions.load(library, replaces).map_err(|conflict| conflict_error(conflict, true))?;
+    cx.hub
+        .scripting
+        .functions
+        .load(library, replaces)
+        .map_err(|conflict| conflict_error(conflict, true))?;
     cx.reply.bulk(name.name.as_bytes());
     Ok(())
 }
@@ -198,7 +218,9 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match args.get(2) {
         _ if args.len() > 3 => return Err(Error::bad_subcommand("function", &args[1])),
         Some(how) if !how.eq_ignore_ascii_case(b"async") && !how.eq_ignore_ascii_case(b"sync") => {
-            return Err(Error::Fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
+            return Err(Error::Fixed(
+                "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
+            ));
         }
         _ => {}
     }
@@ -214,7 +236,10 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Drops the interpreter of this thread and its loaded libraries.
 pub fn clear_interpreter(hub: &Hub, worker: &mut WorkerState) {
-    let cache = worker.function_cache.as_mut().and_then(|cache| cache.downcast_mut::<FunctionCache>());
+    let cache = worker
+        .function_cache
+        .as_mut()
+        .and_then(|cache| cache.downcast_mut::<FunctionCache>());
     if let Some(cache) = cache {
         cache.clear();
         cache.report_memory(hub);

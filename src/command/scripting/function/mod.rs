@@ -7,8 +7,8 @@
 //! - [`shared`]: changes of the libraries in a cluster.
 //! - [`interpreter_cache`]: each worker's interpreter and the libraries loaded into it.
 //!
-//! The node's libraries are shared by all workers (`hub::scripting::functions`). A worker loads them on first
-//! use.
+//! The node's libraries are shared by all workers (`hub::scripting::functions`). A worker loads
+//! them on first use.
 
 pub(crate) mod call;
 pub(crate) mod dump;

@@ -1,13 +1,16 @@
 //! The knowledge of GUARD on this node: for which shapes of keys it pays to wait for a fill.
 //!
-//! Many keys are absent by nature, such as revoked tokens. They differ for each user, so only their shape says something
-//! about the next one. [`fold`] finds the shape of a key, and `record` decides from the experience with it.
+//! Many keys are absent by nature, such as revoked tokens. They differ for each user, so only their
+//! shape says something about the next one. [`fold`] finds the shape of a key, and `record` decides
+//! from the experience with it.
 //!
-//! Names and titles cannot be folded, so each such key is a shape of its own. Therefore the first experience with a shape
-//! also counts for its [families](fold::Family), which decide for the shapes without any.
+//! Names and titles cannot be folded, so each such key is a shape of its own. Therefore the first
+//! experience with a shape also counts for its [families](fold::Family), which decide for the
+//! shapes without any.
 //!
-//! Bound: `BUCKETS` times `WAYS` entries, about 1 MB. A new entry replaces the least used one of its bucket and starts
-//! from nothing, so a flood of new shapes mostly replaces itself. The table is empty without GUARD.
+//! Bound: `BUCKETS` times `WAYS` entries, about 1 MB. A new entry replaces the least used one of
+//! its bucket and starts from nothing, so a flood of new shapes mostly replaces itself. The table
+//! is empty without GUARD.
 
 pub(crate) mod fold;
 mod record;
@@ -28,7 +31,8 @@ use larder_base::lock::Mutex;
 
 const BUCKETS: usize = 256;
 const WAYS: usize = 16;
-/// A miss is one use of a shape. Knowledge from a wait is much dearer to lose, so that counts as this many.
+/// A miss is one use of a shape. Knowledge from a wait is much dearer to lose, so that counts as
+/// this many.
 const USES_PER_WAIT: u64 = 256;
 /// The uses of an entry are halved for each such time without one.
 const HALF_LIFE_MS: u64 = 3_600_000;
@@ -67,7 +71,8 @@ pub struct EndedWait {
 #[derive(Clone, Copy, Debug)]
 pub struct KeyAt<'a> {
     pub db: usize,
-    /// The user who has missed it first. Each user has knowledge of its own, so that none can end the protection of another.
+    /// The user who has missed it first. Each user has knowledge of its own, so that none can end
+    /// the protection of another.
     pub user: u64,
     pub key: &'a [u8],
     pub now_ms: u64,
@@ -93,7 +98,12 @@ impl KeyAt<'_> {
     fn name(self, kind: Kind, text: Name) -> EntryName {
         // The counts of a prefix are those of all users.
         let user = if kind == Kind::Prefix { 0 } else { self.user };
-        EntryName { user, db: self.db, kind, text }
+        EntryName {
+            user,
+            db: self.db,
+            kind,
+            text,
+        }
     }
 
     fn shape(self) -> EntryName {
@@ -114,11 +124,13 @@ struct Entry {
 impl Entry {
     fn uses_at(&self, now_ms: u64) -> u64 {
         let halvings = now_ms.saturating_sub(self.used_ms) / HALF_LIFE_MS;
-        self.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
+        self.uses
+            .unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
     }
 }
 
-/// The table; see the module. Its locks come after those of the shards, and only one is held at a time.
+/// The table; see the module. Its locks come after those of the shards, and only one is held at a
+/// time.
 #[derive(Debug)]
 pub struct KeyShapes {
     buckets: Box<[Mutex<Vec<Entry>>]>,
@@ -138,24 +150,29 @@ impl Default for KeyShapes {
 }
 
 impl KeyShapes {
-    /// Counts the first miss of a key. Returns the time in ms for which later readers should wait, which may be 0.
+    /// Counts the first miss of a key. Returns the time in ms for which later readers should wait,
+    /// which may be 0.
     pub fn record_miss(&self, at: KeyAt<'_>) -> u64 {
         let shape = at.shape();
         let record = self.update(&shape, 1, at.now_ms, |entry| {
             entry.record.add_miss(at.now_ms);
             entry.record
         });
-        let has_stopped =
-            record.has_stopped(at.now_ms) || !record.is_tried() && self.is_in_stopped_family(at, &shape);
+        let has_stopped = record.has_stopped(at.now_ms)
+            || !record.is_tried() && self.is_in_stopped_family(at, &shape);
         if has_stopped { 0 } else { record.wait_ms() }
     }
 
-    /// Counts the first fill of a key, `cost_ms` after its first miss. It `is_contended` if it had a second reader.
+    /// Counts the first fill of a key, `cost_ms` after its first miss. It `is_contended` if it had
+    /// a second reader.
     pub fn record_fill(&self, at: KeyAt<'_>, cost_ms: u64, is_contended: bool) {
-        self.update(&at.shape(), 0, at.now_ms, |entry| entry.record.add_fill(cost_ms, is_contended));
+        self.update(&at.shape(), 0, at.now_ms, |entry| {
+            entry.record.add_fill(cost_ms, is_contended)
+        });
     }
 
-    /// Counts a key that several clients have loaded, where one would have done if the others had waited.
+    /// Counts a key that several clients have loaded, where one would have done if the others had
+    /// waited.
     pub fn record_needless_load(&self, at: KeyAt<'_>) {
         self.learn(at, &at.shape(), |record, _| record.add_needless_load());
     }
@@ -169,14 +186,20 @@ impl KeyShapes {
                 None => record.add_paid_wait(),
             });
         }
-        self.update(&at.name(Kind::Prefix, prefix_of(&shape.text)), USES_PER_WAIT, at.now_ms, |prefix| {
-            prefix.counts.waits += 1;
-            prefix.counts.wait_timeouts += u64::from(wait.timed_out_ms.is_some());
-            prefix.counts.timed_out_wait_ms += wait.timed_out_ms.unwrap_or(0);
-        });
+        self.update(
+            &at.name(Kind::Prefix, prefix_of(&shape.text)),
+            USES_PER_WAIT,
+            at.now_ms,
+            |prefix| {
+                prefix.counts.waits += 1;
+                prefix.counts.wait_timeouts += u64::from(wait.timed_out_ms.is_some());
+                prefix.counts.timed_out_wait_ms += wait.timed_out_ms.unwrap_or(0);
+            },
+        );
     }
 
-    /// The prefixes that have had waits or have stopped shapes, those with the most time lost in wait timeouts first.
+    /// The prefixes that have had waits or have stopped shapes, those with the most time lost in
+    /// wait timeouts first.
     pub fn prefixes(&self, now_ms: u64) -> Vec<PrefixWaits> {
         let matters = |entry: &&Entry| entry.counts.waits > 0 || entry.record.has_stopped(now_ms);
         let mut entries = Vec::new();
@@ -185,9 +208,19 @@ impl KeyShapes {
         }
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.uses));
         let mut rows: BTreeMap<(usize, Name), PrefixWaits> = BTreeMap::new();
-        for Entry { name, record, counts, .. } in entries {
+        for Entry {
+            name,
+            record,
+            counts,
+            ..
+        } in entries
+        {
             let prefix = prefix_of(&name.text);
-            let empty = PrefixWaits { db: name.db, prefix: prefix.clone(), ..PrefixWaits::default() };
+            let empty = PrefixWaits {
+                db: name.db,
+                prefix: prefix.clone(),
+                ..PrefixWaits::default()
+            };
             let row = rows.entry((name.db, prefix)).or_insert(empty);
             if name.kind == Kind::Prefix {
                 row.counts = counts;
@@ -198,7 +231,9 @@ impl KeyShapes {
             }
         }
         let mut rows: Vec<PrefixWaits> = rows.into_values().collect();
-        rows.sort_by_key(|row| std::cmp::Reverse((row.counts.timed_out_wait_ms, row.stopped_shapes.len())));
+        rows.sort_by_key(|row| {
+            std::cmp::Reverse((row.counts.timed_out_wait_ms, row.stopped_shapes.len()))
+        });
         rows
     }
 
@@ -211,8 +246,8 @@ impl KeyShapes {
         }
     }
 
-    /// Adds an experience to the record of a shape, and its first one also to those of its families. `add` gets the credit
-    /// that a wait timeout would cost the record.
+    /// Adds an experience to the record of a shape, and its first one also to those of its
+    /// families. `add` gets the credit that a wait timeout would cost the record.
     fn learn(&self, at: KeyAt<'_>, shape: &EntryName, add: impl Fn(&mut Record, u8)) {
         let was_tried = self.update(shape, USES_PER_WAIT, at.now_ms, |entry| {
             let was_tried = entry.record.is_tried();
@@ -223,12 +258,21 @@ impl KeyShapes {
             return;
         }
         for family in families_of(&shape.text) {
-            let credit =
-                if family.is_narrow { NARROW_TIMED_OUT_SHAPE_CREDIT } else { TIMED_OUT_SHAPE_CREDIT };
-            self.update(&at.name(Kind::Family, family.text), USES_PER_WAIT, at.now_ms, |entry| {
-                add(&mut entry.record, credit);
-                self.has_stopped_family.fetch_or(entry.record.has_stopped(at.now_ms), Ordering::Relaxed);
-            });
+            let credit = if family.is_narrow {
+                NARROW_TIMED_OUT_SHAPE_CREDIT
+            } else {
+                TIMED_OUT_SHAPE_CREDIT
+            };
+            self.update(
+                &at.name(Kind::Family, family.text),
+                USES_PER_WAIT,
+                at.now_ms,
+                |entry| {
+                    add(&mut entry.record, credit);
+                    self.has_stopped_family
+                        .fetch_or(entry.record.has_stopped(at.now_ms), Ordering::Relaxed);
+                },
+            );
         }
     }
 
@@ -239,7 +283,9 @@ impl KeyShapes {
         families_of(&shape.text).into_iter().any(|family| {
             let hash = self.hasher.hash_one(at.name(Kind::Family, family.text));
             let mut bucket = self.buckets[hash as usize % BUCKETS].lock();
-            let Some(entry) = bucket.iter_mut().find(|entry| entry.hash == hash) else { return false };
+            let Some(entry) = bucket.iter_mut().find(|entry| entry.hash == hash) else {
+                return false;
+            };
             // A family that decides is in use, and must not age.
             entry.used_ms = at.now_ms;
             entry.record.has_stopped(at.now_ms)
@@ -247,26 +293,38 @@ impl KeyShapes {
     }
 
     /// Adds `uses` to the entry with this name, which may be new, and edits it.
-    fn update<T>(&self, name: &EntryName, uses: u64, now_ms: u64, edit: impl FnOnce(&mut Entry) -> T) -> T {
+    fn update<T>(
+        &self,
+        name: &EntryName,
+        uses: u64,
+        now_ms: u64,
+        edit: impl FnOnce(&mut Entry) -> T,
+    ) -> T {
         // Two names with the same hash would only share their experience.
         let hash = self.hasher.hash_one(name);
         let mut bucket = self.buckets[hash as usize % BUCKETS].lock();
-        let at = bucket.iter().position(|entry| entry.hash == hash).unwrap_or_else(|| {
-            if bucket.len() == WAYS {
-                // Of equally used entries this is the oldest, so a new one gets the time to be used again.
-                let least_used = (0..WAYS).min_by_key(|&at| bucket[at].uses_at(now_ms)).unwrap_or(0);
-                bucket.remove(least_used);
-            }
-            bucket.push(Entry {
-                hash,
-                name: name.clone(),
-                uses: 0,
-                used_ms: now_ms,
-                record: Record::default(),
-                counts: WaitCounts::default(),
+        let at = bucket
+            .iter()
+            .position(|entry| entry.hash == hash)
+            .unwrap_or_else(|| {
+                if bucket.len() == WAYS {
+                    // Of equally used entries this is the oldest, so a new one gets the time to be
+                    // used again.
+                    let least_used = (0..WAYS)
+                        .min_by_key(|&at| bucket[at].uses_at(now_ms))
+                        .unwrap_or(0);
+                    bucket.remove(least_used);
+                }
+                bucket.push(Entry {
+                    hash,
+                    name: name.clone(),
+                    uses: 0,
+                    used_ms: now_ms,
+                    record: Record::default(),
+                    counts: WaitCounts::default(),
+                });
+                bucket.len() - 1
             });
-            bucket.len() - 1
-        });
         let entry = &mut bucket[at];
         entry.uses = entry.uses_at(now_ms) + uses;
         entry.used_ms = now_ms;

@@ -1,4 +1,5 @@
-//! The experience with one shape or family, and the decision that follows from it: whether its readers wait, and how long.
+//! The experience with one shape or family, and the decision that follows from it: whether its
+//! readers wait, and how long.
 
 /// Longest time after a miss until which other readers wait. Rails times out after a second.
 pub const WAIT_MAX_MS: u64 = 500;
@@ -11,11 +12,11 @@ const COST_DECAY_PARTS: u64 = 8;
 /// Each key whose wait has paid adds one to the credit, and waiting stops when that is used up.
 const FIRST_CREDIT: u8 = 8;
 const CREDIT_MAX: u8 = 24;
-/// The credit that a key with wait timeouts costs its shape. So a new shape stops after two such keys, and waiting
-/// goes on only while four of five keys are filled in time.
+/// The credit that a key with wait timeouts costs its shape. So a new shape stops after two such
+/// keys, and waiting goes on only while four of five keys are filled in time.
 pub(super) const TIMED_OUT_KEY_CREDIT: u8 = 4;
-/// The credit that a new shape with wait timeouts costs each of its families. A narrow one stops first, which spares
-/// the other keys of the wide one.
+/// The credit that a new shape with wait timeouts costs each of its families. A narrow one stops
+/// first, which spares the other keys of the wide one.
 pub(super) const TIMED_OUT_SHAPE_CREDIT: u8 = 1;
 pub(super) const NARROW_TIMED_OUT_SHAPE_CREDIT: u8 = 2;
 /// Waiting begins again after 2^n keys with needless loads, if it has stopped n times.
@@ -40,8 +41,8 @@ pub(super) struct Record {
     fills: u64,
     /// Unix time since which the misses are almost never filled.
     unfilled_since_ms: Option<u64>,
-    /// The usual cost of all loads, and of those with a second reader. A shape may have many cheap keys, and a few
-    /// popular ones that are expensive.
+    /// The usual cost of all loads, and of those with a second reader. A shape may have many cheap
+    /// keys, and a few popular ones that are expensive.
     cost_ms: u64,
     contended_cost_ms: u64,
 }
@@ -70,7 +71,9 @@ impl Record {
     /// Whether readers do not wait.
     pub(super) fn has_stopped(&self, now_ms: u64) -> bool {
         // At a cold start, many keys are missed before the first load ends.
-        let is_unfilled = self.unfilled_since_ms.is_some_and(|since_ms| since_ms + WAIT_MAX_MS <= now_ms);
+        let is_unfilled = self
+            .unfilled_since_ms
+            .is_some_and(|since_ms| since_ms + WAIT_MAX_MS <= now_ms);
         self.credit == 0 || !self.is_tried && is_unfilled
     }
 
@@ -91,8 +94,11 @@ impl Record {
         if !self.is_almost_never_filled() {
             self.unfilled_since_ms = None;
         }
-        let updated =
-            |usual_ms: u64| cost_ms.min(WAIT_MAX_MS).max(usual_ms - usual_ms.div_ceil(COST_DECAY_PARTS));
+        let updated = |usual_ms: u64| {
+            cost_ms
+                .min(WAIT_MAX_MS)
+                .max(usual_ms - usual_ms.div_ceil(COST_DECAY_PARTS))
+        };
         self.cost_ms = updated(self.cost_ms);
         if is_contended {
             self.contended_cost_ms = updated(self.contended_cost_ms);
@@ -122,7 +128,8 @@ impl Record {
         self.credit = self.credit.saturating_sub(credit);
     }
 
-    /// Counts a key that several clients have loaded, where one would have done if the others had waited.
+    /// Counts a key that several clients have loaded, where one would have done if the others had
+    /// waited.
     pub(super) fn add_needless_load(&mut self) {
         self.is_tried = true;
         if self.credit > 0 {

@@ -38,17 +38,21 @@ impl InSyncSets {
                 .without(&streams.slots(process))
                 .intersection(&replica.states.slots(CopyState::may_be_replaced));
             let missing = missing.intersection(&free);
-            // The slots that the node should own come first. If it is full, it may refuse the others, and each refusal
-            // delays the next copy.
+            // The slots that the node should own come first. If it is full, it may refuse the
+            // others, and each refusal delays the next copy.
             let due = missing.intersection(&self.table.slots_due_to(process.id));
             let missing = if due.is_empty() { missing } else { due };
-            let Some(slots) = replica.batches.begin(&hub.keyspace, &missing, hub.clock.mono_ns()) else {
+            let Some(slots) = replica
+                .batches
+                .begin(&hub.keyspace, &missing, hub.clock.mono_ns())
+            else {
                 continue;
             };
             free = free.without(&slots);
             let node = Arc::clone(&self.node);
             let copying = async move { (process, copy_slots(&node, process, slots).await) };
-            self.copies.spawn_on(copying, self.node.threads().sending(process.id));
+            self.copies
+                .spawn_on(copying, self.node.threads().sending(process.id));
         }
     }
 
@@ -57,9 +61,11 @@ impl InSyncSets {
             return;
         };
         let now_ns = self.node.clock().mono_ns();
-        // A refused batch is halved first. Only a node without room for a single slot is left out of the plan.
+        // A refused batch is halved first. Only a node without room for a single slot is left out
+        // of the plan.
         if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
-            self.out_of_memory.insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
+            self.out_of_memory
+                .insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
             self.planned = None;
         }
         replica.batches.end(process.id, result, now_ns);
@@ -68,7 +74,8 @@ impl InSyncSets {
     /// Tells the commands which slots get no new replica for lack of memory.
     pub(super) fn publish_uncopied(&self) {
         let hub = self.node.hub();
-        // A node that evicts refuses copies only for some minutes, in which its cluster must stay writable.
+        // A node that evicts refuses copies only for some minutes, in which its cluster must stay
+        // writable.
         let is_refusal_final = hub.config.load().maxmemory_policy == EvictionPolicy::NoEviction;
         let mut held = SlotSet::default();
         let mut awaiting = SlotSet::default();
@@ -86,7 +93,8 @@ impl InSyncSets {
                 arriving = arriving.union(&replica.joins);
             }
         }
-        hub.replication.set_uncopied(&awaiting.without(&arriving), &awaiting.without(&held));
+        hub.replication
+            .set_uncopied(&awaiting.without(&arriving), &awaiting.without(&held));
     }
 }
 

@@ -1,8 +1,8 @@
-//! In-sync members of this node's slots: copies slots to new replicas, proposes replicas as in sync, and
-//! removes replicas that have fallen behind.
+//! In-sync members of this node's slots: copies slots to new replicas, proposes replicas as in
+//! sync, and removes replicas that have fallen behind.
 //!
-//! [`CopyState`] decides what an event means for each copy. This module reports the events, and makes the streams, the replies
-//! and the proposals follow the states.
+//! [`CopyState`] decides what an event means for each copy. This module reports the events, and
+//! makes the streams, the replies and the proposals follow the states.
 //!
 //! - `copies`: starts the first copies to new replicas
 //! - `proposals`: proposes the replicas that join and leave the in-sync members
@@ -35,8 +35,9 @@ use larder_cluster::slot_table::SlotTable;
 
 /// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD_MS: u64 = 100;
-/// Time without a new slot table before the replicas are planned, unless `PERIOD_MS` has passed. A plan takes
-/// milliseconds. New tables come in bursts during hand-overs, whose paused clients would wait for each plan.
+/// Time without a new slot table before the replicas are planned, unless `PERIOD_MS` has passed. A
+/// plan takes milliseconds. New tables come in bursts during hand-overs, whose paused clients would
+/// wait for each plan.
 const SETTLE_MS: u64 = 20;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
@@ -54,7 +55,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         let has_work = sets.table.replicas > 0 || !sets.replicas.is_empty();
         let is_at_rest = !is_active && sets.is_settled();
         let next_check = async {
-            // A node at rest sets no timer, so that an idle cluster needs no CPU time for these checks.
+            // A node at rest sets no timer, so that an idle cluster needs no CPU time for these
+            // checks.
             if is_at_rest {
                 tokio::select! {
                     biased;
@@ -66,7 +68,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         tokio::select! {
             biased;
-            // A new table comes first, because it may take the slots from a copy or comparison that has just ended.
+            // A new table comes first, because it may take the slots from a copy or comparison that
+            // has just ended.
             changed = tables.changed() => if changed.is_err() { return },
             Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
             Some(Ok((process, result))) = sets.comparisons.join_next() => sets.end_comparison(process, result),
@@ -87,7 +90,8 @@ struct InSyncSets {
     planned: Option<SlotSet>,
     replicas: BTreeMap<NodeProcess, Replica>,
     copies: JoinSet<(NodeProcess, Result<(), TransferError>)>,
-    /// At most one for each replica, with the slots that may still differ; `None` if the comparison has failed.
+    /// At most one for each replica, with the slots that may still differ; `None` if the comparison
+    /// has failed.
     comparisons: JoinSet<(NodeProcess, Option<SlotSet>)>,
     /// Nodes that the plan avoids, each until a time on the monotonic clock.
     out_of_memory: BTreeMap<NodeId, u64>,
@@ -144,7 +148,9 @@ impl Replica {
 
     /// Slots that its stream should have.
     fn used(&self) -> SlotSet {
-        self.states.slots(|state| state.may_be_in_sync() || state.is_resumed()).union(&self.joins)
+        self.states
+            .slots(|state| state.may_be_in_sync() || state.is_resumed())
+            .union(&self.joins)
     }
 
     /// Executes [`CopyStates::apply`].
@@ -163,7 +169,9 @@ impl Replica {
 
     /// Applies one event to some slots.
     fn apply(&mut self, streams: &ReplicaStreams, slots: &SlotSet, event: CopyEvent) {
-        self.apply_by(streams, [slots], |[is_selected]| is_selected.then_some(event));
+        self.apply_by(streams, [slots], |[is_selected]| {
+            is_selected.then_some(event)
+        });
     }
 
     /// Applies one event to all slots.
@@ -189,10 +197,14 @@ impl InSyncSets {
         }
     }
 
-    /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
+    /// Whether the in-sync members are those of the plan, so that only a change can call for
+    /// another step.
     fn is_settled(&self) -> bool {
         let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
-            let pending = replica.joins.union(&replica.leaves).union(&replica.uncompared);
+            let pending = replica
+                .joins
+                .union(&replica.leaves)
+                .union(&replica.uncompared);
             let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
                 Some(_) => {
                     replica.states.any(CopyState::is_in_sync)
@@ -201,22 +213,27 @@ impl InSyncSets {
                 }
                 None => replica.ending_slots().is_empty(),
             };
-            pending.is_empty() && !replica.states.any(|state| state == CopyState::Proposed) && is_at_rest
+            pending.is_empty()
+                && !replica.states.any(|state| state == CopyState::Proposed)
+                && is_at_rest
         };
         !self.node.hub().replication.lacks_room()
             && self.out_of_memory.is_empty()
             && self.replicas.iter().all(is_settled)
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a write misses a copy.
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a
+    /// write misses a copy.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         let mut has_missed = false;
         loop {
-            // Each way out passes here, because the next step needs the newest table. With an earlier one, it would serve
-            // the slots that have just arrived without a log, and their replies would wait for no replica (R16).
+            // Each way out passes here, because the next step needs the newest table. With an
+            // earlier one, it would serve the slots that have just arrived without a log, and their
+            // replies would wait for no replica (R16).
             let table = tables.borrow_and_update().clone();
-            if !self.follow_table(table) || has_missed || self.node.clock().mono_ns() >= deadline_ns {
+            if !self.follow_table(table) || has_missed || self.node.clock().mono_ns() >= deadline_ns
+            {
                 return;
             }
             tokio::select! {
@@ -227,8 +244,8 @@ impl InSyncSets {
         }
     }
 
-    /// Takes the in-sync members from a slot table, and drops the slots with a new epoch. Returns false if the table
-    /// is not new.
+    /// Takes the in-sync members from a slot table, and drops the slots with a new epoch. Returns
+    /// false if the table is not new.
     fn follow_table(&mut self, table: Arc<SlotTable>) -> bool {
         if table.full_version() == self.table.full_version() {
             return false;
@@ -240,8 +257,8 @@ impl InSyncSets {
             .map(|_| table.owned_slots(id))
             .unwrap_or_default();
         let is_recovery = table.generation != before.generation;
-        // This task does not see every table, so a slot may have left and returned. Only its epoch shows that. A
-        // recovery may go back to an older table, so all slots count as changed then.
+        // This task does not see every table, so a slot may have left and returned. Only its epoch
+        // shows that. A recovery may go back to an older table, so all slots count as changed then.
         let unchanged = table
             .slots_where(|range| range.epoch <= before.version && !is_recovery)
             .intersection(&owned)
@@ -250,8 +267,13 @@ impl InSyncSets {
         for slot in changed.iter() {
             self.node.hub().replication.record_new_owner(slot);
         }
-        for member in table.owned_ranges(id).flat_map(|range| table.in_sync_members(range)) {
-            self.replicas.entry(member.process()).or_insert_with_key(Replica::new);
+        for member in table
+            .owned_ranges(id)
+            .flat_map(|range| table.in_sync_members(range))
+        {
+            self.replicas
+                .entry(member.process())
+                .or_insert_with_key(Replica::new);
         }
         let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on);
         for (process, replica) in &mut self.replicas {
@@ -263,7 +285,11 @@ impl InSyncSets {
             } else {
                 SlotSet::default()
             };
-            if !replica.states.slots(CopyState::is_detached).is_subset(&listed) {
+            if !replica
+                .states
+                .slots(CopyState::is_detached)
+                .is_subset(&listed)
+            {
                 // The next stream tells the member that it can drop these copies.
                 self.node.streams().close(*process);
             }
@@ -272,29 +298,41 @@ impl InSyncSets {
                 self.node.streams(),
                 [&listed, &unchanged, &undecided],
                 |[is_listed, is_same_epoch, is_undecided]| {
-                    Some(CopyEvent::Table(TableFacts { is_listed, is_same_epoch, is_undecided, is_present }))
+                    Some(CopyEvent::Table(TableFacts {
+                        is_listed,
+                        is_same_epoch,
+                        is_undecided,
+                        is_present,
+                    }))
                 },
             );
-            replica.uncompared =
-                member.map(|member| table.uncompared_slots(member)).unwrap_or_default().intersection(&own);
+            replica.uncompared = member
+                .map(|member| table.uncompared_slots(member))
+                .unwrap_or_default()
+                .intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
-            // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams` adopts it again.
+            // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams`
+            // adopts it again.
             self.node.streams().remove_slots(*process, &changed);
         }
         self.owned = owned;
         self.planned = None;
         self.update_streams();
         if is_recovery && before.cluster.is_bootstrapped() {
-            // The recovered table may list a copy that this node has removed, and that has missed writes since.
+            // The recovered table may list a copy that this node has removed, and that has missed
+            // writes since.
             self.node.hub().replication.note_writes(|_| true);
         }
         true
     }
 
     fn plan(&mut self) -> SlotSet {
-        let mut plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
+        let mut plan = self
+            .table
+            .replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
         // The grouping does not avoid full nodes, so it would plan the refused copies again.
-        if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty() {
+        if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty()
+        {
             plan.group_by_primary();
         }
         for replica in self.replicas.values_mut() {
@@ -302,8 +340,15 @@ impl InSyncSets {
             replica.leaves = SlotSet::default();
         }
         for change in plan.changes(self.node.id()) {
-            let replica = self.replicas.entry(change.process()).or_insert_with_key(Replica::new);
-            let slots = if change.joins { &mut replica.joins } else { &mut replica.leaves };
+            let replica = self
+                .replicas
+                .entry(change.process())
+                .or_insert_with_key(Replica::new);
+            let slots = if change.joins {
+                &mut replica.joins
+            } else {
+                &mut replica.leaves
+            };
             *slots = SlotSet::from_ranges(&change.slots).intersection(&self.owned);
         }
         plan.slots_of(self.node.id())
@@ -318,11 +363,15 @@ impl InSyncSets {
             self.planned = Some(self.plan());
         }
         if let Some(planned) = &self.planned {
-            self.node.ownership().set_planned_copies(&self.table, planned);
+            self.node
+                .ownership()
+                .set_planned_copies(&self.table, planned);
         }
         self.update_streams();
         for (process, replica) in &mut self.replicas {
-            self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
+            self.node
+                .streams()
+                .remove_slots(*process, &SlotSet::all().without(&replica.used()));
             update_ready(self.node.streams(), replica);
         }
         self.compare_copies();
@@ -335,12 +384,16 @@ impl InSyncSets {
     fn update_streams(&mut self) {
         let node = Arc::clone(&self.node);
         let unlogged = node.ownership().unlogged();
-        // The order matters. Detaching needs the progress of streams that `set_replicas` ends. New slots need their log
-        // and their counted replicas before `serve_logged` admits the first write (R16).
+        // The order matters. Detaching needs the progress of streams that `set_replicas` ends. New
+        // slots need their log and their counted replicas before `serve_logged` admits the first
+        // write (R16).
         self.detach_copies(&unlogged);
         // An unused stream stays until it has told its node to drop the last copies.
         let is_needed = |process: &NodeProcess, replica: &Replica| {
-            let is_member = self.table.current_member(process.id, process.incarnation).is_some();
+            let is_member = self
+                .table
+                .current_member(process.id, process.incarnation)
+                .is_some();
             is_member
                 && (!replica.used().is_empty()
                     || replica.states.any(CopyState::is_detached)
@@ -356,26 +409,37 @@ impl InSyncSets {
             tokio::spawn(sender::send_changes(Arc::clone(&node), process));
         }
         if !unlogged.all.is_empty() {
-            // If this node has lost its own copy of a slot, the replicas have other keys and must not continue with
-            // them.
+            // If this node has lost its own copy of a slot, the replicas have other keys and must
+            // not continue with them.
             let continued = |(process, replica): (&NodeProcess, &Replica)| {
-                (*process, replica.states.slots(CopyState::is_in_sync).intersection(&unlogged.continued))
+                (
+                    *process,
+                    replica
+                        .states
+                        .slots(CopyState::is_in_sync)
+                        .intersection(&unlogged.continued),
+                )
             };
-            let replicas: Vec<(NodeProcess, SlotSet)> = self.replicas.iter().map(continued).collect();
-            node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
+            let replicas: Vec<(NodeProcess, SlotSet)> =
+                self.replicas.iter().map(continued).collect();
+            node.streams()
+                .adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
         self.update_counted();
-        // A stopped member has no stream, but writes must still find its copies. The result of a comparison must find
-        // the entry that started it, and not a later one with other slots.
+        // A stopped member has no stream, but writes must still find its copies. The result of a
+        // comparison must find the entry that started it, and not a later one with other slots.
         self.replicas.retain(|process, replica| {
-            processes.contains(process) || replica.states.any(CopyState::is_detached) || replica.is_comparing
+            processes.contains(process)
+                || replica.states.any(CopyState::is_detached)
+                || replica.is_comparing
         });
         if !unlogged.all.is_empty() {
             node.ownership().serve_logged(&unlogged.all);
         }
     }
 
-    /// Makes replies wait for each replica in its in-sync slots, and in those that it should join and has a copy of.
+    /// Makes replies wait for each replica in its in-sync slots, and in those that it should join
+    /// and has a copy of.
     fn update_counted(&mut self) {
         let streams = self.node.streams();
         let replication = &self.node.hub().replication;
@@ -387,15 +451,27 @@ impl InSyncSets {
                 replica.responsive_ns = self.node.clock().boot_ns();
             }
             let attached = streams.slots(*process);
-            // Replies wait for this replica although it has lost a copy (R6). A new copy at once would probably be lost
-            // in the same way.
-            if !replica.states.slots(CopyState::may_be_in_sync).is_subset(&attached) {
+            // Replies wait for this replica although it has lost a copy (R6). A new copy at once
+            // would probably be lost in the same way.
+            if !replica
+                .states
+                .slots(CopyState::may_be_in_sync)
+                .is_subset(&attached)
+            {
                 replica.batches.note_loss(self.node.clock().mono_ns());
             }
             let is_stalled = replica.is_stalled;
-            replica.apply_by(streams, [&replica.joins.clone(), &attached], |[is_planned, is_attached]| {
-                Some(CopyEvent::Stream { is_attached, is_stalled, is_planned })
-            });
+            replica.apply_by(
+                streams,
+                [&replica.joins.clone(), &attached],
+                |[is_planned, is_attached]| {
+                    Some(CopyEvent::Stream {
+                        is_attached,
+                        is_stalled,
+                        is_planned,
+                    })
+                },
+            );
             let counted = replica.states.slots(CopyState::is_counted);
             streams.set_counted(*process, &counted);
             changed = changed
@@ -404,11 +480,15 @@ impl InSyncSets {
             awaited = awaited.union(&counted);
             replica.published = counted;
         }
-        invariant::check(awaited.is_subset(&self.owned), "replies wait only for the replicas of own slots");
-        // Commands note their writes only while this is set. So it is set as soon as the slots should have replicas,
-        // before the first one counts.
-        replication
-            .set_active(!awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1);
+        invariant::check(
+            awaited.is_subset(&self.owned),
+            "replies wait only for the replicas of own slots",
+        );
+        // Commands note their writes only while this is set. So it is set as soon as the slots
+        // should have replicas, before the first one counts.
+        replication.set_active(
+            !awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1,
+        );
         let mut nodes: Vec<NodeId> = Vec::new();
         for slot in changed.iter() {
             nodes.clear();

@@ -1,4 +1,5 @@
-//! Proposals for the slot table: the replicas that join and leave the in-sync members of this node's slots.
+//! Proposals for the slot table: the replicas that join and leave the in-sync members of this
+//! node's slots.
 
 use std::sync::Arc;
 
@@ -11,32 +12,47 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::TableChange;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
 
-/// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a second.
+/// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
+/// second.
 const PERIOD_PER_MEMBER_MS: u64 = 50;
 
 impl InSyncSets {
-    /// Proposes the replicas that should leave the in-sync members of some slots, and those that can join.
+    /// Proposes the replicas that should leave the in-sync members of some slots, and those that
+    /// can join.
     pub(super) fn propose(&mut self) {
         let now_ns = self.node.clock().mono_ns();
         let missed = self.node.hub().replication.missed();
-        // The replicas of a withheld slot have its only keys, so they stay in sync even without a stream (R18).
+        // The replicas of a withheld slot have its only keys, so they stay in sync even without a
+        // stream (R18).
         let withheld = self.node.ownership().withheld();
         let mut changes = self.ending_copies(&missed, &withheld);
         let mut is_urgent = !changes.is_empty();
         let lease_ns = self.node.local().lease_ns();
-        let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
-        // The table takes any decision on a slot for the end of its comparison. So planned removals wait for that end,
-        // and so does the proposal of another compared copy.
+        let renewed_ns = self
+            .node
+            .hub()
+            .cluster
+            .router
+            .lease_until_ns()
+            .saturating_sub(lease_ns);
+        // The table takes any decision on a slot for the end of its comparison. So planned removals
+        // wait for that end, and so does the proposal of another compared copy.
         let to_compare = self.slots_to_compare();
         for (process, replica) in &self.replicas {
-            // If the leader has not answered during the stall either, this node may be the one
-            // that receives nothing. It is about to fail then, and its replicas must stay to take over.
+            // If the leader has not answered during the stall either, this node may be the one that
+            // receives nothing. It is about to fail then, and its replicas must stay to take over.
             if replica.is_stalled && renewed_ns + lease_ns / 4 < replica.responsive_ns {
                 continue;
             }
-            let healthy =
-                if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
-            let listed = replica.states.slots(CopyState::may_be_in_sync).without(&withheld);
+            let healthy = if replica.is_stalled {
+                SlotSet::default()
+            } else {
+                self.node.streams().slots(*process)
+            };
+            let listed = replica
+                .states
+                .slots(CopyState::may_be_in_sync)
+                .without(&withheld);
             // Replies wait for a lost replica until it has left.
             is_urgent |= !listed.is_subset(&healthy);
             let leaves = replica.leaves.without(&to_compare);
@@ -46,22 +62,36 @@ impl InSyncSets {
                 .union(&replica.joins)
                 .without(&leaves)
                 .intersection(&healthy);
-            let mut joining = replica.joins.intersection(&replica.states.slots(CopyState::may_join));
-            // Compared copies are proposed together after the last batch, because each proposal would split a range.
+            let mut joining = replica
+                .joins
+                .intersection(&replica.states.slots(CopyState::may_join));
+            // Compared copies are proposed together after the last batch, because each proposal
+            // would split a range.
             if !replica.states.any(CopyState::is_resumed) {
                 joining = joining.union(&replica.uncompared.without(&to_compare));
             }
             let joining = joining.intersection(&staying);
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
-                let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
-                changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
+                let NodeProcess {
+                    id: replica,
+                    incarnation: replica_incarnation,
+                } = *process;
+                changes.push(ReplicaChange {
+                    replica,
+                    replica_incarnation,
+                    joins,
+                    slots: slots.to_ranges(),
+                });
             }
         }
         changes.retain(|change| !change.slots.is_empty());
-        let period_ms =
-            if is_urgent { PERIOD_MS } else { PERIOD_PER_MEMBER_MS * self.table.members.len() as u64 };
-        // Only one proposal is open at a time, because `proposed_on` has one version. A write that has missed a copy
-        // waits for the proposal, so it skips the pause.
+        let period_ms = if is_urgent {
+            PERIOD_MS
+        } else {
+            PERIOD_PER_MEMBER_MS * self.table.members.len() as u64
+        };
+        // Only one proposal is open at a time, because `proposed_on` has one version. A write that
+        // has missed a copy waits for the proposal, so it skips the pause.
         if changes.is_empty()
             || !self.proposal.is_empty()
             || missed.is_empty() && now_ns < self.proposed_ns + period_ms * 1_000_000
@@ -69,20 +99,30 @@ impl InSyncSets {
             return;
         }
         self.log_lost_replicas();
-        // The proposal may be accepted even if its response is lost, so it is recorded before it is sent.
+        // The proposal may be accepted even if its response is lost, so it is recorded before it is
+        // sent.
         for change in changes.iter_mut().filter(|change| change.joins) {
-            let replica = self.replicas.entry(change.process()).or_insert_with_key(Replica::new);
+            let replica = self
+                .replicas
+                .entry(change.process())
+                .or_insert_with_key(Replica::new);
             let slots = SlotSet::from_ranges(&change.slots);
             replica.apply(self.node.streams(), &slots, CopyEvent::Propose);
             // A copy that must not be proposed has left the stream by now.
-            change.slots = slots.intersection(&self.node.streams().slots(replica.process)).to_ranges();
+            change.slots = slots
+                .intersection(&self.node.streams().slots(replica.process))
+                .to_ranges();
         }
         self.proposed_on = self.table.version;
         self.proposed_ns = now_ns;
         let node = Arc::clone(&self.node);
         let known = self.table.version;
-        let change =
-            TableChange::SetInSync { id: node.id(), incarnation: node.incarnation(), changes, known };
+        let change = TableChange::SetInSync {
+            id: node.id(),
+            incarnation: node.incarnation(),
+            changes,
+            known,
+        };
         self.proposal.spawn(async move {
             match node.tables().submit(change).await {
                 Ok(version) => node.tables().wait_for_version(version).await,
@@ -98,7 +138,10 @@ impl InSyncSets {
             let in_sync = replica.states.slots(CopyState::is_in_sync);
             let (lost, reason) = match replica.is_stalled {
                 true => (in_sync.len(), "it does not keep up or does not respond"),
-                false => (in_sync.without(&self.node.streams().slots(*process)).len(), "it needs a new copy"),
+                false => (
+                    in_sync.without(&self.node.streams().slots(*process)).len(),
+                    "it needs a new copy",
+                ),
             };
             if lost > 0 {
                 tracing::debug!(
@@ -110,13 +153,14 @@ impl InSyncSets {
     }
 }
 
-/// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was
-/// counted, because replies to all later ones wait for it.
+/// Finds the counted slots of which a replica has every acknowledged write. These are the writes
+/// from before it was counted, because replies to all later ones wait for it.
 pub(super) fn update_ready(streams: &ReplicaStreams, replica: &mut Replica) {
-    // The positions stay fixed until the replica has reached them. Under steady writes it would never reach the newest
-    // ones.
+    // The positions stay fixed until the replica has reached them. Under steady writes it would
+    // never reach the newest ones.
     if !replica.states.any(|state| state == CopyState::CatchingUp) {
-        replica.mark = streams.log_positions(&replica.states.slots(|state| state == CopyState::Counted));
+        replica.mark =
+            streams.log_positions(&replica.states.slots(|state| state == CopyState::Counted));
         replica.apply_to_all(streams, CopyEvent::LogsMarked);
     }
     if streams.has_applied(replica.process, &replica.mark) {

@@ -1,7 +1,7 @@
 //! Applies the atomic batches of a primary, on several threads if they are long.
 //!
-//! Only the atomic batches of one shard of the primary have an order, and no batch spans two of its shards. So the
-//! batches are grouped by that shard, and the groups run side by side.
+//! Only the atomic batches of one shard of the primary have an order, and no batch spans two of its
+//! shards. So the batches are grouped by that shard, and the groups run side by side.
 //! The numbers of shards and threads may differ between nodes.
 
 use std::slice;
@@ -69,8 +69,16 @@ pub(super) struct Applier {
 
 impl Applier {
     /// Applies atomic batches, and returns the outcome of each group when all have ended.
-    pub(crate) async fn apply(&self, threads: &NodeThreads, batches: Vec<AtomicBatch>) -> Vec<Outcome> {
-        let bytes: usize = batches.iter().flat_map(|batch| &batch.chunks).map(Bytes::len).sum();
+    pub(crate) async fn apply(
+        &self,
+        threads: &NodeThreads,
+        batches: Vec<AtomicBatch>,
+    ) -> Vec<Outcome> {
+        let bytes: usize = batches
+            .iter()
+            .flat_map(|batch| &batch.chunks)
+            .map(Bytes::len)
+            .sum();
         let count = (bytes / BYTES_PER_GROUP_MIN).clamp(1, threads.count());
         let mut groups: Vec<Vec<AtomicBatch>> = (0..count).map(|_| Vec::new()).collect();
         for batch in batches {
@@ -78,7 +86,11 @@ impl Applier {
         }
         let mut outcomes = Vec::new();
         let mut tasks = Vec::new();
-        for (number, group) in groups.into_iter().enumerate().filter(|(_, group)| !group.is_empty()) {
+        for (number, group) in groups
+            .into_iter()
+            .enumerate()
+            .filter(|(_, group)| !group.is_empty())
+        {
             let applying = self.clone().apply_group(group);
             if count == 1 {
                 outcomes.push(applying.await);
@@ -107,7 +119,9 @@ impl Applier {
     ) -> Result<(), BatchError> {
         let all = slots_of(&batches)?;
         // The claim keeps this node from taking the slots over in the middle of an atomic batch.
-        let claim = self.ownership.claim(self.primary, &all, |copies| all.is_subset(&copies.complete));
+        let claim = self
+            .ownership
+            .claim(self.primary, &all, |copies| all.is_subset(&copies.complete));
         let claim = claim.ok_or_else(|| BatchError::Unclaimed(Box::new(all)))?;
         let mut pace = Pace::default();
         for batch in batches {
@@ -124,7 +138,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies an atomic batch with changes of these slots, and returns its lost keys. Each chunk is freed once it is applied.
+    /// Applies an atomic batch with changes of these slots, and returns its lost keys. Each chunk
+    /// is freed once it is applied.
     async fn apply_batch(
         &self,
         claim: &Claim,
@@ -148,22 +163,33 @@ impl Applier {
                 records.extend_from_slice(change);
                 changes += 1;
             }
-            self.hub.process.resident.count_incoming(keyspace, records.len());
+            self.hub
+                .process
+                .resident
+                .count_incoming(keyspace, records.len());
             let is_short = !is_split && changes <= RECORDS_PER_STEP;
             let now_ms = self.hub.clock.wall_ms();
-            if is_short && incoming.apply_at_once(keyspace, &records, now_ms).map_err(BatchError::Apply)? {
+            if is_short
+                && incoming
+                    .apply_at_once(keyspace, &records, now_ms)
+                    .map_err(BatchError::Apply)?
+            {
                 pace.step().await;
                 break;
             }
             if in_steps.is_none() {
                 // Clients that read from this replica must not see a part of the atomic batch.
                 let begun = claim.begin_batch(slots);
-                in_steps = Some(begun.ok_or_else(|| BatchError::Unclaimed(Box::new(slots.clone())))?);
+                in_steps =
+                    Some(begun.ok_or_else(|| BatchError::Unclaimed(Box::new(slots.clone())))?);
             }
             let mut records = Bytes::from(records);
             while !records.is_empty() {
                 wait_for_training(keyspace).await;
-                let done = self.apply_step(&mut incoming, &records).await.map_err(BatchError::Apply)?;
+                let done = self
+                    .apply_step(&mut incoming, &records)
+                    .await
+                    .map_err(BatchError::Apply)?;
                 records.advance(done.min(records.len()));
                 if pace.step().await {
                     wait_for_shards(keyspace, shards).await;
@@ -174,7 +200,11 @@ impl Applier {
     }
 
     /// Applies the first records, and returns their length. A long step runs on another thread.
-    async fn apply_step(&self, incoming: &mut IncomingSlots, records: &Bytes) -> Result<usize, ApplyError> {
+    async fn apply_step(
+        &self,
+        incoming: &mut IncomingSlots,
+        records: &Bytes,
+    ) -> Result<usize, ApplyError> {
         let now_ms = self.hub.clock.wall_ms();
         if !incoming.is_long_step(records) {
             return incoming.apply(&self.hub.keyspace, records, now_ms);

@@ -1,11 +1,13 @@
 //! Receiver: checks the changes of each primary, applies them in order and acknowledges them.
 //!
-//! A message is refused if it belongs to an earlier stream, if messages before it are missing, if it is more
-//! than the replica had allowed, or if it has changes of a slot that this node's own slot table does not assign
-//! to the sender (R5). The primary then opens another stream, and continues after the changesets that were applied.
+//! A message is refused if it belongs to an earlier stream, if messages before it are missing, if
+//! it is more than the replica had allowed, or if it has changes of a slot that this node's own
+//! slot table does not assign to the sender (R5). The primary then opens another stream, and
+//! continues after the changesets that were applied.
 //!
-//! Changes are applied in atomic batches, so that a replica never takes a slot over with half of a transaction. An atomic batch
-//! that fails halfway ends the copies of its slots. The primary copies them again.
+//! Changes are applied in atomic batches, so that a replica never takes a slot over with half of a
+//! transaction. An atomic batch that fails halfway ends the copies of its slots. The primary copies
+//! them again.
 //!
 //! - `atomic_batches`: applies the atomic batches of some messages, on several threads
 
@@ -122,11 +124,17 @@ type Refusal = Option<PeerError>;
 impl ReplicaReceiver {
     /// Creates the state of a node that replicates no slots.
     pub fn new(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, rpc: Arc<RpcClient>) -> Self {
-        Self { hub, ownership, rpc, primaries: Mutex::default(), copy_progress: AtomicU64::new(0) }
+        Self {
+            hub,
+            ownership,
+            rpc,
+            primaries: Mutex::default(),
+            copy_progress: AtomicU64::new(0),
+        }
     }
 
-    /// The most messages that a first copy has had since the last one was completed. It grows during the copy of a large
-    /// slot, but not if that copy fails again and again.
+    /// The most messages that a first copy has had since the last one was completed. It grows
+    /// during the copy of a large slot, but not if that copy fails again and again.
     pub(crate) fn copy_progress(&self) -> u64 {
         self.copy_progress.load(Ordering::Relaxed)
     }
@@ -138,7 +146,9 @@ impl ReplicaReceiver {
         let table = self.ownership.table();
         table.current_member(process.id, process.incarnation)?;
         primaries.retain(|_, known| {
-            let is_current = table.current_member(known.process.id, known.process.incarnation).is_some();
+            let is_current = table
+                .current_member(known.process.id, known.process.incarnation)
+                .is_some();
             if !is_current {
                 *known.queue.lock() = None;
             }
@@ -147,7 +157,10 @@ impl ReplicaReceiver {
         if let Some(known) = primaries.get(&process.id) {
             return Some(Arc::clone(known));
         }
-        let primary = Arc::new(Primary { process, ..Primary::default() });
+        let primary = Arc::new(Primary {
+            process,
+            ..Primary::default()
+        });
         primaries.insert(process.id, Arc::clone(&primary));
         Some(primary)
     }
@@ -163,14 +176,18 @@ impl ReplicaReceiver {
             return RpcResponse::Refused("the replica does not know this process yet".to_owned());
         };
         let result = match request {
-            // By its earlier table, this node would report the copies of slots that the primary has just taken over as
-            // lost.
+            // By its earlier table, this node would report the copies of slots that the primary has
+            // just taken over as lost.
             RpcRequest::Attach { table, .. } if *table > self.ownership.table().full_version() => {
                 Err("the replica has an earlier slot table".into())
             }
-            RpcRequest::Attach { stream, slots, kept, copy, .. } => {
-                self.attach(&primary, *stream, *copy, slots, kept).await
-            }
+            RpcRequest::Attach {
+                stream,
+                slots,
+                kept,
+                copy,
+                ..
+            } => self.attach(&primary, *stream, *copy, slots, kept).await,
             RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
             RpcRequest::ListOldKeys { copy, .. } | RpcRequest::CopyRecords { copy, .. } => {
                 self.continue_copy(&primary, *copy, request, payload).await
@@ -179,16 +196,23 @@ impl ReplicaReceiver {
                 self.complete_copy(&primary, *copy, *messages).await
             }
             RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.id, slots),
-            _ => Ok(checksum::respond(&self.hub, request).await.unwrap_or(RpcResponse::Malformed)),
+            _ => Ok(checksum::respond(&self.hub, request)
+                .await
+                .unwrap_or(RpcResponse::Malformed)),
         };
         result.unwrap_or_else(|RequestRefused(reason)| RpcResponse::Refused(reason))
     }
 
-    /// Waits for the next [`RpcRequest::Applied`] for a primary that this node cannot reach, and encodes it. `None` if there
-    /// is none soon.
+    /// Waits for the next [`RpcRequest::Applied`] for a primary that this node cannot reach, and
+    /// encodes it. `None` if there is none soon.
     pub(crate) async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
         let primary = self.primary(from)?;
-        timeout(Duration::from_millis(RESPONSE_WAIT_MS), primary.has_responded.notified()).await.ok()?;
+        timeout(
+            Duration::from_millis(RESPONSE_WAIT_MS),
+            primary.has_responded.notified(),
+        )
+        .await
+        .ok()?;
         let response = primary.response.lock().take()?;
         Some(message::encode(&response, &[]))
     }
@@ -205,7 +229,10 @@ impl ReplicaReceiver {
         if self.hub.shutdown_signal.requested().is_some() {
             return Err("the new owner is shutting down".into());
         }
-        match self.ownership.expect_hand_over(primary, &SlotSet::from_ranges(slots)) {
+        match self
+            .ownership
+            .expect_hand_over(primary, &SlotSet::from_ranges(slots))
+        {
             true => Ok(RpcResponse::Done),
             false => Err("the new owner has lost its copy, or has another slot table".into()),
         }
@@ -220,30 +247,48 @@ impl ReplicaReceiver {
         if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
             return Err("a later copy has begun".into());
         }
-        // A primary sends one copy at a time, so an incomplete earlier one has failed. Its slots are released.
+        // A primary sends one copy at a time, so an incomplete earlier one has failed. Its slots
+        // are released.
         *incoming = None;
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let from = primary.process.id;
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
         let slots = SlotSet::from_ranges(&request.slots);
         let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
-        // The copies from other primaries count, too, or each of them would be admitted into the same free memory.
+        // The copies from other primaries count, too, or each of them would be admitted into the
+        // same free memory.
         if growth_bytes > 0
-            && !self.ownership.admits_copies(&slots, growth_bytes.saturating_add(self.expected_bytes()))
+            && !self
+                .ownership
+                .admits_copies(&slots, growth_bytes.saturating_add(self.expected_bytes()))
         {
             return Ok(RpcResponse::NoRoom);
         }
-        let copy =
-            IncomingCopy::begin(Arc::clone(&self.hub), Arc::clone(&self.ownership), from, request.clone())?;
-        primary.expected_bytes.store(growth_bytes, Ordering::Relaxed);
-        Ok(RpcResponse::OldKeys { keys: Vec::new(), has_more: incoming.insert(copy).has_old_keys() })
+        let copy = IncomingCopy::begin(
+            Arc::clone(&self.hub),
+            Arc::clone(&self.ownership),
+            from,
+            request.clone(),
+        )?;
+        primary
+            .expected_bytes
+            .store(growth_bytes, Ordering::Relaxed);
+        Ok(RpcResponse::OldKeys {
+            keys: Vec::new(),
+            has_more: incoming.insert(copy).has_old_keys(),
+        })
     }
 
-    /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process has left the table:
-    /// a restarted node has the same id, and its copies must stay.
+    /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process
+    /// has left the table: a restarted node has the same id, and its copies must stay.
     fn release_copies(&self, primary: &Primary, kept: &SlotSet) {
         let NodeProcess { id, incarnation } = primary.process;
-        if self.ownership.table().current_member(id, incarnation).is_some() {
+        if self
+            .ownership
+            .table()
+            .current_member(id, incarnation)
+            .is_some()
+        {
             self.ownership.release_copies(id, kept);
         }
     }
@@ -265,11 +310,15 @@ impl ReplicaReceiver {
         records: &[u8],
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
-        let copy =
-            incoming.as_mut().filter(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
+        let copy = incoming
+            .as_mut()
+            .filter(|copy| copy.request.copy == number)
+            .ok_or("the copy has ended")?;
         match *request {
             RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
-            RpcRequest::CopyRecords { sequence, now_ms, .. } => {
+            RpcRequest::CopyRecords {
+                sequence, now_ms, ..
+            } => {
                 copy.apply(sequence, now_ms, records).await?;
                 self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
                 Ok(RpcResponse::Done)
@@ -285,7 +334,9 @@ impl ReplicaReceiver {
         messages: u64,
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
-        let copy = incoming.take_if(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
+        let copy = incoming
+            .take_if(|copy| copy.request.copy == number)
+            .ok_or("the copy has ended")?;
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let mut copies = primary.copies.lock().await;
         let slots = copy.slots.clone();
@@ -322,8 +373,8 @@ impl ReplicaReceiver {
         let from = primary.process.id;
         let present = self.ownership.copies_of(from);
         let last_copy = primary.last_copy.load(Ordering::Relaxed);
-        // An incomplete copy stays if the request names it, or if it began after the request was sent. Streams and
-        // copies share their numbers, which shows the latter.
+        // An incomplete copy stays if the request names it, or if it began after the request was
+        // sent. Streams and copies share their numbers, which shows the latter.
         let copying = if last_copy == copy || last_copy > stream {
             present.replica_slots.without(&present.complete)
         } else {
@@ -335,12 +386,20 @@ impl ReplicaReceiver {
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
         // The primary checks its credit before it builds a message, so the last one may exceed it.
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
-        *primary.queue.lock() = Some(StreamQueue { stream, messages, room });
+        *primary.queue.lock() = Some(StreamQueue {
+            stream,
+            messages,
+            room,
+        });
         let applying = Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue);
         self.rpc.pool().threads().receiving(from).spawn(applying);
         Ok(RpcResponse::Attached {
             slots: copies.promised.to_ranges(),
-            changesets: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
+            changesets: copies
+                .applied
+                .iter()
+                .map(|(shard, number)| (*shard, *number))
+                .collect(),
             credit: CREDIT_BYTES as u32,
             missing: copies.missing.clone(),
         })
@@ -356,27 +415,53 @@ impl ReplicaReceiver {
         }
         copies.present = self.ownership.copies_of(from);
         // A copy that has ended because its slot has another owner is no loss for this primary.
-        let needed = copies.promised.intersection(&self.ownership.table().owned_slots(from));
-        if needed.is_subset(&copies.present.complete) { Ok(()) } else { Err(None) }
+        let needed = copies
+            .promised
+            .intersection(&self.ownership.table().owned_slots(from));
+        if needed.is_subset(&copies.present.complete) {
+            Ok(())
+        } else {
+            Err(None)
+        }
     }
 
     /// Queues [`RpcRequest::Changesets`] for the task of its stream.
     ///
     /// # Errors
     /// The message was refused.
-    pub fn receive(&self, from: &PeerHello, request: &RpcRequest, payload: Bytes) -> Result<(), PeerError> {
-        let RpcRequest::Changesets { stream, sequence, now_ms: sent_ms, known_missing } = *request else {
+    pub fn receive(
+        &self,
+        from: &PeerHello,
+        request: &RpcRequest,
+        payload: Bytes,
+    ) -> Result<(), PeerError> {
+        let RpcRequest::Changesets {
+            stream,
+            sequence,
+            now_ms: sent_ms,
+            known_missing,
+        } = *request
+        else {
             return Err(PeerError::Undecodable);
         };
         let primary = self.primaries.lock().get(&from.node_id).map(Arc::clone);
         let primary = primary.filter(|primary| primary.process.incarnation == from.incarnation);
         let primary = primary.ok_or(PeerError::OldStream)?;
         let mut queue = primary.queue.lock();
-        let open = queue.as_ref().filter(|queue| queue.stream == stream).ok_or(PeerError::OldStream)?;
+        let open = queue
+            .as_ref()
+            .filter(|queue| queue.stream == stream)
+            .ok_or(PeerError::OldStream)?;
         let room = Arc::clone(&open.room).try_acquire_many_owned(payload.len() as u32);
         let is_queued = match room {
             Ok(room) => {
-                let changesets = QueuedChangesets { sequence, sent_ms, known_missing, payload, _room: room };
+                let changesets = QueuedChangesets {
+                    sequence,
+                    sent_ms,
+                    known_missing,
+                    payload,
+                    _room: room,
+                };
                 open.messages.try_send(changesets).is_ok()
             }
             Err(_) => false,
@@ -404,25 +489,33 @@ impl ReplicaReceiver {
         let mut pressure_bytes = 0;
         let mut is_full = self.hub.is_full_as_replica();
         loop {
-            // The primary of a full replica sends no changes, and must learn all the same when there is room again.
-            let wait_ms = if pressure_bytes > 0 || is_full { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
+            // The primary of a full replica sends no changes, and must learn all the same when
+            // there is room again.
+            let wait_ms = if pressure_bytes > 0 || is_full {
+                PRESSURE_PERIOD_MS
+            } else {
+                STREAM_IDLE_MS
+            };
             let mut messages = Vec::new();
-            let receiving =
-                timeout(Duration::from_millis(wait_ms), queue.recv_many(&mut messages, batch_max));
+            let receiving = timeout(
+                Duration::from_millis(wait_ms),
+                queue.recv_many(&mut messages, batch_max),
+            );
             let has_timed_out = tokio::select! {
                 biased;
                 received = receiving => received.is_err(),
                 () = self.wait_for_loss(&primary, stream, &mut changes) => false,
             };
             let mut copies = primary.copies.lock().await;
-            // A later stream has opened. It has told the primary which changesets are applied, so these messages will be
-            // sent again.
+            // A later stream has opened. It has told the primary which changesets are applied, so
+            // these messages will be sent again.
             if copies.stream != stream {
                 return;
             }
             idle_ms = if has_timed_out { idle_ms + wait_ms } else { 0 };
-            // Without messages, a short timeout only reports the free memory again. In all other cases the stream has
-            // ended: it was idle for too long, its queue has overflowed, or a copy is lost.
+            // Without messages, a short timeout only reports the free memory again. In all other
+            // cases the stream has ended: it was idle for too long, its queue has overflowed, or a
+            // copy is lost.
             let result = if !messages.is_empty() {
                 self.apply_messages(&mut copies, from, &messages).await
             } else if has_timed_out && idle_ms < STREAM_IDLE_MS {
@@ -458,19 +551,27 @@ impl ReplicaReceiver {
             *primary.response.lock() = Some(response);
             primary.has_responded.notify_one();
             if is_refused {
-                // The lock of the copies is free, so the next stream may have its queue in place already.
+                // The lock of the copies is free, so the next stream may have its queue in place
+                // already.
                 drop(primary.queue.lock().take_if(|queue| queue.stream == stream));
                 return self.end_idle_copies(&primary, stream).await;
             }
         }
     }
 
-    /// Waits until a stream has lost a copy or has been replaced. Its primary should not learn of a loss only from the
-    /// response to its next heartbeat.
-    async fn wait_for_loss(&self, primary: &Primary, stream: u64, changes: &mut watch::Receiver<()>) {
+    /// Waits until a stream has lost a copy or has been replaced. Its primary should not learn of a
+    /// loss only from the response to its next heartbeat.
+    async fn wait_for_loss(
+        &self,
+        primary: &Primary,
+        stream: u64,
+        changes: &mut watch::Receiver<()>,
+    ) {
         while changes.changed().await.is_ok() {
             let mut copies = primary.copies.lock().await;
-            if copies.stream != stream || self.update_slots(&mut copies, primary.process.id).is_err() {
+            if copies.stream != stream
+                || self.update_slots(&mut copies, primary.process.id).is_err()
+            {
                 return;
             }
         }
@@ -513,7 +614,8 @@ impl ReplicaReceiver {
         Err(None)
     }
 
-    /// Applies the next messages of a stream. They count only if all their atomic batches are applied.
+    /// Applies the next messages of a stream. They count only if all their atomic batches are
+    /// applied.
     async fn apply_messages(
         &self,
         copies: &mut Copies,
@@ -522,14 +624,18 @@ impl ReplicaReceiver {
     ) -> Result<(), Refusal> {
         let mut batches = Vec::new();
         for (message, sequence) in messages.iter().zip(copies.messages..) {
-            // Messages are lost when a connection breaks, and later changes must not be applied without them (R5).
+            // Messages are lost when a connection breaks, and later changes must not be applied
+            // without them (R5).
             if message.sequence != sequence {
                 return Err(Some(PeerError::MissingChangesets));
             }
             self.collect_batches(copies, message, &mut batches)?;
         }
-        let applier =
-            Applier { hub: Arc::clone(&self.hub), ownership: Arc::clone(&self.ownership), primary: from };
+        let applier = Applier {
+            hub: Arc::clone(&self.hub),
+            ownership: Arc::clone(&self.ownership),
+            primary: from,
+        };
         let mut result = Ok(());
         for outcome in applier.apply(self.rpc.pool().threads(), batches).await {
             // Each group has made progress of its own, which the next stream must not repeat.
@@ -551,20 +657,33 @@ impl ReplicaReceiver {
         message: &QueuedChangesets,
         batches: &mut Vec<AtomicBatch>,
     ) -> Result<(), Refusal> {
-        // A response may be lost, so lost keys are repeated until the primary confirms that it knows them.
+        // A response may be lost, so lost keys are repeated until the primary confirms that it
+        // knows them.
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
-        copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
+        copies.first_missing += copies
+            .missing
+            .drain(..known.min(copies.missing.len()))
+            .count() as u64;
         let received_ms = self.hub.clock.wall_ms();
         for part in changesets::parts(&message.payload) {
-            let ChangesetPart { shard, ends_batch, number, changes } =
-                part.ok_or(Some(PeerError::Undecodable))?;
+            let ChangesetPart {
+                shard,
+                ends_batch,
+                number,
+                changes,
+            } = part.ok_or(Some(PeerError::Undecodable))?;
             let begun = copies.batches.remove(&shard);
-            if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len() > ATOMIC_BATCH_MAX_BYTES {
+            if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len()
+                > ATOMIC_BATCH_MAX_BYTES
+            {
                 return Err(Some(PeerError::ReplicationOverload));
             }
             let (memory, chunks) = match begun {
                 // Most atomic batches fit into one part, and need no copy of their bytes.
-                None if ends_batch => (ArrivingChange::default(), vec![message.payload.slice_ref(changes)]),
+                None if ends_batch => (
+                    ArrivingChange::default(),
+                    vec![message.payload.slice_ref(changes)],
+                ),
                 begun => {
                     let mut batch = begun.unwrap_or_default();
                     batch.memory.add(&self.hub, changes.len());
@@ -598,7 +717,9 @@ impl ReplicaReceiver {
             BatchError::Apply(ApplyError::OutOfMemory) => None,
             BatchError::Unclaimed(slots) => {
                 // The primary may not know yet that a promised slot has a new owner.
-                let known = copies.promised.union(&self.ownership.copies_of(from).complete);
+                let known = copies
+                    .promised
+                    .union(&self.ownership.copies_of(from).complete);
                 (!slots.is_subset(&known)).then_some(PeerError::ForeignSlot)
             }
         }

@@ -1,10 +1,13 @@
-//! Stream of changes to one replica: its slots, the changesets that the replica has, and the messages on their way.
+//! Stream of changes to one replica: its slots, the changesets that the replica has, and the
+//! messages on their way.
 //!
-//! The replica gets the changesets of each shard in order, but only the changes of its own slots. A changeset without
-//! such changes is not sent, and counts as applied with the changesets before it. A message that is lost or refused
-//! ends the stream. The next one continues after the changesets that the replica has applied.
+//! The replica gets the changesets of each shard in order, but only the changes of its own slots. A
+//! changeset without such changes is not sent, and counts as applied with the changesets before it.
+//! A message that is lost or refused ends the stream. The next one continues after the changesets
+//! that the replica has applied.
 //!
-//! - `messages`: fills the messages with changesets, and counts the changesets that the replica acknowledges
+//! - `messages`: fills the messages with changesets, and counts the changesets that the replica
+//!   acknowledges
 
 mod messages;
 #[cfg(test)]
@@ -20,7 +23,8 @@ use larder_store::transfer::changeset::ChangesetReader;
 
 /// Approximate length of a message. Longer changesets are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
-/// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
+/// Time without messages after which an empty one is sent, so that each side notices if the other
+/// is gone.
 pub(crate) const KEEPALIVE_MS: u64 = 2_000;
 
 /// What the attempts to open a stream have found out about its replica.
@@ -47,10 +51,11 @@ pub struct Stream {
     pub opening: u64,
     /// Slots with a complete copy at the replica.
     pub slots: SlotSet,
-    /// Slots for which replies wait for the replica. It keeps its copies of them, also without further changes.
+    /// Slots for which replies wait for the replica. It keeps its copies of them, also without
+    /// further changes.
     pub counted: SlotSet,
-    /// Shards in which the replica lacks slots for which replies wait, as bits. No changeset counts as applied
-    /// there.
+    /// Shards in which the replica lacks slots for which replies wait, as bits. No changeset counts
+    /// as applied there.
     lacking: ShardSet,
     shards: Vec<ShardPosition>,
     in_flight: VecDeque<SentMessage>,
@@ -69,7 +74,8 @@ pub struct Stream {
     pub progress_ns: u64,
     /// Whether a pause of this node was left out since then.
     is_excused: bool,
-    /// Changesets that the replica has not applied, one for each shard, and a time at which they were sealed already.
+    /// Changesets that the replica has not applied, one for each shard, and a time at which they
+    /// were sealed already.
     checkpoint: (Vec<u64>, u64),
     /// Whether the replica had everything when the last message was built or acknowledged.
     is_caught_up: bool,
@@ -99,7 +105,8 @@ struct SentMessage {
     /// On the monotonic clock.
     sent_ns: u64,
     bytes: usize,
-    /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges this message.
+    /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges
+    /// this message.
     changesets: Vec<(u8, u64)>,
 }
 
@@ -142,20 +149,25 @@ impl Stream {
         self.split_changeset = None;
     }
 
-    /// Opens a stream with this number. The replica has copies of these slots, and has applied these changesets.
+    /// Opens a stream with this number. The replica has copies of these slots, and has applied
+    /// these changesets.
     pub fn open(&mut self, number: u64, slots: &SlotSet, changesets: &[(u8, u64)], credit: usize) {
         self.close();
-        // The replica has lost copies for which replies may wait. No changeset counts until `set_counted` has found their
-        // shards.
+        // The replica has lost copies for which replies may wait. No changeset counts until
+        // `set_counted` has found their shards.
         if !self.slots.is_subset(slots) {
             self.lacking = ShardSet::ALL;
         }
         self.slots = self.slots.intersection(slots);
         for &(shard, applied) in changesets {
-            if let Some(position) = self.shards.get_mut(usize::from(shard)).filter(|known| known.next != 0) {
-                // The replica may have applied changesets whose response was lost, and must not get them twice. It does not
-                // know of changesets without changes for it, so its number may also be lower. It cannot have a changeset that
-                // was not sent.
+            if let Some(position) = self
+                .shards
+                .get_mut(usize::from(shard))
+                .filter(|known| known.next != 0)
+            {
+                // The replica may have applied changesets whose response was lost, and must not get
+                // them twice. It does not know of changesets without changes for it, so its number
+                // may also be lower. It cannot have a changeset that was not sent.
                 position.applied = position.applied.max(applied.min(position.next - 1));
             }
         }
@@ -177,7 +189,9 @@ impl Stream {
     /// Removes slots from the stream.
     pub fn remove_slots(&mut self, keyspace: &Keyspace, removed: &SlotSet) {
         self.slots = self.slots.without(removed);
-        self.lacking |= keyspace.shard_map().shards_of(self.counted.intersection(removed).iter());
+        self.lacking |= keyspace
+            .shard_map()
+            .shards_of(self.counted.intersection(removed).iter());
         self.forget_unused_shards(keyspace);
     }
 
@@ -187,13 +201,20 @@ impl Stream {
         for (shard, position) in self.shards.iter_mut().enumerate() {
             if !used.contains(shard) {
                 // These two may belong to a first copy whose slots have not joined yet.
-                let ShardPosition { held, repaired_by, .. } = *position;
-                *position = ShardPosition { held, repaired_by, ..ShardPosition::default() };
+                let ShardPosition {
+                    held, repaired_by, ..
+                } = *position;
+                *position = ShardPosition {
+                    held,
+                    repaired_by,
+                    ..ShardPosition::default()
+                };
             }
         }
     }
 
-    /// Holds the changesets of a shard from `first` on, until [`Stream::join`] or [`Stream::release`].
+    /// Holds the changesets of a shard from `first` on, until [`Stream::join`] or
+    /// [`Stream::release`].
     pub fn hold(&mut self, shard: usize, first: u64) {
         debug_assert!(first > 0, "changesets are numbered from 1");
         self.shards[shard].held = Some(first);
@@ -206,13 +227,16 @@ impl Stream {
         }
     }
 
-    /// Adds slots of which the replica has a copy up to the held changesets. Returns false while earlier changesets are
-    /// missing there.
+    /// Adds slots of which the replica has a copy up to the held changesets. Returns false while
+    /// earlier changesets are missing there.
     pub fn join(&mut self, slots: &SlotSet) -> bool {
-        // Earlier changesets may have changes of the joining slots, logged for another replica. The copy includes these. If
-        // the slots joined while such a changeset can still be sent, the replica would apply its changes twice.
+        // Earlier changesets may have changes of the joining slots, logged for another replica. The
+        // copy includes these. If the slots joined while such a changeset can still be sent, the
+        // replica would apply its changes twice.
         let is_missing = |position: &ShardPosition| {
-            position.held.is_some_and(|first| position.next != 0 && position.applied + 1 < first)
+            position
+                .held
+                .is_some_and(|first| position.next != 0 && position.applied + 1 < first)
         };
         if self.shards.iter().any(is_missing) {
             return false;
@@ -231,8 +255,8 @@ impl Stream {
         true
     }
 
-    /// Adds slots that this node has taken over with the same keys as the replica. Their changes begin with the changesets
-    /// in `first`: shards and numbers. The next stream tells the replica.
+    /// Adds slots that this node has taken over with the same keys as the replica. Their changes
+    /// begin with the changesets in `first`: shards and numbers. The next stream tells the replica.
     pub fn adopt(&mut self, slots: &SlotSet, first: impl Iterator<Item = (usize, u64)>) {
         for (shard, first) in first {
             let position = &mut self.shards[shard];
@@ -246,12 +270,16 @@ impl Stream {
         self.close();
     }
 
-    /// Time since some changeset was sealed that the replica has not applied. It is as exact as the calls are frequent.
+    /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
+    /// calls are frequent.
     pub(crate) fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
-        // The checkpoint moves only when the replica has reached it. So a replica that makes steady progress, but less
-        // than the primary, shows a growing lag.
+        // The checkpoint moves only when the replica has reached it. So a replica that makes steady
+        // progress, but less than the primary, shows a growing lag.
         if self.has_applied(&self.checkpoint.0) {
-            self.checkpoint = (sealed.iter().map(|end| end.saturating_sub(1)).collect(), now_ns);
+            self.checkpoint = (
+                sealed.iter().map(|end| end.saturating_sub(1)).collect(),
+                now_ns,
+            );
         }
         now_ns.saturating_sub(self.checkpoint.1)
     }
@@ -282,7 +310,8 @@ impl Stream {
         self.shards.iter().zip(changesets).all(is_applied)
     }
 
-    /// Whether there are changes that the replica has not applied. `sealed` has the next changeset of each shard.
+    /// Whether there are changes that the replica has not applied. `sealed` has the next changeset
+    /// of each shard.
     pub(crate) fn is_behind(&self, sealed: &[u64]) -> bool {
         let is_unsent = |(position, end): (&ShardPosition, &u64)| {
             position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
@@ -300,11 +329,15 @@ impl Stream {
         self.in_flight_bytes > 0
     }
 
-    /// Leaves out a pause of this node that has just ended, because it could not read the replica's responses.
-    /// Without progress in between, a second pause counts: the replica may be dead, and this node slow.
+    /// Leaves out a pause of this node that has just ended, because it could not read the replica's
+    /// responses. Without progress in between, a second pause counts: the replica may be dead, and
+    /// this node slow.
     pub(crate) fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
         if !std::mem::replace(&mut self.is_excused, true) {
-            let times = self.in_flight.iter_mut().map(|message| &mut message.sent_ns);
+            let times = self
+                .in_flight
+                .iter_mut()
+                .map(|message| &mut message.sent_ns);
             for time in times.chain([&mut self.progress_ns, &mut self.checkpoint.1]) {
                 *time = now_ns.min(*time + paused_ns);
             }
@@ -316,8 +349,8 @@ impl Stream {
         self.in_flight.front().map(|message| message.sent_ns)
     }
 
-    /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have an old copy.
-    /// Then no write in this shard counts as applied, until the slot no longer does.
+    /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have
+    /// an old copy. Then no write in this shard counts as applied, until the slot no longer does.
     pub(crate) fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
         let lacking = counted.without(&self.slots).iter().map(shard_of).collect();
         if std::mem::replace(&mut self.lacking, lacking) != lacking {
@@ -329,10 +362,18 @@ impl Stream {
 
     /// Reports the last applied changeset of a shard, unless the replica lacks keys there.
     fn report_applied(&mut self, shard: usize) {
-        let ShardPosition { next, applied, repaired_by, .. } = self.shards[shard];
-        // A report releases replies in all slots of the shard. It must wait while the replica could take one of them
-        // over without a key, or with an old copy.
-        debug_assert!(next == 0 || applied < next, "a changeset is applied only after it was sent");
+        let ShardPosition {
+            next,
+            applied,
+            repaired_by,
+            ..
+        } = self.shards[shard];
+        // A report releases replies in all slots of the shard. It must wait while the replica could
+        // take one of them over without a key, or with an old copy.
+        debug_assert!(
+            next == 0 || applied < next,
+            "a changeset is applied only after it was sent"
+        );
         if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
             self.applied.push((shard as u8, applied));
         }

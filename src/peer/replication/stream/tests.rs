@@ -14,7 +14,8 @@ use larder_store::keyspace::Keyspace;
 const CREDIT: usize = 4 * MESSAGE_BYTES;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// A primary with one shard and two replicated slots. The replica of the stream has only the first one.
+/// A primary with one shard and two replicated slots. The replica of the stream has only the first
+/// one.
 struct Scene {
     keyspace: Keyspace,
     stream: Stream,
@@ -36,13 +37,24 @@ impl Scene {
         let first = keyspace.lock(0).log_slots(&numbers);
         let mut stream = Stream::new(1, 1, 0);
         stream.hold(0, first);
-        assert!(stream.join(&SlotSet::from_iter([slots[0]])), "there are no earlier changesets");
+        assert!(
+            stream.join(&SlotSet::from_iter([slots[0]])),
+            "there are no earlier changesets"
+        );
         let mut own = SlotSet::default();
         own.insert(slots[0]);
         stream.open(1, &own, &[], CREDIT);
         stream.take_applied();
         let received = BTreeMap::new();
-        Self { keyspace, stream, slots, now_ns: 0, messages: 0, received, applied: None }
+        Self {
+            keyspace,
+            stream,
+            slots,
+            now_ns: 0,
+            messages: 0,
+            received,
+            applied: None,
+        }
     }
 
     /// Writes a key and seals the changeset. Returns its number.
@@ -52,8 +64,12 @@ impl Scene {
         let mut shard = self.keyspace.lock(0);
         let db = shard.db(0);
         let found = db.peek(&key);
-        let value = NewString { bytes: &value, raw: false };
-        db.set_string(&key, found, value, ExpiryUpdate::Clear, 0).expect("room");
+        let value = NewString {
+            bytes: &value,
+            raw: false,
+        };
+        db.set_string(&key, found, value, ExpiryUpdate::Clear, 0)
+            .expect("room");
         shard.seal().expect("a change").number
     }
 
@@ -61,13 +77,15 @@ impl Scene {
         self.keyspace.lock(0).log_position().expect("a log") + 1
     }
 
-    /// Sends the next message. The replica receives it, unless it is lost. Returns the length of its
-    /// payload.
+    /// Sends the next message. The replica receives it, unless it is lost. Returns the length of
+    /// its payload.
     fn send(&mut self, is_lost: bool) -> Option<usize> {
         let sealed = [self.sealed()];
         let mut payload = Vec::new();
         let sequence = self.stream.next_sequence;
-        self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload).then_some(())?;
+        self.stream
+            .next_message(&self.keyspace, &sealed, self.now_ns, &mut payload)
+            .then_some(())?;
         if !is_lost {
             assert_eq!(sequence, self.messages, "the messages are numbered");
             self.messages += 1;
@@ -88,14 +106,20 @@ impl Scene {
 
     /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
     fn acknowledge(&mut self) -> Option<u64> {
-        self.stream.record_applied(self.messages, CREDIT, self.now_ns);
+        self.stream
+            .record_applied(self.messages, CREDIT, self.now_ns);
         self.stream.take_applied().last().map(|(_, number)| *number)
     }
 
     fn reopen(&mut self) {
         let slots = self.stream.slots.clone();
         let changesets = self.applied.map(|number| (0, number));
-        self.stream.open(self.stream.number + 1, &slots, changesets.as_slice(), CREDIT);
+        self.stream.open(
+            self.stream.number + 1,
+            &slots,
+            changesets.as_slice(),
+            CREDIT,
+        );
         self.messages = 0;
     }
 }
@@ -104,8 +128,16 @@ impl Scene {
 fn a_replica_receives_only_changes_of_its_slots() {
     let mut scene = Scene::new();
     let other = scene.write("b", 1);
-    assert_eq!(scene.send(false), None, "there is no message without changes");
-    assert_eq!(scene.acknowledge(), Some(other), "the changeset counts all the same");
+    assert_eq!(
+        scene.send(false),
+        None,
+        "there is no message without changes"
+    );
+    assert_eq!(
+        scene.acknowledge(),
+        Some(other),
+        "the changeset counts all the same"
+    );
     scene.write("a", 1);
     assert!(scene.send(false).is_some());
     // This changeset counts when the message before it is applied.
@@ -129,7 +161,10 @@ fn lost_messages_are_sent_again() {
     let last = scene.write("a", 1);
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), Some(last));
-    assert_eq!(scene.received[&scene.slots[0]], 3, "each change has arrived once");
+    assert_eq!(
+        scene.received[&scene.slots[0]], 3,
+        "each change has arrived once"
+    );
 }
 
 #[test]
@@ -139,12 +174,18 @@ fn changesets_of_a_joining_slot_are_held() {
     scene.stream.hold(0, before + 1);
     scene.write("b", 1);
     let joining = SlotSet::from_iter([scene.slots[1]]);
-    assert!(!scene.stream.join(&joining), "the replica lacks the first changeset");
+    assert!(
+        !scene.stream.join(&joining),
+        "the replica lacks the first changeset"
+    );
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), Some(before));
     assert!(scene.stream.join(&joining));
     assert!(scene.send(false).is_some());
-    assert_eq!(scene.received, BTreeMap::from([(scene.slots[0], 1), (scene.slots[1], 1)]));
+    assert_eq!(
+        scene.received,
+        BTreeMap::from([(scene.slots[0], 1), (scene.slots[1], 1)])
+    );
 }
 
 #[test]
@@ -175,7 +216,11 @@ fn no_changeset_counts_while_the_replica_lacks_a_counted_slot() {
     assert_eq!(scene.acknowledge(), None);
     assert!(scene.stream.has_applied(&[changeset]));
     scene.stream.set_counted(&scene.stream.slots.clone(), |_| 0);
-    assert_eq!(scene.acknowledge(), Some(changeset), "the slot table no longer lists the replica there");
+    assert_eq!(
+        scene.acknowledge(),
+        Some(changeset),
+        "the slot table no longer lists the replica there"
+    );
 }
 
 #[test]
@@ -205,7 +250,10 @@ fn an_idle_stream_sends_signs_of_life() {
     assert_eq!(scene.send(false), Some(0));
     scene.now_ns += SECOND_NS;
     assert_eq!(scene.send(false), None, "there is no response yet");
-    assert_eq!(scene.stream.awaits_response_since(), Some(KEEPALIVE_MS * 1_000_000));
+    assert_eq!(
+        scene.stream.awaits_response_since(),
+        Some(KEEPALIVE_MS * 1_000_000)
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! First copies, as the streams know them: the log continues a copy, and then its slots join the stream.
+//! First copies, as the streams know them: the log continues a copy, and then its slots join the
+//! stream.
 
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ impl ReplicaStreams {
     /// The lock that a first copy to a node holds.
     pub(crate) fn copy_turn(&self, to: NodeId) -> Arc<AsyncMutex<()>> {
         let turns = &mut self.state.lock().copy_turns;
-        // A lock that no copy holds or awaits is dropped, so the map does not grow with each node that has ever been a
-        // replica.
+        // A lock that no copy holds or awaits is dropped, so the map does not grow with each node
+        // that has ever been a replica.
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(to).or_default())
     }
@@ -29,8 +30,9 @@ impl ReplicaStreams {
         number
     }
 
-    /// Continues a first copy with the log of a shard. `hand_to_log` begins the log and returns its first changeset, which the
-    /// stream holds with all later ones until the slots have joined. Returns false if `hand_to_log` has failed.
+    /// Continues a first copy with the log of a shard. `hand_to_log` begins the log and returns its
+    /// first changeset, which the stream holds with all later ones until the slots have joined.
+    /// Returns false if `hand_to_log` has failed.
     pub fn hold(
         &self,
         to: NodeProcess,
@@ -39,22 +41,27 @@ impl ReplicaStreams {
         hand_to_log: impl FnOnce() -> Option<u64>,
     ) -> bool {
         let mut state = self.state.lock();
-        // The log begins under the lock of the streams. Otherwise its first changeset could be sealed and released before
-        // the stream holds it.
-        invariant::check(state.copies.contains_key(&to.id), "changesets are held only during a first copy");
-        let Some(first) = hand_to_log() else { return false };
+        // The log begins under the lock of the streams. Otherwise its first changeset could be
+        // sealed and released before the stream holds it.
+        invariant::check(
+            state.copies.contains_key(&to.id),
+            "changesets are held only during a first copy",
+        );
+        let Some(first) = hand_to_log() else {
+            return false;
+        };
         self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
         state.joining.insert(to.id, slots.clone());
         state.note_logged(slots, &[(shard, first)]);
         true
     }
 
-    /// Adds slots to a stream after their first copy, which the replica completed during the stream `number`. Returns
-    /// false while the replica lacks earlier changesets.
+    /// Adds slots to a stream after their first copy, which the replica completed during the stream
+    /// `number`. Returns false while the replica lacks earlier changesets.
     ///
     /// # Errors
-    /// The stream has ended for good, or `check_table` has failed. That runs under the lock, so the slots cannot join
-    /// after a later table has removed them.
+    /// The stream has ended for good, or `check_table` has failed. That runs under the lock, so the
+    /// slots cannot join after a later table has removed them.
     pub fn join(
         &self,
         to: NodeProcess,
@@ -66,8 +73,11 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         check_table()?;
         let has_joined = self.with_locked_stream(&mut state, to, |(stream, _, wake)| {
-            // The process may have left the slot table and returned since, and its new stream holds nothing.
-            let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(slot)));
+            // The process may have left the slot table and returned since, and its new stream holds
+            // nothing.
+            let is_held = slots
+                .iter()
+                .all(|slot| stream.is_held(shard_map.shard_of(slot)));
             wake.notify_one();
             if !is_held {
                 return None;
@@ -86,7 +96,8 @@ impl ReplicaStreams {
         Ok(has_joined)
     }
 
-    /// Records the end of a first copy. If it has not joined, the replica drops it when the next stream opens.
+    /// Records the end of a first copy. If it has not joined, the replica drops it when the next
+    /// stream opens.
     pub(crate) fn end_copy(&self, to: NodeProcess, has_joined: bool) {
         let mut state = self.state.lock();
         state.copies.remove(&to.id);

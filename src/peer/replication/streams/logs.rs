@@ -1,4 +1,5 @@
-//! The replication logs that the streams read: their begin and end, the sealing of their changesets, and the backlog.
+//! The replication logs that the streams read: their begin and end, the sealing of their
+//! changesets, and the backlog.
 
 use super::{ReplicaStreams, StreamsState};
 use crate::replication::stream::Stream;
@@ -9,7 +10,8 @@ use larder_store::local_slot::LocalSlot;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::log::SealCost;
 
-/// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it within milliseconds.
+/// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it
+/// within milliseconds.
 const LAGGING_BACKLOG_SHARE: usize = 4;
 
 /// Shards that were not sealed completely, as bits.
@@ -19,7 +21,8 @@ pub struct UnsealedShards {
     pub unfinished: ShardSet,
     /// Shards that a script has reserved, or that a long command has locked.
     pub reserved: ShardSet,
-    /// Shards with a large collection to encode. Seal them on another thread. The next call publishes their changesets.
+    /// Shards with a large collection to encode. Seal them on another thread. The next call
+    /// publishes their changesets.
     pub long: ShardSet,
 }
 
@@ -45,8 +48,8 @@ impl StreamsState {
 }
 
 impl ReplicaStreams {
-    /// Begins the log of slots that this node has taken over, or that have a detached copy. The `replicas` have every write
-    /// in their slots, so their streams continue without a copy.
+    /// Begins the log of slots that this node has taken over, or that have a detached copy. The
+    /// `replicas` have every write in their slots, so their streams continue without a copy.
     pub fn adopt(&self, slots: &SlotSet, replicas: &[(NodeProcess, SlotSet)]) {
         let keyspace = &self.hub.keyspace;
         let mut state = self.state.lock();
@@ -58,7 +61,13 @@ impl ReplicaStreams {
         for (to, slots) in replicas.iter().filter(|(_, slots)| !slots.is_empty()) {
             let shards = keyspace.shard_map().shards_of(slots.iter());
             self.with_locked_stream(&mut state, *to, |(stream, ..)| {
-                stream.adopt(slots, first.iter().copied().filter(|(shard, _)| shards.contains(*shard)))
+                stream.adopt(
+                    slots,
+                    first
+                        .iter()
+                        .copied()
+                        .filter(|(shard, _)| shards.contains(*shard)),
+                )
             });
         }
     }
@@ -68,14 +77,20 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         self.note_time(&mut state);
-        let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
+        let StreamsState {
+            streams,
+            sealed,
+            backlog,
+            unreleased,
+            ..
+        } = &mut *state;
         // Shards without new changes are visited, too, as long as they have changesets to release.
         let shards = shards | *unreleased;
         let mut unsealed = UnsealedShards::default();
         let mut has_changes = false;
         for shard in shards {
-            // Waiting for one shard would delay the replication of all others. In a reserved shard a script is under
-            // way, and a changeset would end in the middle of its changes.
+            // Waiting for one shard would delay the replication of all others. In a reserved shard
+            // a script is under way, and a changeset would end in the middle of its changes.
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
             let Some(mut guard) = guard.filter(|_| !keyspace.is_reserved(shard)) else {
                 unsealed.reserved.insert(shard);
@@ -93,19 +108,30 @@ impl ReplicaStreams {
                 sealed[shard] = end;
                 has_changes = true;
             }
-            let needed =
-                streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min().unwrap_or(end);
+            let needed = streams
+                .values()
+                .filter_map(|(stream, _)| stream.first_needed(shard))
+                .min()
+                .unwrap_or(end);
             guard.release_changesets(needed);
             backlog[shard] = guard.backlog_bytes();
             let is_too_long = backlog.iter().sum::<usize>() > keyspace.backlog_bytes_max();
             if is_too_long && backlog.iter().all(|bytes| *bytes <= backlog[shard]) {
-                // The shard with the largest backlog drops the changesets that only its slowest replica needs. That replica
-                // loses its copies, and the others keep theirs.
-                let others = streams.values().filter_map(|(stream, _)| stream.first_needed(shard));
-                guard.release_changesets(others.filter(|first| *first > needed).min().unwrap_or(end));
+                // The shard with the largest backlog drops the changesets that only its slowest
+                // replica needs. That replica loses its copies, and the others keep theirs.
+                let others = streams
+                    .values()
+                    .filter_map(|(stream, _)| stream.first_needed(shard));
+                guard.release_changesets(
+                    others.filter(|first| *first > needed).min().unwrap_or(end),
+                );
                 backlog[shard] = guard.backlog_bytes();
             }
-            if needed < end { unreleased.insert(shard) } else { unreleased.remove(shard) }
+            if needed < end {
+                unreleased.insert(shard)
+            } else {
+                unreleased.remove(shard)
+            }
         }
         if has_changes {
             for (_, wake) in streams.values() {
@@ -124,17 +150,22 @@ impl ReplicaStreams {
         let due = state.history.due_changesets(now_ns);
         let is_backlog_long = state.backlog.iter().sum::<usize>()
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
-        // A replica that is still receiving its first copy does not count, and must not slow the clients.
+        // A replica that is still receiving its first copy does not count, and must not slow the
+        // clients.
         let lags = |stream: &Stream| {
             !stream.counted.is_empty()
-                && (is_backlog_long || !stream.has_applied(due) || !stream.counted.is_subset(&stream.slots))
+                && (is_backlog_long
+                    || !stream.has_applied(due)
+                    || !stream.counted.is_subset(&stream.slots))
         };
         // Without a log, there is no position for which a write could wait.
-        let is_lagging = state.streams.values().any(|(stream, _)| lags(stream)) && !state.logged.is_empty();
+        let is_lagging =
+            state.streams.values().any(|(stream, _)| lags(stream)) && !state.logged.is_empty();
         self.hub.replication.set_lagging(is_lagging);
     }
 
-    /// For each shard of these slots, the changeset that has all changes until now; 0 for other shards.
+    /// For each shard of these slots, the changeset that has all changes until now; 0 for other
+    /// shards.
     pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
@@ -145,8 +176,8 @@ impl ReplicaStreams {
         positions
     }
 
-    /// Sets the slots for which replies wait for replicas. Their changes are logged at least as long, because a
-    /// reply waits for a position in the log.
+    /// Sets the slots for which replies wait for replicas. Their changes are logged at least as
+    /// long, because a reply waits for a position in the log.
     pub(crate) fn set_awaited(&self, slots: SlotSet) {
         let mut state = self.state.lock();
         state.awaited = slots;
@@ -155,9 +186,19 @@ impl ReplicaStreams {
 
     /// Ends the logs of slots that no replica follows any more.
     pub(super) fn end_unused_logs(&self, state: &mut StreamsState) {
-        let StreamsState { streams, joining, logged, awaited, .. } = state;
-        let used = streams.values().map(|(stream, _)| &stream.slots).chain(joining.values());
-        // Replies still wait for a replica that has lost its copy (R6), and they need positions in the log for that.
+        let StreamsState {
+            streams,
+            joining,
+            logged,
+            awaited,
+            ..
+        } = state;
+        let used = streams
+            .values()
+            .map(|(stream, _)| &stream.slots)
+            .chain(joining.values());
+        // Replies still wait for a replica that has lost its copy (R6), and they need positions in
+        // the log for that.
         let mut unused = logged.without(awaited);
         for slots in used {
             unused = unused.without(slots);
@@ -175,6 +216,9 @@ impl ReplicaStreams {
         for slot in slots.iter() {
             shards[shard_map.shard_of(slot)].push(shard_map.slot_in_shard(slot));
         }
-        shards.into_iter().enumerate().filter(|(_, numbers)| !numbers.is_empty())
+        shards
+            .into_iter()
+            .enumerate()
+            .filter(|(_, numbers)| !numbers.is_empty())
     }
 }

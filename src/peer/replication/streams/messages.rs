@@ -1,4 +1,5 @@
-//! The messages of the streams: the request that opens one, the changesets, and the responses of the replica.
+//! The messages of the streams: the request that opens one, the changesets, and the responses of
+//! the replica.
 
 use std::sync::Arc;
 
@@ -19,12 +20,15 @@ impl ReplicaStreams {
     /// The signal that there may be changes to send. `None` once the stream has ended for good.
     pub(crate) fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
         let state = self.state.lock();
-        let (_, wake) =
-            state.streams.get(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
+        let (_, wake) = state
+            .streams
+            .get(&to.id)
+            .filter(|(stream, _)| stream.incarnation == to.incarnation)?;
         Some(Arc::clone(wake))
     }
 
-    /// Ends the present stream to a replica. Returns the request that opens the next one, and its number.
+    /// Ends the present stream to a replica. Returns the request that opens the next one, and its
+    /// number.
     pub fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
         let mut state = self.state.lock();
         let stream = state.next_number();
@@ -34,23 +38,40 @@ impl ReplicaStreams {
         self.with_locked_stream(&mut state, to, |(current, ..)| {
             current.close();
             current.opening = stream;
-            // The replica drops the copies that the request does not name. But a counted one may be about to become in
-            // sync, and a joining one may be complete already.
+            // The replica drops the copies that the request does not name. But a counted one may be
+            // about to become in sync, and a joining one may be complete already.
             let kept = current.counted.union(&joining).to_ranges();
-            (stream, RpcRequest::Attach { stream, slots: current.slots.to_ranges(), kept, copy, table })
+            (
+                stream,
+                RpcRequest::Attach {
+                    stream,
+                    slots: current.slots.to_ranges(),
+                    kept,
+                    copy,
+                    table,
+                },
+            )
         })
     }
 
     /// Opens a stream if the replica has accepted the request. Returns whether it has.
     pub fn open(&self, to: NodeProcess, number: u64, response: &RpcResponse) -> bool {
-        let RpcResponse::Attached { slots, changesets, credit, missing } = response else { return false };
+        let RpcResponse::Attached {
+            slots,
+            changesets,
+            credit,
+            missing,
+        } = response
+        else {
+            return false;
+        };
         let slots = SlotSet::from_ranges(slots);
         let credit = *credit as usize;
         // Changesets do not count as applied before these keys have arrived.
         self.repair(to, missing);
         self.with_stream(to, |(stream, ..)| {
-            // If the stream was closed since the request, its slots may have changed. The response knows nothing of
-            // added ones, so they would count as lost.
+            // If the stream was closed since the request, its slots may have changed. The response
+            // knows nothing of added ones, so they would count as lost.
             if stream.opening == number {
                 stream.open(number, &slots, changesets, credit);
                 stream.forget_unused_shards(&self.hub.keyspace);
@@ -75,20 +96,26 @@ impl ReplicaStreams {
         self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
     }
 
-    /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
-    /// closed instead.
+    /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream
+    /// without responses is closed instead.
     pub(crate) fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
         self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
-            // A message or its response may have been lost. The next stream finds out where to continue.
+            // A message or its response may have been lost. The next stream finds out where to
+            // continue.
             if stream.awaits_response_since().is_some_and(is_overdue) {
                 stream.close();
                 return false;
             }
-            let Stream { number, next_sequence: sequence, known_missing, .. } = *stream;
+            let Stream {
+                number,
+                next_sequence: sequence,
+                known_missing,
+                ..
+            } = *stream;
             let request = RpcRequest::Changesets {
                 stream: number,
                 sequence,
@@ -121,15 +148,18 @@ impl ReplicaStreams {
             return;
         }
         self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
-        // The lock is free between the steps below, and `repair` may wait long for a shard. A later stream may open in that
-        // time. It numbers its messages from 0 again, so this response would acknowledge messages that have not arrived.
+        // The lock is free between the steps below, and `repair` may wait long for a shard. A later
+        // stream may open in that time. It numbers its messages from 0 again, so this response
+        // would acknowledge messages that have not arrived.
         let known = self.with_stream(from, |(stream, ..)| {
             if stream.number != *number {
                 return 0;
             }
-            // Clients must be refused before the replies that wait for these messages make them send more.
+            // Clients must be refused before the replies that wait for these messages make them
+            // send more.
             self.hub.replication.set_full(from.id, *is_full);
-            // The replica repeats its lost keys until a message confirms them, and each must be sent only once.
+            // The replica repeats its lost keys until a message confirms them, and each must be
+            // sent only once.
             let end = first_missing.saturating_add(missing.len() as u64);
             let known = stream.known_missing;
             stream.known_missing = known.max(end);
@@ -147,7 +177,8 @@ impl ReplicaStreams {
                 wake.notify_one();
             }
             if *is_refused {
-                // The replica may have ended copies after it applied their changes. The next stream shows which.
+                // The replica may have ended copies after it applied their changes. The next stream
+                // shows which.
                 stream.close();
             } else {
                 stream.record_applied(*messages, *credit as usize, now_ns);
@@ -155,10 +186,13 @@ impl ReplicaStreams {
         });
     }
 
-    /// Sends keys that a replica has lost as a whole. Until they arrive, changesets do not count as applied.
+    /// Sends keys that a replica has lost as a whole. Until they arrive, changesets do not count as
+    /// applied.
     pub fn repair(&self, to: NodeProcess, missing: &[LostKey]) {
         for lost in missing {
-            let Some(slot) = Slot::new(lost.slot) else { continue };
+            let Some(slot) = Slot::new(lost.slot) else {
+                continue;
+            };
             let key = self.hub.keyspace.map_of(slot.database()).key(&lost.name);
             let mut shard = self.hub.keyspace.lock(key.shard);
             shard.log_key(&key);

@@ -1,9 +1,12 @@
-//! The streams of changes from this node, one for each replica, and the replication logs that they read.
+//! The streams of changes from this node, one for each replica, and the replication logs that they
+//! read.
 //!
-//! The control thread and the replication threads share them. Steps that must not be apart, such as the begin of a log and
-//! the hold of its changesets, run under one hold of the lock. It is taken before that of any shard.
+//! The control thread and the replication threads share them. Steps that must not be apart, such as
+//! the begin of a log and the hold of its changesets, run under one hold of the lock. It is taken
+//! before that of any shard.
 //!
-//! The streams *rest* while all are open and their replicas have every sealed changeset. No timer checks them then.
+//! The streams *rest* while all are open and their replicas have every sealed changeset. No timer
+//! checks them then.
 //!
 //! - `logs`: begins, seals and ends the logs, and bounds the backlog
 //! - `messages`: opens streams, builds their messages, and handles the responses
@@ -32,8 +35,8 @@ use larder_store::shard_set::ShardSet;
 const LAG_PER_STALL: u64 = 4;
 /// A replica without progress counts as silent after this part of the time until it is stalled.
 const SILENCES_PER_STALL: u64 = 4;
-/// Time between two steps from which this node counts as suspended. Unless the streams rest, it seals several
-/// times in it.
+/// Time between two steps from which this node counts as suspended. Unless the streams rest, it
+/// seals several times in it.
 const SUSPENDED_MS: u64 = 100;
 
 /// The streams of this node; see the module.
@@ -94,7 +97,12 @@ impl ReplicaStreams {
             last_number: 0,
             seen_ns: 0,
         };
-        Self { hub, state: Mutex::new(state), is_active: watch::Sender::new(false), progress: Notify::new() }
+        Self {
+            hub,
+            state: Mutex::new(state),
+            is_active: watch::Sender::new(false),
+            progress: Notify::new(),
+        }
     }
 
     /// A number that is higher than those of all earlier streams and first copies.
@@ -125,11 +133,13 @@ impl ReplicaStreams {
         self.is_active.send_replace(is_active);
     }
 
-    /// Returns the time. Leaves out the time in which this node was suspended, or all replicas would seem to be lost.
+    /// Returns the time. Leaves out the time in which this node was suspended, or all replicas
+    /// would seem to be lost.
     fn note_time(&self, state: &mut StreamsState) -> u64 {
         let now_ns = self.hub.clock.mono_ns();
         let paused_ns = now_ns.saturating_sub(std::mem::replace(&mut state.seen_ns, now_ns));
-        // Streams at rest take no steps, so a long time since the last one is no sign of a suspension.
+        // Streams at rest take no steps, so a long time since the last one is no sign of a
+        // suspension.
         if paused_ns > SUSPENDED_MS * 1_000_000 && *self.is_active.borrow() {
             for (stream, _) in state.streams.values_mut() {
                 stream.excuse(paused_ns, now_ns);
@@ -138,16 +148,20 @@ impl ReplicaStreams {
         now_ns
     }
 
-    /// Ends the streams to all other processes than these, and returns those that have no stream yet.
+    /// Ends the streams to all other processes than these, and returns those that have no stream
+    /// yet.
     pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
         let now_ns = self.hub.clock.mono_ns();
         let before = state.streams.len();
         state.streams.retain(|id, (stream, wake)| {
-            let is_current = replicas.contains(&NodeProcess { id: *id, incarnation: stream.incarnation });
+            let is_current = replicas.contains(&NodeProcess {
+                id: *id,
+                incarnation: stream.incarnation,
+            });
             if !is_current {
-                // The next process of this node must not inherit the progress. The task of the stream is woken so that
-                // it ends.
+                // The next process of this node must not inherit the progress. The task of the
+                // stream is woken so that it ends.
                 self.hub.replication.forget(*id);
                 wake.notify_one();
             }
@@ -166,8 +180,8 @@ impl ReplicaStreams {
         added
     }
 
-    /// Runs `with` on the stream to a process, and reports the changesets that it has applied. `None` without a
-    /// stream.
+    /// Runs `with` on the stream to a process, and reports the changesets that it has applied.
+    /// `None` without a stream.
     fn with_stream<R>(
         &self,
         to: NodeProcess,
@@ -183,11 +197,15 @@ impl ReplicaStreams {
         to: NodeProcess,
         with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
     ) -> Option<R> {
-        let StreamsState { streams, sealed, .. } = &mut *state;
-        let (stream, wake) =
-            streams.get_mut(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
+        let StreamsState {
+            streams, sealed, ..
+        } = &mut *state;
+        let (stream, wake) = streams
+            .get_mut(&to.id)
+            .filter(|(stream, _)| stream.incarnation == to.incarnation)?;
         let result = with((stream, sealed, wake));
-        // Progress is reported under the lock, so a late report cannot follow the `forget` of its node.
+        // Progress is reported under the lock, so a late report cannot follow the `forget` of its
+        // node.
         let applied = stream.take_applied();
         if !applied.is_empty() {
             self.progress.notify_waiters();
@@ -208,8 +226,15 @@ impl ReplicaStreams {
     pub(crate) async fn wait_for_responses(&self) {
         loop {
             let progress = self.progress();
-            let is_awaited = |stream: &Stream| stream.has_changes_in_flight() && !stream.counted.is_empty();
-            if !self.state.lock().streams.values().any(|(stream, _)| is_awaited(stream)) {
+            let is_awaited =
+                |stream: &Stream| stream.has_changes_in_flight() && !stream.counted.is_empty();
+            if !self
+                .state
+                .lock()
+                .streams
+                .values()
+                .any(|(stream, _)| is_awaited(stream))
+            {
                 return;
             }
             progress.await;
@@ -222,30 +247,37 @@ impl ReplicaStreams {
             .lock()
             .streams
             .iter()
-            .map(|(id, (stream, _))| NodeProcess { id: *id, incarnation: stream.incarnation })
+            .map(|(id, (stream, _))| NodeProcess {
+                id: *id,
+                incarnation: stream.incarnation,
+            })
             .collect()
     }
 
     /// Whether a node knows that it needs no copy of this node's slots.
     pub(crate) fn is_idle(&self, to: NodeProcess) -> bool {
-        let is_idle =
-            |stream: &Stream| stream.is_open && stream.slots.is_empty() && stream.counted.is_empty();
+        let is_idle = |stream: &Stream| {
+            stream.is_open && stream.slots.is_empty() && stream.counted.is_empty()
+        };
         let is_copying = self.state.lock().copies.contains_key(&to.id);
-        self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying).unwrap_or(true)
+        self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying)
+            .unwrap_or(true)
     }
 
     /// Slots of which a replica has a copy that follows the changes.
     pub fn slots(&self, to: NodeProcess) -> SlotSet {
-        self.with_stream(to, |(stream, ..)| stream.slots.clone()).unwrap_or_default()
+        self.with_stream(to, |(stream, ..)| stream.slots.clone())
+            .unwrap_or_default()
     }
 
     /// Slots for which replies wait for a replica.
     pub(crate) fn counted_slots(&self, to: NodeProcess) -> SlotSet {
-        self.with_stream(to, |(stream, ..)| stream.counted.clone()).unwrap_or_default()
+        self.with_stream(to, |(stream, ..)| stream.counted.clone())
+            .unwrap_or_default()
     }
 
-    /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its
-    /// copies.
+    /// Sets the slots for which replies wait for a replica. Call it after each change of them, and
+    /// of its copies.
     pub(crate) fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
         let shard_map = self.hub.keyspace.shard_map();
         self.with_stream(to, |(stream, _, wake)| {
@@ -264,8 +296,8 @@ impl ReplicaStreams {
         let is_changed = self.with_stream(to, |(stream, _, wake)| {
             let is_changed = stream.slots.intersects(removed);
             if is_changed {
-                // Only the request that opens a stream names its slots, so the replica learns of this from the next
-                // one.
+                // Only the request that opens a stream names its slots, so the replica learns of
+                // this from the next one.
                 stream.remove_slots(&self.hub.keyspace, removed);
                 stream.close();
                 wake.notify_one();
@@ -277,13 +309,14 @@ impl ReplicaStreams {
         }
     }
 
-    /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
-    /// `LAG_PER_STALL` times as long.
+    /// Whether a replica has made no progress for this long although there are changes, cannot be
+    /// reached, or lags by `LAG_PER_STALL` times as long.
     pub(crate) fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
         let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
-            // A replica that has everything cannot make progress, and must not count as stalled for that.
+            // A replica that has everything cannot make progress, and must not count as stalled for
+            // that.
             if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
                 stream.progress_ns = now_ns;
             }
@@ -302,7 +335,8 @@ impl ReplicaStreams {
         self.publish_unresponsive();
     }
 
-    /// Makes writes wait before they run, in the slots whose replies would wait for a replica that does not respond.
+    /// Makes writes wait before they run, in the slots whose replies would wait for a replica that
+    /// does not respond.
     pub(crate) fn publish_unresponsive(&self) {
         let state = self.state.lock();
         let mut slots = SlotSet::default();
@@ -316,22 +350,34 @@ impl ReplicaStreams {
 
     /// Age of the oldest change that a replica has not applied.
     pub(crate) fn lag_ns(&self) -> u64 {
-        let StreamsState { streams, sealed, .. } = &mut *self.state.lock();
+        let StreamsState {
+            streams, sealed, ..
+        } = &mut *self.state.lock();
         let now_ns = self.hub.clock.mono_ns();
-        streams.values_mut().map(|(stream, _)| stream.lag_ns(sealed, now_ns)).max().unwrap_or(0)
+        streams
+            .values_mut()
+            .map(|(stream, _)| stream.lag_ns(sealed, now_ns))
+            .max()
+            .unwrap_or(0)
     }
 
-    /// Whether all replicas for which replies in these slots wait have the slots, and have applied these changesets.
+    /// Whether all replicas for which replies in these slots wait have the slots, and have applied
+    /// these changesets.
     pub(crate) fn counted_have_applied(&self, slots: &SlotSet, changesets: &[u64]) -> bool {
         self.state.lock().streams.values().all(|(stream, _)| {
             let counted = stream.counted.intersection(slots);
             counted.is_empty()
-                || counted.is_subset(&stream.slots) && stream.is_open && stream.has_applied(changesets)
+                || counted.is_subset(&stream.slots)
+                    && stream.is_open
+                    && stream.has_applied(changesets)
         })
     }
 
     /// Whether a replica has applied these changesets, one for each shard.
     pub(crate) fn has_applied(&self, to: NodeProcess, changesets: &[u64]) -> bool {
-        self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(changesets)).unwrap_or(false)
+        self.with_stream(to, |(stream, ..)| {
+            stream.is_open && stream.has_applied(changesets)
+        })
+        .unwrap_or(false)
     }
 }

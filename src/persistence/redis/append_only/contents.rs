@@ -1,4 +1,5 @@
-//! Loads a snapshot or the parts of an append-only file into a scratch server, and computes a digest of its keys.
+//! Loads a snapshot or the parts of an append-only file into a scratch server, and computes a
+//! digest of its keys.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ const SCANNED_KEYS: usize = 1024;
 /// The files are the operator's own, so the hash function need not be secret.
 const SEED: u64 = 1;
 
-/// The digest of the keys and functions that result from the files. The server must be new, and has no keys afterwards.
+/// The digest of the keys and functions that result from the files. The server must be new, and has
+/// no keys afterwards.
 ///
 /// # Errors
 /// A file is unreadable or damaged, or has a command that fails here.
@@ -52,7 +54,10 @@ fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
         if let Some(why) = loaded.error {
             bail!(why);
         }
-        ensure!(!hub.keyspace.is_full_for(0), "its keys do not fit into the memory");
+        ensure!(
+            !hub.keyspace.is_full_for(0),
+            "its keys do not fit into the memory"
+        );
     }
     file.seek(SeekFrom::Start(snapshot_bytes))?;
     let mut client = ImportClient::new(Arc::clone(hub));
@@ -73,7 +78,8 @@ fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
 fn run(client: &mut ImportClient, commands: &[(u64, OwnedArgs)]) -> anyhow::Result<()> {
     for (db, command) in commands {
         let args = command.as_args();
-        // The load skips the keys of higher databases. Lines with `#` are annotations, such as times.
+        // The load skips the keys of higher databases. Lines with `#` are annotations, such as
+        // times.
         if *db >= DATABASES_MAX as u64 || args[0].starts_with(b"#") {
             continue;
         }
@@ -91,14 +97,22 @@ fn take_keys(hub: &Hub) -> u64 {
     for shard in 0..hub.keyspace.shards() {
         let mut shard = hub.keyspace.lock(shard);
         for number in 0..DATABASES_MAX {
-            let Some(db) = shard.existing_db_mut(number) else { continue };
+            let Some(db) = shard.existing_db_mut(number) else {
+                continue;
+            };
             let mut next = Some(ScanCursor::default());
             while let Some(cursor) = next {
                 let mut names: Vec<Vec<u8>> = Vec::new();
-                next =
-                    db.scanner().scan(cursor, SCANNED_KEYS, now_ms, None, |name| names.push(name.to_vec())).0;
+                next = db
+                    .scanner()
+                    .scan(cursor, SCANNED_KEYS, now_ms, None, |name| {
+                        names.push(name.to_vec())
+                    })
+                    .0;
                 for name in &names {
-                    let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else { continue };
+                    let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else {
+                        continue;
+                    };
                     let key = of_bytes(SEED, number as u64, name);
                     let value = db
                         .plain_value(found, &mut ValueBuffer::default())

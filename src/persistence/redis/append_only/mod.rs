@@ -1,9 +1,10 @@
-//! The append-only file that a Redis has left in `dir`. Larder does not serve its keys, and must not serve older ones instead.
+//! The append-only file that a Redis has left in `dir`. Larder does not serve its keys, and must
+//! not serve older ones instead.
 //!
-//! The times of the files prove only that a snapshot which began well after the last write is current.
-//! A write just after the fork of BGSAVE is not in the snapshot, and one just before SHUTDOWN SAVE is. Both may be older than
-//! every time that the snapshot and its file record, and a copy of the folder has new times. So in all other cases the keys of
-//! both files are compared.
+//! The times of the files prove only that a snapshot which began well after the last write is
+//! current. A write just after the fork of BGSAVE is not in the snapshot, and one just before
+//! SHUTDOWN SAVE is. Both may be older than every time that the snapshot and its file record, and a
+//! copy of the folder has new times. So in all other cases the keys of both files are compared.
 //!
 //! - `contents`: loads either file into a scratch server, and computes a digest of its keys
 
@@ -29,7 +30,8 @@ use larder_rdb::reader::BatchReader;
 
 /// Most files of an append-only directory whose times are compared. Redis has three to five.
 const FILES_MAX: usize = 1024;
-/// Longest time that Redis's child process may need from the fork to reading the clock for its snapshot.
+/// Longest time that Redis's child process may need from the fork to reading the clock for its
+/// snapshot.
 const FORK_SECONDS: u64 = 10;
 
 /// A snapshot with an append-only file beside it.
@@ -48,13 +50,15 @@ struct Beginning {
     latest: SystemTime,
 }
 
-/// Refuses the cases in which [`check_keys`] has no snapshot of Redis to compare. Returns a warning if there is an append-only
-/// file.
+/// Refuses the cases in which [`check_keys`] has no snapshot of Redis to compare. Returns a warning
+/// if there is an append-only file.
 ///
 /// # Errors
 /// The server would start with outdated keys, or without any.
 pub fn check_times(names: &AppendOnly, config: &Config) -> anyhow::Result<Option<String>> {
-    let Some(files) = Files::find(names, config) else { return Ok(None) };
+    let Some(files) = Files::find(names, config) else {
+        return Ok(None);
+    };
     let Some(begun) = beginning(&files.snapshot) else {
         return Err(files.refusal(names, "may have changes that"));
     };
@@ -73,7 +77,8 @@ pub fn check_times(names: &AppendOnly, config: &Config) -> anyhow::Result<Option
     )))
 }
 
-/// Checks that both files have the same keys, unless their times prove it. `new_hub` builds a server without sockets.
+/// Checks that both files have the same keys, unless their times prove it. `new_hub` builds a
+/// server without sockets.
 ///
 /// # Errors
 /// The server would start with outdated keys, or the files cannot be compared.
@@ -82,19 +87,31 @@ pub fn check_keys(
     config: &Config,
     new_hub: impl Fn(Config, Clock) -> Arc<Hub>,
 ) -> anyhow::Result<()> {
-    let Some(files) = Files::find(names, config) else { return Ok(()) };
+    let Some(files) = Files::find(names, config) else {
+        return Ok(());
+    };
     if beginning(&files.snapshot)
         .and_then(|begun| begun.earliest)
         .is_none_or(|earliest| files.written < earliest)
     {
         return Ok(());
     }
-    info!("comparing the keys of {} and {}", files.snapshot.display(), files.log.display());
-    // Keys must not be evicted, and must not expire: the commands of the file rely on those that Redis had.
-    let scratch = Config { maxmemory_policy: EvictionPolicy::NoEviction, ..Config::default() };
-    let digest = |paths: &[PathBuf]| contents::digest(&new_hub(scratch.clone(), Clock::manual(1)), paths);
-    let are_equal =
-        || anyhow::Ok(digest(&files.parts(names)?)? == digest(std::slice::from_ref(&files.snapshot))?);
+    info!(
+        "comparing the keys of {} and {}",
+        files.snapshot.display(),
+        files.log.display()
+    );
+    // Keys must not be evicted, and must not expire: the commands of the file rely on those that
+    // Redis had.
+    let scratch = Config {
+        maxmemory_policy: EvictionPolicy::NoEviction,
+        ..Config::default()
+    };
+    let digest =
+        |paths: &[PathBuf]| contents::digest(&new_hub(scratch.clone(), Clock::manual(1)), paths);
+    let are_equal = || {
+        anyhow::Ok(digest(&files.parts(names)?)? == digest(std::slice::from_ref(&files.snapshot))?)
+    };
     let why = match are_equal() {
         Ok(true) => return Ok(()),
         Ok(false) => "has changes that".to_owned(),
@@ -106,12 +123,17 @@ pub fn check_keys(
 impl Files {
     fn find(names: &AppendOnly, config: &Config) -> Option<Self> {
         let snapshot = crate::load::latest_path(config)?;
-        // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no snapshot of a Redis.
+        // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no
+        // snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {
             return None;
         }
         let (written, log) = last_write(names, Path::new(&config.dir))?;
-        Some(Self { snapshot, log, written })
+        Some(Self {
+            snapshot,
+            log,
+            written,
+        })
     }
 
     fn refusal(&self, names: &AppendOnly, relation: &str) -> anyhow::Error {
@@ -130,13 +152,19 @@ impl Files {
         if !self.log.is_dir() {
             return Ok(vec![self.log.clone()]);
         }
-        let manifest = larder_config::file::contents(&self.log.join(format!("{}.manifest", names.file)))?;
+        let manifest =
+            larder_config::file::contents(&self.log.join(format!("{}.manifest", names.file)))?;
         let mut parts = Vec::new();
         // The base comes first, then the increments. Files of the type `h` are history.
         for kind in ["b", "i"] {
             for line in manifest.lines() {
                 let words: Vec<&str> = line.split_whitespace().collect();
-                let value = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key).map(|pair| pair[1]);
+                let value = |key: &str| {
+                    words
+                        .chunks_exact(2)
+                        .find(|pair| pair[0] == key)
+                        .map(|pair| pair[1])
+                };
                 if value("type") == Some(kind) {
                     parts.extend(value("file").map(|name| self.log.join(name)));
                 }
@@ -147,21 +175,33 @@ impl Files {
     }
 }
 
-/// The time of the last write to the directory of Redis 7 or the single file of Redis 6, and the path of that.
+/// The time of the last write to the directory of Redis 7 or the single file of Redis 6, and the
+/// path of that.
 fn last_write(names: &AppendOnly, dir: &Path) -> Option<(SystemTime, PathBuf)> {
     let directory = dir.join(&names.directory);
-    let entries = fs::read_dir(&directory).into_iter().flatten().flatten().take(FILES_MAX);
+    let entries = fs::read_dir(&directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .take(FILES_MAX);
     // The manifest has no keys, and Redis 8 writes it after the snapshot of its shutdown.
-    let paths =
-        entries.map(|entry| entry.path()).filter(|path| path.extension().is_none_or(|end| end != "manifest"));
+    let paths = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_none_or(|end| end != "manifest"));
     let in_directory = paths.filter_map(|path| modified(&path)).max();
     let file = dir.join(&names.file);
-    in_directory.map(|time| (time, directory)).max(modified(&file).map(|time| (time, file)))
+    in_directory
+        .map(|time| (time, directory))
+        .max(modified(&file).map(|time| (time, file)))
 }
 
-/// Reads the time in a snapshot. The time of its file is not enough: that is the end of the save, or the time of a copy.
+/// Reads the time in a snapshot. The time of its file is not enough: that is the end of the save,
+/// or the time of a copy.
 fn beginning(snapshot: &Path) -> Option<Beginning> {
-    let batch = BatchReader::open(file::open(snapshot).ok()?, ITEM_MAX_BYTES).ok()?.next_batch().ok()??;
+    let batch = BatchReader::open(file::open(snapshot).ok()?, ITEM_MAX_BYTES)
+        .ok()?
+        .next_batch()
+        .ok()??;
     let field = |wanted: &str| {
         batch.items().find_map(|item| match item {
             Ok((_, Item::Aux(name, value))) if *name == *wanted.as_bytes() => Some(value),
@@ -171,12 +211,16 @@ fn beginning(snapshot: &Path) -> Option<Beginning> {
     let seconds = u64::from(str::from_utf8(&field("ctime")?).ok()?.parse::<u32>().ok()?);
     let time = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
     Some(Beginning {
-        earliest: field("larder-ver").is_none().then(|| time(seconds.saturating_sub(FORK_SECONDS))),
+        earliest: field("larder-ver")
+            .is_none()
+            .then(|| time(seconds.saturating_sub(FORK_SECONDS))),
         // The field is rounded down to a second.
         latest: modified(snapshot)?.min(time(seconds + 1)),
     })
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {
-    fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
+    fs::metadata(path)
+        .and_then(|metadata| metadata.modified())
+        .ok()
 }

@@ -1,7 +1,7 @@
 //! Sorts the commands of a source's stream by their effect.
 //!
-//! The target runs them with the operator's permissions, and the source is untrusted. So it gets only commands that
-//! change keys or functions, and published messages.
+//! The target runs them with the operator's permissions, and the source is untrusted. So it gets
+//! only commands that change keys or functions, and published messages.
 
 use larder_base::num::parse_i64;
 use larder_command::core::keys;
@@ -31,17 +31,25 @@ pub(crate) enum Effect<'a> {
 }
 
 pub(crate) fn is_among(names: &[&str], args: Args<'_>) -> bool {
-    names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()))
+    names
+        .iter()
+        .any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// The name of a command for a message.
 pub(crate) fn name_of(args: Args<'_>) -> String {
     const NAME_MAX_BYTES: usize = 32;
-    args[0][..args[0].len().min(NAME_MAX_BYTES)].to_ascii_uppercase().escape_ascii().to_string()
+    args[0][..args[0].len().min(NAME_MAX_BYTES)]
+        .to_ascii_uppercase()
+        .escape_ascii()
+        .to_string()
 }
 
 fn spec_of(args: Args<'_>) -> Option<&'static Spec> {
-    families::table().resolve(args).ok().map(|command| command.spec)
+    families::table()
+        .resolve(args)
+        .ok()
+        .map(|command| command.spec)
 }
 
 pub(crate) fn effect_of(args: Args<'_>) -> Effect<'_> {
@@ -49,7 +57,9 @@ pub(crate) fn effect_of(args: Args<'_>) -> Effect<'_> {
     if is_among(&SLOT_COMMANDS, args) || is_among(&["migrate"], args) {
         return Effect::Refused;
     }
-    let Some(spec) = spec_of(args).filter(|spec| !spec.has(BLOCKING)) else { return Effect::Unknown };
+    let Some(spec) = spec_of(args).filter(|spec| !spec.has(BLOCKING)) else {
+        return Effect::Unknown;
+    };
     // A script can run any command. Redis 5 and later send its effects instead.
     if spec.script.is_some() {
         return Effect::Refused;
@@ -77,7 +87,9 @@ pub(crate) fn effect_of(args: Args<'_>) -> Effect<'_> {
 
 /// Whether the command reads keys that it does not name, as SORT with a pattern does.
 pub(crate) fn has_hidden_keys(args: Args<'_>) -> bool {
-    spec_of(args).and_then(|spec| spec.hidden_keys).is_some_and(|has_hidden_keys| has_hidden_keys(args))
+    spec_of(args)
+        .and_then(|spec| spec.hidden_keys)
+        .is_some_and(|has_hidden_keys| has_hidden_keys(args))
 }
 
 /// The database to which MOVE or COPY writes a key, if the command names one.
@@ -104,5 +116,10 @@ pub(crate) fn split_by_key(args: Args<'_>) -> Option<Vec<OwnedArgs>> {
     } else {
         return None;
     };
-    Some(words.chunks(words_per_key).map(|own| OwnedArgs::from_slices(&[&[name], own].concat())).collect())
+    Some(
+        words
+            .chunks(words_per_key)
+            .map(|own| OwnedArgs::from_slices(&[&[name], own].concat()))
+            .collect(),
+    )
 }

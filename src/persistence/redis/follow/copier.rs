@@ -1,9 +1,10 @@
 //! Turns the keys and commands of a source into requests for the target.
 //!
-//! Commands are replayed, while the target keeps its expired keys until the source removes them. The target cannot
-//! replay all commands: their keys may be in several slots or databases, it may not know them, or it may have stopped keeping expired
-//! keys. From then on such keys are *copied by value*: each later command only marks them, and DUMP fetches their current
-//! state. That state may be ahead of the stream, which does no harm, because no command is replayed on them any more.
+//! Commands are replayed, while the target keeps its expired keys until the source removes them.
+//! The target cannot replay all commands: their keys may be in several slots or databases, it may
+//! not know them, or it may have stopped keeping expired keys. From then on such keys are *copied
+//! by value*: each later command only marks them, and DUMP fetches their current state. That state
+//! may be ahead of the stream, which does no harm, because no command is replayed on them any more.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -113,9 +114,18 @@ impl<T: ImportTarget> Copier<T> {
                 }
                 (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key)),
                 (_, Item::Function(source)) => {
-                    let commands =
-                        vec![OwnedArgs::from_slices(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source])];
-                    requests.push(Request { db: 0, slot: None, commands, is_repeatable: true });
+                    let commands = vec![OwnedArgs::from_slices(&[
+                        &b"FUNCTION"[..],
+                        b"LOAD",
+                        b"REPLACE",
+                        &source,
+                    ])];
+                    requests.push(Request {
+                        db: 0,
+                        slot: None,
+                        commands,
+                        is_repeatable: true,
+                    });
                 }
                 (_, Item::Unsupported(name)) => self.skipped.add(&format!("type {name}"), 1),
                 _ => {}
@@ -124,12 +134,18 @@ impl<T: ImportTarget> Copier<T> {
         for requests in requests.chunks(PIPELINE_MAX) {
             self.store(requests)?;
         }
-        Ok(requests.iter().filter(|request| request.slot.is_some()).count() as u64)
+        Ok(requests
+            .iter()
+            .filter(|request| request.slot.is_some())
+            .count() as u64)
     }
 
     /// Counts a key of a database that is not copied, unless the user has chosen another one.
     fn skip_key(&mut self, db: u64) {
-        self.skipped.add(&format!("database {db}, which the target lacks"), self.only_db.is_none().into());
+        self.skipped.add(
+            &format!("database {db}, which the target lacks"),
+            self.only_db.is_none().into(),
+        );
     }
 
     fn restore_record(&mut self, db: u64, key: &KeyRecord<'_>) -> Option<Request> {
@@ -141,8 +157,16 @@ impl<T: ImportTarget> Copier<T> {
             Some(counter) => ("FREQ", counter.into()),
             None => ("IDLETIME", key.meta.idle_seconds.min(u32::MAX.into())),
         };
-        let value = FetchedValue { value: key.dump_body(), expires_at_ms: key.meta.expires_at_ms };
-        Some(restore(target_db, &key.name, value, &[option, &number.to_string()]))
+        let value = FetchedValue {
+            value: key.dump_body(),
+            expires_at_ms: key.meta.expires_at_ms,
+        };
+        Some(restore(
+            target_db,
+            &key.name,
+            value,
+            &[option, &number.to_string()],
+        ))
     }
 
     /// Runs requests that store whole values.
@@ -169,7 +193,9 @@ impl<T: ImportTarget> Copier<T> {
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let replies = self.target.run(requests)?;
         let commands = requests.iter().flat_map(|request| &request.commands);
-        self.unchecked_bytes += commands.map(|command| command.as_args().total_bytes()).sum::<usize>();
+        self.unchecked_bytes += commands
+            .map(|command| command.as_args().total_bytes())
+            .sum::<usize>();
         // A replica serves its keys already, and a short command can make it evict.
         if self.unchecked_bytes >= CHECK_BYTES || self.target.is_replica() {
             self.check_evictions()?;
@@ -189,7 +215,9 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     fn add_by_value(&mut self, key: &[u8]) {
-        let Some(hashes) = &mut self.by_value else { return };
+        let Some(hashes) = &mut self.by_value else {
+            return;
+        };
         if hashes.len() < BY_VALUE_MAX {
             hashes.insert(self.hasher.hash_one(key));
         } else {
@@ -198,13 +226,17 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     fn is_by_value(&self, target_db: u64, key: &[u8]) -> bool {
-        self.by_value.as_ref().is_none_or(|hashes| hashes.contains(&self.hasher.hash_one(key)))
+        self.by_value
+            .as_ref()
+            .is_none_or(|hashes| hashes.contains(&self.hasher.hash_one(key)))
             || !self.target.keeps_expired(slot_in(target_db as usize, key))
     }
 
     /// Whether a key was copied by value, so that the target may be ahead of the stream.
     fn has_any_by_value(&self) -> bool {
-        self.by_value.as_ref().is_none_or(|hashes| !hashes.is_empty())
+        self.by_value
+            .as_ref()
+            .is_none_or(|hashes| !hashes.is_empty())
     }
 
     /// Copies the keys of a command by value from now on.
@@ -220,7 +252,8 @@ impl<T: ImportTarget> Copier<T> {
         }
         for key in keys {
             self.add_by_value(key);
-            self.stale.extend(copied.iter().map(|db| (*db, Box::from(*key))));
+            self.stale
+                .extend(copied.iter().map(|db| (*db, Box::from(*key))));
         }
     }
 
@@ -231,8 +264,8 @@ impl<T: ImportTarget> Copier<T> {
             && (!has_hidden_keys(args) || are_all_current())
     }
 
-    /// Whether the target can replay a command on two databases. A cluster has them on different nodes, and with `only_db`
-    /// their numbers differ from those of the source.
+    /// Whether the target can replay a command on two databases. A cluster has them on different
+    /// nodes, and with `only_db` their numbers differ from those of the source.
     fn joins_databases(&self) -> bool {
         self.only_db.is_none() && !self.target.is_cluster()
     }
@@ -245,23 +278,36 @@ impl<T: ImportTarget> Copier<T> {
         let mut slot = None;
         for (db, command) in commands {
             let args = command.as_args();
-            let Effect::Keys(keys) = effect_of(args) else { return None };
+            let Effect::Keys(keys) = effect_of(args) else {
+                return None;
+            };
             let first_slot = *slot.get_or_insert(slot_of(keys[0]));
-            let is_cross_slot = self.target.is_cluster() && keys.iter().any(|key| slot_of(key) != first_slot);
-            let is_cross_db = db != first_db || destination_db(args).is_some() && !self.joins_databases();
+            let is_cross_slot =
+                self.target.is_cluster() && keys.iter().any(|key| slot_of(key) != first_slot);
+            let is_cross_db =
+                db != first_db || destination_db(args).is_some() && !self.joins_databases();
             if is_cross_slot || is_cross_db || !self.has_current_inputs(target_db, args, &keys) {
                 return None;
             }
         }
-        let mut commands: Vec<OwnedArgs> = commands.iter().map(|(_, command)| command.clone()).collect();
+        let mut commands: Vec<OwnedArgs> = commands
+            .iter()
+            .map(|(_, command)| command.clone())
+            .collect();
         if commands.len() > 1 {
             commands.insert(0, OwnedArgs::from_slices(&["MULTI"]));
             commands.push(OwnedArgs::from_slices(&["EXEC"]));
         }
-        Some(Request { db: target_db, slot, commands, is_repeatable: false })
+        Some(Request {
+            db: target_db,
+            slot,
+            commands,
+            is_repeatable: false,
+        })
     }
 
-    /// Queues one command, or those of a transaction, each with its database. Call [`Self::flush`] afterwards.
+    /// Queues one command, or those of a transaction, each with its database. Call [`Self::flush`]
+    /// afterwards.
     ///
     /// # Errors
     /// The target cannot follow the source beyond this point.
@@ -271,7 +317,8 @@ impl<T: ImportTarget> Copier<T> {
         source: &mut KeyReader<'_>,
     ) -> anyhow::Result<()> {
         // The old owner's DEL of such a key is in another stream, and may be replayed later.
-        let is_migration = |(_, command): &(u64, OwnedArgs)| is_among(&["restore-asking"], command.as_args());
+        let is_migration =
+            |(_, command): &(u64, OwnedArgs)| is_among(&["restore-asking"], command.as_args());
         if !self.is_only_source && commands.iter().any(is_migration) {
             bail!("the source moves slots between its primaries");
         }
@@ -299,15 +346,16 @@ impl<T: ImportTarget> Copier<T> {
         source: &mut KeyReader<'_>,
     ) -> anyhow::Result<()> {
         let args = command.as_args();
-        // For database 0, such a request goes to all nodes. A retry would run after later commands, so a failure ends the
-        // import.
+        // For database 0, such a request goes to all nodes. A retry would run after later commands,
+        // so a failure ends the import.
         let for_whole_db = |db: u64| Request {
             db,
             slot: Slot::of_database(db as usize),
             commands: vec![command.clone()],
             is_repeatable: false,
         };
-        let may_repeat = self.is_only_source && (self.joins_databases() || !is_among(&["swapdb"], args));
+        let may_repeat =
+            self.is_only_source && (self.joins_databases() || !is_among(&["swapdb"], args));
         match effect_of(args) {
             Effect::Keys(_) | Effect::Unknown
                 if self.target_db(db).is_none() && destination_db(args).is_none() =>
@@ -323,12 +371,17 @@ impl<T: ImportTarget> Copier<T> {
                 None => self.mark_stale(db, args, &keys),
             },
             Effect::Unknown => {
-                let keys =
-                    source.keys_of(args).with_context(|| format!("the source ran {}", name_of(args)))?;
+                let keys = source
+                    .keys_of(args)
+                    .with_context(|| format!("the source ran {}", name_of(args)))?;
                 if keys.is_empty() {
                     self.skipped.add(&format!("command {}", name_of(args)), 1);
                 }
-                self.mark_stale(db, args, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                self.mark_stale(
+                    db,
+                    args,
+                    &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                );
             }
             Effect::Databases if may_repeat && is_among(&["flushdb"], args) => {
                 self.queue.extend(self.target_db(db).map(for_whole_db));
@@ -338,7 +391,10 @@ impl<T: ImportTarget> Copier<T> {
             Effect::Message if self.target.is_replica() => self.queue.push(for_whole_db(0)),
             Effect::Message | Effect::None => {}
             Effect::Databases | Effect::Refused => {
-                bail!("the source ran {}, which the import cannot repeat", name_of(args));
+                bail!(
+                    "the source ran {}, which the import cannot repeat",
+                    name_of(args)
+                );
             }
         }
         Ok(())
@@ -349,7 +405,8 @@ impl<T: ImportTarget> Copier<T> {
     /// # Errors
     /// As for [`Self::add_commands`].
     pub fn flush(&mut self, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
-        // A replica also evicts in the background, and no command may be replayed on an evicted key.
+        // A replica also evicts in the background, and no command may be replayed on an evicted
+        // key.
         if self.target.is_replica() {
             self.check_evictions()?;
         }
@@ -365,25 +422,31 @@ impl<T: ImportTarget> Copier<T> {
                 let db = self.target_db(*db).unwrap_or(0);
                 value.map_or_else(|| delete(db, key), |value| restore(db, key, value, &[]))
             };
-            let requests: Vec<Request> = keys.iter().zip(source.fetch(keys)?).map(request).collect();
+            let requests: Vec<Request> =
+                keys.iter().zip(source.fetch(keys)?).map(request).collect();
             self.store(&requests)?;
         }
         Ok(())
     }
 
-    /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys did.
+    /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys
+    /// did.
     fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> anyhow::Result<()> {
         let first = request.commands[0].as_args();
         match reply {
             OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
             OwnedFrame::Error(text) if request.slot.is_none() || is_among(&["flushdb"], first) => {
-                bail!("the target refuses {} of the source: {text}", name_of(first));
+                bail!(
+                    "the target refuses {} of the source: {text}",
+                    name_of(first)
+                );
             }
             _ => {}
         }
         for command in &request.commands {
             let args = command.as_args();
-            // A value that was fetched after the swap at the source would now be in the wrong database.
+            // A value that was fetched after the swap at the source would now be in the wrong
+            // database.
             if is_among(&["swapdb"], args) && self.has_any_by_value() {
                 bail!("the source ran SWAPDB after keys were copied by value");
             }
@@ -403,12 +466,24 @@ fn delete(db: u64, key: &[u8]) -> Request {
 
 /// RESTORE with REPLACE.
 fn restore(db: u64, key: &[u8], fetched: FetchedValue, options: &[&str]) -> Request {
-    let FetchedValue { mut value, expires_at_ms } = fetched;
+    let FetchedValue {
+        mut value,
+        expires_at_ms,
+    } = fetched;
     value_dump::close_body(&mut value);
     // For RESTORE, 0 means no expiration.
-    let expires_at = expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.max(1)).to_string();
-    let words = [&b"RESTORE"[..], key, expires_at.as_bytes(), &value, b"REPLACE", b"ABSTTL"]
-        .into_iter()
-        .chain(options.iter().map(|word| word.as_bytes()));
+    let expires_at = expires_at_ms
+        .map_or(0, |expires_at_ms| expires_at_ms.max(1))
+        .to_string();
+    let words = [
+        &b"RESTORE"[..],
+        key,
+        expires_at.as_bytes(),
+        &value,
+        b"REPLACE",
+        b"ABSTTL",
+    ]
+    .into_iter()
+    .chain(options.iter().map(|word| word.as_bytes()));
     Request::for_key(db, &words.collect::<Vec<_>>())
 }

@@ -1,5 +1,5 @@
-//! A second connection to the source of an import, which reads single keys. Its user needs more permissions than a
-//! replica, so an import opens it only if it must.
+//! A second connection to the source of an import, which reads single keys. Its user needs more
+//! permissions than a replica, so an import opens it only if it must.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -44,17 +44,22 @@ impl FetchedValue {
             [Error(text), ..] | [_, Error(text), _] => bail!("{}", text.escape_default()),
             [Null, ..] | [_, Integer(-2), _] | [_, _, Integer(-2)] => return Ok(None),
             [BulkString(payload), _, Integer(at_ms)] => (payload, u64::try_from(*at_ms).ok()),
-            [BulkString(payload), Integer(ttl_ms), _] => {
-                (payload, u64::try_from(*ttl_ms).ok().map(|ttl_ms| now_ms + ttl_ms))
-            }
+            [BulkString(payload), Integer(ttl_ms), _] => (
+                payload,
+                u64::try_from(*ttl_ms).ok().map(|ttl_ms| now_ms + ttl_ms),
+            ),
             _ => bail!("invalid reply to DUMP"),
         };
         let value = payload[..payload.len().saturating_sub(FOOTER_BYTES)].to_vec();
-        Ok(Some(Self { value, expires_at_ms }))
+        Ok(Some(Self {
+            value,
+            expires_at_ms,
+        }))
     }
 }
 
-/// Reads single keys of the source. It connects at the first use, and again after a connection was lost.
+/// Reads single keys of the source. It connects at the first use, and again after a connection was
+/// lost.
 pub struct KeyReader<'a> {
     source: &'a dyn Fn() -> anyhow::Result<ServerTarget>,
     is_cancelled: &'a AtomicBool,
@@ -66,7 +71,9 @@ pub struct KeyReader<'a> {
 fn refusal(text: &str) -> anyhow::Error {
     match text.starts_with("NOPERM") {
         true => {
-            anyhow!("keys must be copied by value, for which the source's user needs {PERMISSIONS} ({text})")
+            anyhow!(
+                "keys must be copied by value, for which the source's user needs {PERMISSIONS} ({text})"
+            )
         }
         false => anyhow!("the source refuses to read a key: {text}"),
     }
@@ -78,7 +85,12 @@ impl<'a> KeyReader<'a> {
         is_cancelled: &'a AtomicBool,
         clock: &'a Clock,
     ) -> Self {
-        Self { source, is_cancelled, clock, connection: None }
+        Self {
+            source,
+            is_cancelled,
+            clock,
+            connection: None,
+        }
     }
 
     /// Runs a pipeline of commands that only read. Returns one reply for each.
@@ -95,7 +107,8 @@ impl<'a> KeyReader<'a> {
             if result.is_ok() || self.is_cancelled.load(Ordering::Acquire) {
                 break;
             }
-            // The source may only have closed an idle connection, so the second attempt does not wait.
+            // The source may only have closed an idle connection, so the second attempt does not
+            // wait.
             thread::sleep(RETRY_STEP * (attempt - 1));
             result = self.run_once(&pipeline, commands.len());
         }
@@ -113,7 +126,9 @@ impl<'a> KeyReader<'a> {
             }
         };
         connection.send(pipeline)?;
-        let replies = (0..commands).map(|_| connection.reply()).collect::<anyhow::Result<_>>()?;
+        let replies = (0..commands)
+            .map(|_| connection.reply())
+            .collect::<anyhow::Result<_>>()?;
         self.connection = Some(connection);
         Ok(replies)
     }
@@ -123,7 +138,10 @@ impl<'a> KeyReader<'a> {
     /// # Errors
     /// The source does not answer, or refuses COMMAND GETKEYS.
     pub(crate) fn keys_of(&mut self, args: Args<'_>) -> anyhow::Result<Vec<Vec<u8>>> {
-        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
+        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"]
+            .into_iter()
+            .chain(args.iter())
+            .collect();
         match self.run(&[OwnedArgs::from_slices(&words)])?.pop() {
             Some(OwnedFrame::Array(keys)) => Ok(strings_of(keys)),
             Some(OwnedFrame::Error(text)) if text.contains("no key arguments") => Ok(Vec::new()),
@@ -140,21 +158,32 @@ impl<'a> KeyReader<'a> {
         let mut commands = Vec::new();
         for (db, key) in keys {
             commands.push(OwnedArgs::from_slices(&["SELECT", &db.to_string()]));
-            commands.extend(VALUE_COMMANDS.map(|name| OwnedArgs::from_slices(&[name.as_bytes(), key])));
+            commands
+                .extend(VALUE_COMMANDS.map(|name| OwnedArgs::from_slices(&[name.as_bytes(), key])));
         }
         let replies = self.run(&commands)?;
         let now_ms = self.clock.wall_ms();
         let value = |((db, _), replies): (&DbKey, &[OwnedFrame])| match &replies[0] {
             // A connection begins in database 0, so a refusal to select that one does no harm.
             OwnedFrame::Error(text) if *db != 0 => Err(refusal(&text.escape_default().to_string())),
-            _ => FetchedValue::from_replies(&replies[1..], now_ms).map_err(|text| refusal(&text.to_string())),
+            _ => FetchedValue::from_replies(&replies[1..], now_ms)
+                .map_err(|text| refusal(&text.to_string())),
         };
-        keys.iter().zip(replies.chunks(1 + VALUE_COMMANDS.len())).map(value).collect()
+        keys.iter()
+            .zip(replies.chunks(1 + VALUE_COMMANDS.len()))
+            .map(value)
+            .collect()
     }
 }
 
 /// The bulk strings among the elements of a reply.
 pub fn strings_of(elements: Vec<OwnedFrame>) -> Vec<Vec<u8>> {
-    let string = |element| if let OwnedFrame::BulkString(string) = element { Some(string) } else { None };
+    let string = |element| {
+        if let OwnedFrame::BulkString(string) = element {
+            Some(string)
+        } else {
+            None
+        }
+    };
     elements.into_iter().filter_map(string).collect()
 }

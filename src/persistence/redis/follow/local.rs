@@ -35,12 +35,22 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
     let source = || {
         let config = hub.config.load();
         let endpoint = match config.tls_replication {
-            true => Endpoint::Tls(link.host.clone(), link.port, Some(TlsFiles::read(&config)?.into())),
+            true => Endpoint::Tls(
+                link.host.clone(),
+                link.port,
+                Some(TlsFiles::read(&config)?.into()),
+            ),
             false => Endpoint::Tcp(link.host.clone(), link.port),
         };
         let user = config.masteruser.clone();
-        let password = Some(config.masterauth.expose().to_owned()).filter(|password| !password.is_empty());
-        Ok(ServerTarget { endpoint, user, password, timeout: STEP_TIMEOUT })
+        let password =
+            Some(config.masterauth.expose().to_owned()).filter(|password| !password.is_empty());
+        Ok(ServerTarget {
+            endpoint,
+            user,
+            password,
+            timeout: STEP_TIMEOUT,
+        })
     };
     let endpoint = format!("{}:{}", link.host, link.port);
     let report = |line: &str| tracing::info!("replication of {endpoint}: {line}");
@@ -52,7 +62,12 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
     };
     let client = ImportClient::new(Arc::clone(hub));
     client.set_import_source();
-    let target = LocalTarget { hub, link, client, is_loading: false };
+    let target = LocalTarget {
+        hub,
+        link,
+        client,
+        is_loading: false,
+    };
     let mut copier = Copier::new(target, None, true);
     match follow(&options, &mut copier, &link.progress, &hub.clock) {
         Err(reason) if !link.progress.is_cancelled.load(Ordering::Acquire) => {
@@ -62,7 +77,10 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         _ => report("ended"),
     }
     if copier.skipped().total() > 0 {
-        tracing::warn!("replication of {endpoint} has skipped keys: {}", copier.skipped());
+        tracing::warn!(
+            "replication of {endpoint} has skipped keys: {}",
+            copier.skipped()
+        );
     }
 }
 
@@ -104,11 +122,17 @@ impl ImportTarget for LocalTarget<'_> {
     }
 
     fn begin_snapshot(&mut self, _: bool) -> anyhow::Result<()> {
-        let flush =
-            [&["FLUSHALL", "ASYNC"], &["FUNCTION", "FLUSH"]].map(|words| OwnedArgs::from_slices(words));
+        let flush = [&["FLUSHALL", "ASYNC"], &["FUNCTION", "FLUSH"]]
+            .map(|words| OwnedArgs::from_slices(words));
         self.hub.persistence.begin_load(0, self.hub.clock.wall_ms());
         self.is_loading = true;
-        self.run(&[Request { db: 0, slot: None, commands: flush.into(), is_repeatable: true }]).map(drop)
+        self.run(&[Request {
+            db: 0,
+            slot: None,
+            commands: flush.into(),
+            is_repeatable: true,
+        }])
+        .map(drop)
     }
 
     fn end_snapshot(&mut self) {

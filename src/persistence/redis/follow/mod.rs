@@ -1,5 +1,5 @@
-//! Copies the keys of a Redis or Valkey and follows its changes, as one of its replicas. `larder import` and
-//! REPLICAOF share all of it except the target.
+//! Copies the keys of a Redis or Valkey and follows its changes, as one of its replicas.
+//! `larder import` and REPLICAOF share all of it except the target.
 //!
 //! ```text
 //! stages   the stages of an import from one server, and its reconnects

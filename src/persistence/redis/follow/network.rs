@@ -1,10 +1,11 @@
-//! A server or cluster as the target of an import. Requests go to the owners of their slots, in one pipeline for each
-//! node.
+//! A server or cluster as the target of an import. Requests go to the owners of their slots, in one
+//! pipeline for each node.
 //!
-//! During a live import, each connection makes its node keep expired keys. That guarantee ends for a slot when the
-//! connection is lost, or the slot moves.
+//! During a live import, each connection makes its node keep expired keys. That guarantee ends for
+//! a slot when the connection is lost, or the slot moves.
 //!
-//! The databases 1 to 15 of a cluster are slots like the others, except that they have no owner until their first use.
+//! The databases 1 to 15 of a cluster are slots like the others, except that they have no owner
+//! until their first use.
 
 use std::thread;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use larder_resp::args::OwnedArgs;
 /// Attempts of a request, and the pause between two. Together they outlast a failover.
 const ATTEMPTS: usize = 300;
 const RETRY: Duration = Duration::from_millis(100);
-/// Beginnings of errors after which another attempt may succeed. `LOST` stands for a broken connection.
+/// Beginnings of errors after which another attempt may succeed. `LOST` stands for a broken
+/// connection.
 const TEMPORARY: [&str; 5] = ["MOVED", "CLUSTERDOWN", "TRYAGAIN", "LOADING", "LOST"];
 
 /// The connections to the primaries of the target.
@@ -39,7 +41,8 @@ pub struct NetworkTarget {
 }
 
 impl NetworkTarget {
-    /// Connects to a server, or to any node of a cluster. `is_live` says that commands will follow the snapshot.
+    /// Connects to a server, or to any node of a cluster. `is_live` says that commands will follow
+    /// the snapshot.
     ///
     /// # Errors
     /// One line for the user.
@@ -50,15 +53,28 @@ impl NetworkTarget {
         let OwnedFrame::Array(pair) = link.call(&["CONFIG", "GET", "databases"])? else {
             bail!("invalid reply to CONFIG GET");
         };
-        let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
-        // Requests are pipelined behind their SELECT. If that were refused, they would change another database.
+        let databases = pair
+            .get(1)
+            .and_then(text_of)
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(1);
+        // Requests are pipelined behind their SELECT. If that were refused, they would change
+        // another database.
         if databases > 1 {
-            link.call_status(&["SELECT", "0"]).context("the target refuses SELECT")?;
+            link.call_status(&["SELECT", "0"])
+                .context("the target refuses SELECT")?;
         }
         let topology = discover(std::slice::from_ref(seed), databases)?;
         let links = topology.primaries.iter().map(|_| None).collect();
         let keeps_expired = vec![true; ALL_SLOTS_COUNT];
-        Ok(Self { seed: seed.clone(), links, topology, databases, is_live, keeps_expired })
+        Ok(Self {
+            seed: seed.clone(),
+            links,
+            topology,
+            databases,
+            is_live,
+            keeps_expired,
+        })
     }
 
     /// Runs `with` on the connection to a primary. After an error the connection is dropped.
@@ -110,7 +126,8 @@ impl NetworkTarget {
         }
     }
 
-    /// Runs the requests with these numbers once, and stores their replies. An error of any node counts.
+    /// Runs the requests with these numbers once, and stores their replies. An error of any node
+    /// counts.
     fn run_once(&mut self, requests: &[Request], numbers: &[usize], replies: &mut [OwnedFrame]) {
         for number in numbers {
             replies[*number] = OwnedFrame::Null;
@@ -118,7 +135,8 @@ impl NetworkTarget {
         for node in 0..self.topology.primaries.len() {
             let is_own = |number: &usize| match requests[*number].slot {
                 Some(slot) => self.topology.owners[usize::from(slot.number())] == node,
-                // All nodes share their libraries. A second node would repeat earlier changes after later ones.
+                // All nodes share their libraries. A second node would repeat earlier changes after
+                // later ones.
                 None => node == 0 || !changes_libraries(&requests[*number]),
             };
             let own: Vec<usize> = numbers.iter().copied().filter(is_own).collect();
@@ -128,8 +146,9 @@ impl NetworkTarget {
             } else {
                 self.with_link(node, |link, db| exchange(link, db, &batch))
             };
-            let received = received
-                .unwrap_or_else(|reason| vec![OwnedFrame::Error(format!("LOST {reason:#}")); own.len()]);
+            let received = received.unwrap_or_else(|reason| {
+                vec![OwnedFrame::Error(format!("LOST {reason:#}")); own.len()]
+            });
             for (number, reply) in own.into_iter().zip(received) {
                 if !matches!(replies[number], OwnedFrame::Error(_)) {
                     replies[number] = reply;
@@ -140,28 +159,48 @@ impl NetworkTarget {
 
     /// Reads the owners of the slots again. The next attempt shows if no node has answered.
     fn refresh(&mut self) {
-        let seeds = [&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat();
-        let Ok(topology) = discover(&seeds, self.databases) else { return };
+        let seeds = [
+            &self.topology.primaries[..],
+            std::slice::from_ref(&self.seed),
+        ]
+        .concat();
+        let Ok(topology) = discover(&seeds, self.databases) else {
+            return;
+        };
         let earlier = std::mem::replace(&mut self.topology, topology);
         let earlier_node = |primary| earlier.primaries.iter().position(|known| known == primary);
-        let earlier_nodes: Vec<Option<usize>> = self.topology.primaries.iter().map(earlier_node).collect();
-        // The connections to the remaining primaries stay open, so that they keep their expired keys.
-        self.links = earlier_nodes.iter().map(|node| self.links[(*node)?].take()).collect();
+        let earlier_nodes: Vec<Option<usize>> =
+            self.topology.primaries.iter().map(earlier_node).collect();
+        // The connections to the remaining primaries stay open, so that they keep their expired
+        // keys.
+        self.links = earlier_nodes
+            .iter()
+            .map(|node| self.links[(*node)?].take())
+            .collect();
         for (slot, keeps_expired) in self.keeps_expired.iter_mut().enumerate() {
-            let has_stayed = earlier_nodes[self.topology.owners[slot]] == Some(earlier.owners[slot]);
+            let has_stayed =
+                earlier_nodes[self.topology.owners[slot]] == Some(earlier.owners[slot]);
             // The first owner of a database has lost no keys.
             *keeps_expired &=
                 has_stayed || Slot::new(slot as u16).is_some_and(|slot| is_unused(&earlier, slot));
         }
     }
 
-    /// Makes a cluster choose owners for the unused databases among the requests. A request that must not be repeated would
-    /// otherwise fail with a redirect.
+    /// Makes a cluster choose owners for the unused databases among the requests. A request that
+    /// must not be repeated would otherwise fail with a redirect.
     fn place_databases(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         for request in requests {
-            if request.slot.is_some_and(|slot| is_unused(&self.topology, slot)) {
+            if request
+                .slot
+                .is_some_and(|slot| is_unused(&self.topology, slot))
+            {
                 let commands = vec![OwnedArgs::from_slices(&["DBSIZE"])];
-                let first_use = Request { db: request.db, slot: request.slot, commands, is_repeatable: true };
+                let first_use = Request {
+                    db: request.db,
+                    slot: request.slot,
+                    commands,
+                    is_repeatable: true,
+                };
                 if let [OwnedFrame::Error(text)] = &self.run_with_retries(&[first_use])?[..] {
                     bail!("the target refuses DBSIZE: {text}");
                 }
@@ -187,13 +226,20 @@ impl NetworkTarget {
             }
         }
         let reason = temporary_error(&replies[open[0]]).unwrap_or_default();
-        Err(anyhow!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
+        Err(anyhow!(
+            "the target does not accept keys: {}",
+            reason.trim_start_matches("LOST ")
+        ))
     }
 }
 
 /// The owners of all slots of a target with this number of databases.
 fn discover(seeds: &[ServerTarget], databases: u64) -> anyhow::Result<Topology> {
-    if databases > 1 { Topology::discover_with_databases(seeds) } else { Topology::discover(seeds) }
+    if databases > 1 {
+        Topology::discover_with_databases(seeds)
+    } else {
+        Topology::discover(seeds)
+    }
 }
 
 /// Whether the slot is that of a database which a cluster has not placed yet.
@@ -202,7 +248,10 @@ fn is_unused(topology: &Topology, slot: Slot) -> bool {
 }
 
 fn changes_libraries(request: &Request) -> bool {
-    request.commands.iter().any(|command| command.as_args()[0].eq_ignore_ascii_case(b"function"))
+    request
+        .commands
+        .iter()
+        .any(|command| command.as_args()[0].eq_ignore_ascii_case(b"function"))
 }
 
 /// Sends a pipeline, and returns the last reply of each request.
@@ -215,7 +264,8 @@ fn exchange(
     let mut counts = Vec::new();
     for request in requests {
         let is_other_db = std::mem::replace(db, request.db) != request.db;
-        let select = is_other_db.then(|| OwnedArgs::from_slices(&["SELECT", &request.db.to_string()]));
+        let select =
+            is_other_db.then(|| OwnedArgs::from_slices(&["SELECT", &request.db.to_string()]));
         for command in select.iter().chain(&request.commands) {
             command.as_args().encode_into(&mut pipeline);
         }
@@ -234,8 +284,13 @@ fn exchange(
 }
 
 fn temporary_error(reply: &OwnedFrame) -> Option<&str> {
-    let OwnedFrame::Error(text) = reply else { return None };
-    TEMPORARY.iter().any(|code| text.starts_with(code)).then_some(text)
+    let OwnedFrame::Error(text) = reply else {
+        return None;
+    };
+    TEMPORARY
+        .iter()
+        .any(|code| text.starts_with(code))
+        .then_some(text)
 }
 
 impl ImportTarget for NetworkTarget {
@@ -264,9 +319,13 @@ impl ImportTarget for NetworkTarget {
         let nodes = 0..self.topology.primaries.len();
         let of_node = |node| {
             // A node that has left evicts no more, and the next request finds its successors.
-            let stats =
-                self.with_link(node, |link, _| link.call_fields(&["INFO", "stats"])).unwrap_or_default();
-            stats.get("evicted_keys").and_then(|count| count.parse::<u64>().ok()).unwrap_or(0)
+            let stats = self
+                .with_link(node, |link, _| link.call_fields(&["INFO", "stats"]))
+                .unwrap_or_default();
+            stats
+                .get("evicted_keys")
+                .and_then(|count| count.parse::<u64>().ok())
+                .unwrap_or(0)
         };
         nodes.map(of_node).sum()
     }
@@ -274,6 +333,10 @@ impl ImportTarget for NetworkTarget {
     fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
         let advice = "the source cannot continue after a lost connection; raise its repl-backlog-size and the \
             client-output-buffer-limit of replicas, flush the target and import again";
-        if is_first { Ok(()) } else { Err(anyhow!(advice)) }
+        if is_first {
+            Ok(())
+        } else {
+            Err(anyhow!(advice))
+        }
     }
 }

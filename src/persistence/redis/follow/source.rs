@@ -1,6 +1,7 @@
 //! The replication protocol of the source of an import.
 //!
-//! The source is untrusted. A value or a command may have [`ITEM_MAX_BYTES`], and only one is held at a time.
+//! The source is untrusted. A value or a command may have [`ITEM_MAX_BYTES`], and only one is held
+//! at a time.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,7 +53,8 @@ impl<'a> ReplicationLink<'a> {
     ) -> anyhow::Result<Self> {
         let mut connection = ServerConnection::open(source)?;
         connection.call_status(&["PING"])?;
-        // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to its own version.
+        // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to
+        // its own version.
         if let Some(port) = port {
             let _ = connection.call_status(&["REPLCONF", "listening-port", &port.to_string()]);
         }
@@ -62,37 +64,68 @@ impl<'a> ReplicationLink<'a> {
     }
 
     /// Uses a connection that has logged in, and has sent its REPLCONF options.
-    pub fn over(connection: ServerConnection, is_cancelled: &'a AtomicBool) -> anyhow::Result<Self> {
+    pub fn over(
+        connection: ServerConnection,
+        is_cancelled: &'a AtomicBool,
+    ) -> anyhow::Result<Self> {
         connection.limit_reads(POLL)?;
-        Ok(Self { connection, is_cancelled, silent_polls: 0 })
+        Ok(Self {
+            connection,
+            is_cancelled,
+            silent_polls: 0,
+        })
     }
 
     /// Asks for the stream after `known`. Returns its position, and whether a snapshot comes first.
-    pub fn synchronize(&mut self, known: Option<&StreamPosition>) -> anyhow::Result<(StreamPosition, bool)> {
-        let (id, offset) = known
-            .map_or(("?", "-1".to_owned()), |known| (&known.id, known.offset.saturating_add(1).to_string()));
+    pub fn synchronize(
+        &mut self,
+        known: Option<&StreamPosition>,
+    ) -> anyhow::Result<(StreamPosition, bool)> {
+        let (id, offset) = known.map_or(("?", "-1".to_owned()), |known| {
+            (&known.id, known.offset.saturating_add(1).to_string())
+        });
         self.connection.send_command(&["PSYNC", id, &offset])?;
         let line = self.line()?;
         match (&line.split(' ').collect::<Vec<_>>()[..], known.cloned()) {
             (["+FULLRESYNC", id, offset, ..], _) => {
-                let offset = offset.parse().map_err(|_| anyhow!("invalid reply to PSYNC"))?;
-                Ok((StreamPosition { id: (*id).to_owned(), offset, db: 0 }, true))
+                let offset = offset
+                    .parse()
+                    .map_err(|_| anyhow!("invalid reply to PSYNC"))?;
+                Ok((
+                    StreamPosition {
+                        id: (*id).to_owned(),
+                        offset,
+                        db: 0,
+                    },
+                    true,
+                ))
             }
-            (["+CONTINUE", id], Some(known)) => Ok((StreamPosition { id: (*id).to_owned(), ..known }, false)),
+            (["+CONTINUE", id], Some(known)) => Ok((
+                StreamPosition {
+                    id: (*id).to_owned(),
+                    ..known
+                },
+                false,
+            )),
             (["+CONTINUE"], Some(known)) => Ok((known, false)),
-            _ => bail!("the source refuses PSYNC: {}", line.trim_start_matches('-').escape_default()),
+            _ => bail!(
+                "the source refuses PSYNC: {}",
+                line.trim_start_matches('-').escape_default()
+            ),
         }
     }
 
     /// Asks for a snapshot without later changes.
     pub fn request_snapshot(&mut self) -> anyhow::Result<()> {
         // Redis refuses SYNC while a reply is unsent.
-        self.connection.send_command(&["REPLCONF", "rdb-only", "1"])?;
+        self.connection
+            .send_command(&["REPLCONF", "rdb-only", "1"])?;
         self.line()?;
         self.connection.send_command(&["SYNC"])
     }
 
-    /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is returned as the inner one.
+    /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is
+    /// returned as the inner one.
     pub fn read_snapshot(
         &mut self,
         mut visit: impl FnMut(&Batch) -> anyhow::Result<()>,
@@ -108,7 +141,9 @@ impl<'a> ReplicationLink<'a> {
         let position = reader.position();
         let surplus = reader.into_surplus();
         self.connection.unread(surplus);
-        let rest = length.parse::<u64>().map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
+        let rest = length
+            .parse::<u64>()
+            .map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
         io::copy(&mut self.take(rest), &mut io::sink()).context(unreadable)?;
         Ok(Ok(()))
     }
@@ -117,7 +152,9 @@ impl<'a> ReplicationLink<'a> {
     pub fn copy_snapshot(&mut self, sink: &mut impl Write) -> anyhow::Result<u64> {
         let header = self.snapshot_header()?;
         let Some(mark) = header.strip_prefix("EOF:") else {
-            let length = header.parse().map_err(|_| anyhow!("the snapshot has an invalid length"))?;
+            let length = header
+                .parse()
+                .map_err(|_| anyhow!("the snapshot has an invalid length"))?;
             return Ok(io::copy(&mut self.take(length), sink)?);
         };
         let mut buffer = vec![0; COPY_BYTES];
@@ -147,7 +184,8 @@ impl<'a> ReplicationLink<'a> {
         let mut line = Vec::new();
         let mut byte = [0];
         while line.len() < LINE_MAX_BYTES && (byte != *b"\n" || line.is_empty()) {
-            self.read_exact(&mut byte).context("no reply from the source")?;
+            self.read_exact(&mut byte)
+                .context("no reply from the source")?;
             line.extend(byte.into_iter().filter(|byte| !b"\r\n".contains(byte)));
         }
         Ok(String::from_utf8_lossy(&line).into_owned())
@@ -155,7 +193,8 @@ impl<'a> ReplicationLink<'a> {
 
     /// Tells the source the offset up to which the target has its changes.
     pub fn acknowledge(&mut self, offset: u64) -> anyhow::Result<()> {
-        self.connection.send_command(&["REPLCONF", "ACK", &offset.to_string()])
+        self.connection
+            .send_command(&["REPLCONF", "ACK", &offset.to_string()])
     }
 
     /// Reads once. Returns 0 if no bytes have come within a short time.
@@ -172,9 +211,18 @@ impl<'a> ReplicationLink<'a> {
                 self.silent_polls = 0;
                 Ok(read)
             }
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) =>
+            {
                 self.silent_polls += 1;
-                if self.silent_polls < SILENT_POLLS_MAX { Ok(0) } else { Err(io::ErrorKind::TimedOut.into()) }
+                if self.silent_polls < SILENT_POLLS_MAX {
+                    Ok(0)
+                } else {
+                    Err(io::ErrorKind::TimedOut.into())
+                }
             }
             Err(error) => Err(error),
         }

@@ -1,5 +1,6 @@
-//! The stages of an import from one server: the snapshot, and then its stream of commands. After a lost connection, it
-//! continues from the source's backlog if possible. A replica that cannot follow a command asks for a new snapshot.
+//! The stages of an import from one server: the snapshot, and then its stream of commands. After a
+//! lost connection, it continues from the source's backlog if possible. A replica that cannot
+//! follow a command asks for a new snapshot.
 
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -23,8 +24,8 @@ const ACK_MS: u64 = 250;
 /// Pause before the next connection, in steps after which a cancellation ends it.
 const RECONNECT_STEP: Duration = Duration::from_millis(50);
 const RECONNECT_STEPS: usize = 20;
-/// Each snapshot makes the source fork. So the pause before one that a command has caused doubles, at most this often:
-/// up to four minutes.
+/// Each snapshot makes the source fork. So the pause before one that a command has caused doubles,
+/// at most this often: up to four minutes.
 const DOUBLINGS_MAX: u32 = 8;
 /// Time without such a command after which the pause is short again.
 const CALM_MS: u64 = 600_000;
@@ -65,7 +66,8 @@ struct Follower<'a, T> {
     doublings: u32,
 }
 
-/// Copies the keys and changes of a source, until the target has those up to `progress.last_offset`.
+/// Copies the keys and changes of a source, until the target has those up to
+/// `progress.last_offset`.
 ///
 /// # Errors
 /// The import has failed or was cancelled; one line for the operator.
@@ -125,7 +127,11 @@ impl<T: ImportTarget> Follower<'_, T> {
         let is_calm = now_ms >= self.outdated_ms + CALM_MS;
         self.position = None;
         self.outdated_ms = now_ms;
-        self.doublings = if is_calm { 0 } else { DOUBLINGS_MAX.min(self.doublings + 1) };
+        self.doublings = if is_calm {
+            0
+        } else {
+            DOUBLINGS_MAX.min(self.doublings + 1)
+        };
         self.doublings
     }
 
@@ -142,14 +148,19 @@ impl<T: ImportTarget> Follower<'_, T> {
 
     fn run_connection(&mut self) -> Result<(), Failure> {
         let source = (self.options.source)().map_err(Failure::Link)?;
-        let mut link = ReplicationLink::open(&source, self.options.port, &self.progress.is_cancelled)
+        let mut link =
+            ReplicationLink::open(&source, self.options.port, &self.progress.is_cancelled)
+                .map_err(Failure::Link)?;
+        let (mut position, has_snapshot) = link
+            .synchronize(self.position.as_ref())
             .map_err(Failure::Link)?;
-        let (mut position, has_snapshot) = link.synchronize(self.position.as_ref()).map_err(Failure::Link)?;
         if has_snapshot {
             self.position = None;
             position.db = self.copy_snapshot(&mut link)?;
         }
-        self.progress.offset.store(position.offset, Ordering::Release);
+        self.progress
+            .offset
+            .store(position.offset, Ordering::Release);
         self.failed_attempts = 0;
         *self.progress.phase.lock() = ImportPhase::Streaming;
         (self.options.report)("following its changes");
@@ -169,7 +180,8 @@ impl<T: ImportTarget> Follower<'_, T> {
         let copied = link.read_snapshot(|batch| {
             // The target keeps its keys until the source really sends others.
             if !std::mem::replace(&mut has_begun, true) {
-                self.copier.begin_snapshot(std::mem::take(&mut self.is_first_snapshot))?;
+                self.copier
+                    .begin_snapshot(std::mem::take(&mut self.is_first_snapshot))?;
                 let selected = batch.items().flatten().find_map(|(_, item)| match item {
                     Item::Aux(name, db) if *name == *b"repl-stream-db" => {
                         str::from_utf8(&db).ok()?.parse::<u32>().ok()
@@ -207,23 +219,36 @@ impl<T: ImportTarget> Follower<'_, T> {
                 link.acknowledge(offset).map_err(Failure::Link)?;
                 ack_due_ms = now_ms + ACK_MS;
             }
-            if self.progress.last_offset.lock().is_some_and(|last| offset >= last) {
+            if self
+                .progress
+                .last_offset
+                .lock()
+                .is_some_and(|last| offset >= last)
+            {
                 return Ok(());
             }
-            let read = link.poll(&mut buffer).map_err(|error| Failure::Link(error.into()))?;
+            let read = link
+                .poll(&mut buffer)
+                .map_err(|error| Failure::Link(error.into()))?;
             stream.extend(&buffer[..read]);
             while let Some(message) = stream.next_message().map_err(Failure::Final)? {
                 match message {
                     StreamMessage::AckRequest => ack_due_ms = 0,
                     StreamMessage::Commands(commands) => {
-                        self.progress.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
+                        self.progress
+                            .commands
+                            .fetch_add(commands.len() as u64, Ordering::Relaxed);
                         let added = self.copier.add_commands(commands, &mut self.keys);
                         added.map_err(|reason| self.lost_change(reason))?;
                     }
                 }
             }
-            self.copier.flush(&mut self.keys).map_err(|reason| self.lost_change(reason))?;
-            self.progress.offset.store(stream.position().offset, Ordering::Release);
+            self.copier
+                .flush(&mut self.keys)
+                .map_err(|reason| self.lost_change(reason))?;
+            self.progress
+                .offset
+                .store(stream.position().offset, Ordering::Release);
         }
     }
 }

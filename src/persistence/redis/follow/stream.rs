@@ -1,4 +1,5 @@
-//! Splits the replication stream of a source into commands and transactions, and counts their offsets.
+//! Splits the replication stream of a source into commands and transactions, and counts their
+//! offsets.
 
 use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
 use anyhow::{Context, bail};
@@ -40,7 +41,15 @@ impl CommandStream {
     pub fn new(position: StreamPosition) -> Self {
         let offset = position.offset;
         let db = position.db;
-        Self { scanner: Scanner::new(), input: Vec::new(), used: 0, position, offset, db, transaction: None }
+        Self {
+            scanner: Scanner::new(),
+            input: Vec::new(),
+            used: 0,
+            position,
+            offset,
+            db,
+            transaction: None,
+        }
     }
 
     /// The position after the last message, from which a new connection can continue.
@@ -63,12 +72,15 @@ impl CommandStream {
             let input = &self.input[self.used..];
             let held_bytes = self.transaction.as_ref().map_or(0, |(_, bytes)| *bytes);
             if input.len() + held_bytes > MESSAGE_MAX_BYTES {
-                bail!("the source sends a command or transaction of more than {MESSAGE_MAX_BYTES} bytes");
+                bail!(
+                    "the source sends a command or transaction of more than {MESSAGE_MAX_BYTES} bytes"
+                );
             }
             let scanned = if input.is_empty() {
                 return Ok(None);
             } else {
-                self.scanner.scan(input, &RequestLimits::new(ITEM_MAX_BYTES, true))
+                self.scanner
+                    .scan(input, &RequestLimits::new(ITEM_MAX_BYTES, true))
             };
             let (length, command) = match scanned {
                 Scan::Request { consumed_bytes } => {
@@ -80,7 +92,10 @@ impl CommandStream {
             };
             self.used += length;
             self.offset = self.offset.saturating_add(length as u64);
-            let message = command.map(|command| self.accept(command, length)).transpose()?.flatten();
+            let message = command
+                .map(|command| self.accept(command, length))
+                .transpose()?
+                .flatten();
             if self.transaction.is_none() {
                 self.position.offset = self.offset;
                 self.position.db = self.db;
@@ -91,18 +106,28 @@ impl CommandStream {
         }
     }
 
-    fn accept(&mut self, command: OwnedArgs, length: usize) -> anyhow::Result<Option<StreamMessage>> {
+    fn accept(
+        &mut self,
+        command: OwnedArgs,
+        length: usize,
+    ) -> anyhow::Result<Option<StreamMessage>> {
         let args = command.as_args();
         match args[0].to_ascii_lowercase().as_slice() {
             b"ping" => {}
             b"replconf" => return Ok(Some(StreamMessage::AckRequest)),
             b"select" => {
-                let db = args.get(1).and_then(parse_i64).and_then(|db| u32::try_from(db).ok());
+                let db = args
+                    .get(1)
+                    .and_then(parse_i64)
+                    .and_then(|db| u32::try_from(db).ok());
                 self.db = db.context("the source selects an invalid database")?.into();
             }
             b"multi" => _ = self.transaction.get_or_insert_default(),
             b"exec" => {
-                return Ok(self.transaction.take().map(|(commands, _)| StreamMessage::Commands(commands)));
+                return Ok(self
+                    .transaction
+                    .take()
+                    .map(|(commands, _)| StreamMessage::Commands(commands)));
             }
             _ => match &mut self.transaction {
                 Some((commands, bytes)) => {

@@ -13,7 +13,8 @@ pub struct Request {
     pub slot: Option<Slot>,
     /// One command, or a transaction from MULTI to EXEC.
     pub commands: Vec<OwnedArgs>,
-    /// Whether a second run does no harm, so that it may be retried after a redirect or a lost connection.
+    /// Whether a second run does no harm, so that it may be retried after a redirect or a lost
+    /// connection.
     pub is_repeatable: bool,
 }
 
@@ -21,7 +22,12 @@ impl Request {
     /// A command on one key whose second run does no harm. `words` has its name, and then the key.
     pub fn for_key(db: u64, words: &[&[u8]]) -> Self {
         let slot = Some(slot_in(db as usize, words[1]));
-        Self { db, slot, commands: vec![OwnedArgs::from_slices(words)], is_repeatable: true }
+        Self {
+            db,
+            slot,
+            commands: vec![OwnedArgs::from_slices(words)],
+            is_repeatable: true,
+        }
     }
 }
 
@@ -30,15 +36,18 @@ pub trait ImportTarget {
     /// Whether the keys of a request must share a slot.
     fn is_cluster(&self) -> bool;
 
-    /// Whether it is a replica of the source: it gets its published messages, and a new snapshot replaces its keys.
+    /// Whether it is a replica of the source: it gets its published messages, and a new snapshot
+    /// replaces its keys.
     fn is_replica(&self) -> bool;
 
     fn databases(&self) -> u64;
 
-    /// Whether it has kept the expired keys of a slot so far. If not, it may lack a key that the stream still uses.
+    /// Whether it has kept the expired keys of a slot so far. If not, it may lack a key that the
+    /// stream still uses.
     fn keeps_expired(&self, slot: Slot) -> bool;
 
-    /// Runs requests in order. Returns the last reply of each; a request that failed on its way gets an error reply.
+    /// Runs requests in order. Returns the last reply of each; a request that failed on its way
+    /// gets an error reply.
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>>;
 
     /// Number of keys that the target has evicted since its start.

@@ -1,8 +1,8 @@
 //! `cjson`: JSON with the results, settings and errors of lua-cjson 2.1.0, as in Redis.
 //!
-//! Settings belong to a library table: the global one, or one that a script created with `cjson.new`. In
-//! Redis, changes to the global one affect later scripts; here the engine undoes them
-//! ([`DefaultSettings::reset`]).
+//! Settings belong to a library table: the global one, or one that a script created with
+//! `cjson.new`. In Redis, changes to the global one affect later scripts; here the engine undoes
+//! them ([`DefaultSettings::reset`]).
 
 pub(crate) mod read;
 mod write;
@@ -88,7 +88,8 @@ pub fn open(lua: &Lua) -> Result<Table> {
 
 /// The settings of the table that [`open`] created last. Keep the result: the look-up is not free.
 pub(crate) fn default_settings(lua: &Lua) -> Option<DefaultSettings> {
-    lua.app_data_ref::<DefaultSettings>().map(|root| root.clone())
+    lua.app_data_ref::<DefaultSettings>()
+        .map(|root| root.clone())
 }
 
 fn library(lua: &Lua, settings: SharedSettings, next: Function) -> Result<Table> {
@@ -105,19 +106,30 @@ fn library(lua: &Lua, settings: SharedSettings, next: Function) -> Result<Table>
         set_integer(args, shared, INT_MAX, |all| &mut all.decode_max_depth)
     })?;
     with("encode_number_precision", |args, shared| {
-        set_integer(args, shared, PRECISION_MAX, |all| &mut all.encode_number_precision)
+        set_integer(args, shared, PRECISION_MAX, |all| {
+            &mut all.encode_number_precision
+        })
     })?;
-    with("encode_keep_buffer", |args, shared| set_switch(args, shared, |all| &mut all.encode_keep_buffer))?;
+    with("encode_keep_buffer", |args, shared| {
+        set_switch(args, shared, |all| &mut all.encode_keep_buffer)
+    })?;
     with("encode_invalid_numbers", set_encode_invalid_numbers)?;
     with("decode_invalid_numbers", |args, shared| {
         set_switch(args, shared, |all| &mut all.decode_invalid_numbers)
     })?;
     let shared = Rc::clone(&settings);
     let own_next = next.clone();
-    table.raw_set("encode", function(lua, move |args| encode(args, shared.get(), &own_next))?)?;
+    table.raw_set(
+        "encode",
+        function(lua, move |args| encode(args, shared.get(), &own_next))?,
+    )?;
     let shared = Rc::clone(&settings);
-    table.raw_set("decode", function(lua, move |args| decode(args, shared.get()))?)?;
-    let fresh = move |args: &CallArgs<'_>| library(args.lua(), SharedSettings::default(), next.clone());
+    table.raw_set(
+        "decode",
+        function(lua, move |args| decode(args, shared.get()))?,
+    )?;
+    let fresh =
+        move |args: &CallArgs<'_>| library(args.lua(), SharedSettings::default(), next.clone());
     table.raw_set("new", function(lua, fresh)?)?;
     table.raw_set("null", Value::NULL)?;
     table.raw_set("_NAME", NAME)?;
@@ -145,8 +157,13 @@ fn decode(args: &CallArgs<'_>, settings: CjsonSettings) -> Result<Value> {
     let bytes = text.as_bytes();
     let fail = |error: JsonError| args.fail(&error.to_string());
     let depth_max = settings.decode_max_depth.min(DEPTH_MAX);
-    let mut reader = JsonReader::new(&bytes, settings.decode_invalid_numbers, depth_max).map_err(fail)?;
-    let mut builder = ValueBuilder { lua: args.lua(), open: Vec::new(), result: Value::Nil };
+    let mut reader =
+        JsonReader::new(&bytes, settings.decode_invalid_numbers, depth_max).map_err(fail)?;
+    let mut builder = ValueBuilder {
+        lua: args.lua(),
+        open: Vec::new(),
+        result: Value::Nil,
+    };
     let mut steps = args.steps();
     loop {
         steps.step()?;
@@ -221,11 +238,20 @@ impl ValueBuilder<'_> {
 // ---- settings ----
 
 fn check_argument_count(args: &CallArgs<'_>, count: usize) -> Result<()> {
-    if args.count() > count { Err(args.bad(count + 1, "found too many arguments")) } else { Ok(()) }
+    if args.count() > count {
+        Err(args.bad(count + 1, "found too many arguments"))
+    } else {
+        Ok(())
+    }
 }
 
 /// An integer option between `least` and `most`; `None` for nil.
-fn integer_option(args: &CallArgs<'_>, position: usize, least: i64, most: i64) -> Result<Option<i32>> {
+fn integer_option(
+    args: &CallArgs<'_>,
+    position: usize,
+    least: i64,
+    most: i64,
+) -> Result<Option<i32>> {
     if args.is_nil(position) {
         return Ok(None);
     }
@@ -244,8 +270,15 @@ fn named_option(args: &CallArgs<'_>, position: usize, names: &[&str]) -> Result<
         Some(Value::Boolean(is_on)) => Ok(Some(usize::from(*is_on))),
         Some(_) => {
             let name = args.string(position)?;
-            let found = names.iter().position(|known| name.as_bytes() == known.as_bytes());
-            let unknown = || args.bad(position, &format!("invalid option '{}'", name.to_string_lossy()));
+            let found = names
+                .iter()
+                .position(|known| name.as_bytes() == known.as_bytes());
+            let unknown = || {
+                args.bad(
+                    position,
+                    &format!("invalid option '{}'", name.to_string_lossy()),
+                )
+            };
             found.map(Some).ok_or_else(unknown)
         }
     }
@@ -266,8 +299,18 @@ fn set_sparse_array(args: &CallArgs<'_>, shared: &Cell<CjsonSettings>) -> Result
         settings.encode_sparse_safe = safe;
         shared.set(settings);
     }
-    let CjsonSettings { encode_sparse_convert, encode_sparse_ratio, encode_sparse_safe, .. } = settings;
-    (encode_sparse_convert, encode_sparse_ratio, encode_sparse_safe).into_lua_multi(args.lua())
+    let CjsonSettings {
+        encode_sparse_convert,
+        encode_sparse_ratio,
+        encode_sparse_safe,
+        ..
+    } = settings;
+    (
+        encode_sparse_convert,
+        encode_sparse_ratio,
+        encode_sparse_safe,
+    )
+        .into_lua_multi(args.lua())
 }
 
 /// Sets an integer setting between 1 and `most` if an argument is given. Returns the setting.
@@ -301,7 +344,10 @@ fn set_switch(
     (*field(&mut settings)).into_lua_multi(args.lua())
 }
 
-fn set_encode_invalid_numbers(args: &CallArgs<'_>, shared: &Cell<CjsonSettings>) -> Result<MultiValue> {
+fn set_encode_invalid_numbers(
+    args: &CallArgs<'_>,
+    shared: &Cell<CjsonSettings>,
+) -> Result<MultiValue> {
     check_argument_count(args, 1)?;
     let mut settings = shared.get();
     if let Some(choice) = named_option(args, 1, &["off", "on", "null"])? {

@@ -1,8 +1,8 @@
 //! The JSON reader behind `cjson.decode`: returns one event at a time and knows no Lua.
 //!
-//! It keeps one byte for each open container, and allocates no more than the longest string in the text. It
-//! accepts what lua-cjson accepts, which is more than JSON: all numbers that C's `strtod` reads, if invalid
-//! numbers are allowed, and strings that are not UTF-8. A NUL ends the text.
+//! It keeps one byte for each open container, and allocates no more than the longest string in the
+//! text. It accepts what lua-cjson accepts, which is more than JSON: all numbers that C's `strtod`
+//! reads, if invalid numbers are allowed, and strings that are not UTF-8. A NUL ends the text.
 
 use super::super::number;
 use std::fmt;
@@ -29,11 +29,21 @@ pub(crate) enum JsonError {
 impl fmt::Display for JsonError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unexpected { expected, found, at } => {
-                write!(out, "Expected {expected} but found {found} at character {at}")
+            Self::Unexpected {
+                expected,
+                found,
+                at,
+            } => {
+                write!(
+                    out,
+                    "Expected {expected} but found {found} at character {at}"
+                )
             }
             Self::TooDeep { depth, at } => {
-                write!(out, "Found too many nested data structures ({depth}) at character {at}")
+                write!(
+                    out,
+                    "Found too many nested data structures ({depth}) at character {at}"
+                )
             }
             Self::WideEncoding => out.write_str("JSON parser does not support UTF-16 or UTF-32"),
         }
@@ -179,7 +189,11 @@ impl<'a> JsonReader<'a> {
     }
 
     fn unexpected(&self, expected: &'static str, token: JsonToken) -> JsonError {
-        JsonError::Unexpected { expected, found: token.name(), at: self.token_at + 1 }
+        JsonError::Unexpected {
+            expected,
+            found: token.name(),
+            at: self.token_at + 1,
+        }
     }
 
     fn value(&mut self, token: JsonToken) -> Result<JsonEvent, JsonError> {
@@ -198,11 +212,18 @@ impl<'a> JsonReader<'a> {
 
     fn begin_container(&mut self, container: Container) -> Result<JsonEvent, JsonError> {
         if self.open.len() >= self.depth_max {
-            return Err(JsonError::TooDeep { depth: self.open.len() + 1, at: self.at });
+            return Err(JsonError::TooDeep {
+                depth: self.open.len() + 1,
+                at: self.at,
+            });
         }
         self.open.push(container);
         self.state = ReaderState::ContainerStart(container);
-        Ok(if container == Container::Array { JsonEvent::Array } else { JsonEvent::Object })
+        Ok(if container == Container::Array {
+            JsonEvent::Array
+        } else {
+            JsonEvent::Object
+        })
     }
 
     fn end_container(&mut self) -> JsonEvent {
@@ -326,7 +347,11 @@ impl<'a> JsonReader<'a> {
         self.at += 1;
         self.string.clear();
         loop {
-            let unescaped = self.rest().iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
+            let unescaped = self
+                .rest()
+                .iter()
+                .take_while(|byte| !matches!(byte, b'"' | b'\\' | 0))
+                .count();
             self.string.extend_from_slice(&self.rest()[..unescaped]);
             self.at += unescaped;
             match self.peek(0) {
@@ -348,7 +373,8 @@ impl<'a> JsonReader<'a> {
                     let Some((code, length)) = self.code_point() else {
                         return self.fault("invalid unicode escape code");
                     };
-                    self.string.extend_from_slice(code.encode_utf8(&mut [0; 4]).as_bytes());
+                    self.string
+                        .extend_from_slice(code.encode_utf8(&mut [0; 4]).as_bytes());
                     self.at += length;
                     continue;
                 }
@@ -359,8 +385,8 @@ impl<'a> JsonReader<'a> {
         }
     }
 
-    /// The character of the `\u` escape at the current position, surrogate pairs included, and the escape's
-    /// length.
+    /// The character of the `\u` escape at the current position, surrogate pairs included, and the
+    /// escape's length.
     fn code_point(&self) -> Option<(char, usize)> {
         let first = self.four_digits(2)?;
         if first & 0xF800 != 0xD800 {
@@ -378,12 +404,14 @@ impl<'a> JsonReader<'a> {
     }
 
     fn four_digits(&self, ahead: usize) -> Option<u32> {
-        (ahead..ahead + 4).try_fold(0, |sum, at| Some(sum << 4 | char::from(self.peek(at)).to_digit(16)?))
+        (ahead..ahead + 4).try_fold(0, |sum, at| {
+            Some(sum << 4 | char::from(self.peek(at)).to_digit(16)?)
+        })
     }
 }
 
-/// Whether the text starts like a number that `strtod` accepts and JSON does not. It may still not be a
-/// number.
+/// Whether the text starts like a number that `strtod` accepts and JSON does not. It may still not
+/// be a number.
 fn is_invalid_number(text: &[u8]) -> bool {
     let text = match text.first() {
         Some(b'+') => return true,
@@ -391,10 +419,12 @@ fn is_invalid_number(text: &[u8]) -> bool {
         _ => text,
     };
     match text.first() {
-        Some(b'0') => text.get(1).is_some_and(|second| second | 0x20 == b'x' || second.is_ascii_digit()),
-        Some(first) if *first > b'9' => text
-            .get(..3)
-            .is_some_and(|word| word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan")),
+        Some(b'0') => text
+            .get(1)
+            .is_some_and(|second| second | 0x20 == b'x' || second.is_ascii_digit()),
+        Some(first) if *first > b'9' => text.get(..3).is_some_and(|word| {
+            word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan")
+        }),
         _ => false,
     }
 }
@@ -425,7 +455,10 @@ mod tests {
         let expected = "Object|Key \"a\"|Array|Number(1.0)|Number(-25.0)|Boolean(true)|Null|End|Key \"b\"|Object|End|\
             Key \"c\"|Array|End|End";
         assert_eq!(found.join("|"), expected);
-        assert_eq!(events(br#""\u00e9\ud83d\ude00\n\/\u0000""#, true, 1).unwrap(), ["Text \"é😀\\n/\\0\""]);
+        assert_eq!(
+            events(br#""\u00e9\ud83d\ude00\n\/\u0000""#, true, 1).unwrap(),
+            ["Text \"é😀\\n/\\0\""]
+        );
         assert_eq!(events(b" 1\0 rest", true, 1).unwrap(), ["Number(1.0)"]);
     }
 
@@ -434,23 +467,66 @@ mod tests {
         for (text, expected) in [
             ("", "Expected value but found T_END at character 1"),
             ("x", "Expected value but found invalid token at character 1"),
-            ("nul", "Expected value but found invalid token at character 1"),
-            ("[1", "Expected comma or array end but found T_END at character 3"),
+            (
+                "nul",
+                "Expected value but found invalid token at character 1",
+            ),
+            (
+                "[1",
+                "Expected comma or array end but found T_END at character 3",
+            ),
             ("[1,]", "Expected value but found T_ARR_END at character 4"),
-            ("[1}", "Expected comma or array end but found T_OBJ_END at character 3"),
-            ("{1:2}", "Expected object key string but found T_NUMBER at character 2"),
-            ("{\"a\" 1}", "Expected colon but found T_NUMBER at character 6"),
-            ("{\"a\":1,}", "Expected object key string but found T_OBJ_END at character 8"),
-            ("{\"a\":1:", "Expected comma or object end but found T_COLON at character 7"),
+            (
+                "[1}",
+                "Expected comma or array end but found T_OBJ_END at character 3",
+            ),
+            (
+                "{1:2}",
+                "Expected object key string but found T_NUMBER at character 2",
+            ),
+            (
+                "{\"a\" 1}",
+                "Expected colon but found T_NUMBER at character 6",
+            ),
+            (
+                "{\"a\":1,}",
+                "Expected object key string but found T_OBJ_END at character 8",
+            ),
+            (
+                "{\"a\":1:",
+                "Expected comma or object end but found T_COLON at character 7",
+            ),
             ("1 2", "Expected the end but found T_NUMBER at character 3"),
-            ("\"abc", "Expected value but found unexpected end of string at character 5"),
-            ("\"a\\x\"", "Expected value but found invalid escape code at character 3"),
-            ("\"\\ud800\"", "Expected value but found invalid unicode escape code at character 2"),
-            ("\"\\u12\"", "Expected value but found invalid unicode escape code at character 2"),
-            ("-", "Expected value but found invalid number at character 1"),
-            ("[[[", "Found too many nested data structures (3) at character 3"),
+            (
+                "\"abc",
+                "Expected value but found unexpected end of string at character 5",
+            ),
+            (
+                "\"a\\x\"",
+                "Expected value but found invalid escape code at character 3",
+            ),
+            (
+                "\"\\ud800\"",
+                "Expected value but found invalid unicode escape code at character 2",
+            ),
+            (
+                "\"\\u12\"",
+                "Expected value but found invalid unicode escape code at character 2",
+            ),
+            (
+                "-",
+                "Expected value but found invalid number at character 1",
+            ),
+            (
+                "[[[",
+                "Found too many nested data structures (3) at character 3",
+            ),
         ] {
-            assert_eq!(events(text.as_bytes(), false, 2).unwrap_err().to_string(), expected, "{text}");
+            assert_eq!(
+                events(text.as_bytes(), false, 2).unwrap_err().to_string(),
+                expected,
+                "{text}"
+            );
         }
         assert_eq!(events(b"\0\0", false, 2), Err(JsonError::WideEncoding));
     }

@@ -1,7 +1,8 @@
-//! The JSON writer behind `cjson.encode`. It keeps one frame for each open table and does not recurse.
+//! The JSON writer behind `cjson.encode`. It keeps one frame for each open table and does not
+//! recurse.
 //!
-//! A table without nested tables is written in one `for_each`. Other tables are walked step by step, because
-//! a nested `for_each` would use the native stack.
+//! A table without nested tables is written in one `for_each`. Other tables are walked step by
+//! step, because a nested `for_each` would use the native stack.
 
 use super::super::args::{CallArgs, CallError, StepCounter};
 use super::super::{DEPTH_MAX, TOO_LONG};
@@ -12,14 +13,22 @@ use mlua::{Error, Function, Table, Value};
 
 /// A table that is being written.
 enum TableFrame {
-    Array { table: Table, next: i32, length: i32 },
-    Object { table: Table, key: Value, is_first: bool },
+    Array {
+        table: Table,
+        next: i32,
+        length: i32,
+    },
+    Object {
+        table: Table,
+        key: Value,
+        is_first: bool,
+    },
 }
 
 /// The result of a first pass over a table.
 struct TableLayout {
-    /// The highest index if all keys are positive integers. The table is written as an array if this is at
-    /// least 1.
+    /// The highest index if all keys are positive integers. The table is written as an array if
+    /// this is at least 1.
     length: Option<i32>,
     holds_tables: bool,
 }
@@ -40,7 +49,14 @@ impl<'a> JsonWriter<'a> {
     pub(super) fn new(args: &CallArgs<'a>, settings: CjsonSettings, next: &'a Function) -> Self {
         let max_bytes = args.output_max();
         let steps = args.steps();
-        Self { settings, next, out: Vec::new(), max_bytes, steps, frames: Vec::new() }
+        Self {
+            settings,
+            next,
+            out: Vec::new(),
+            max_bytes,
+            steps,
+            frames: Vec::new(),
+        }
     }
 
     /// Returns the JSON text of `value`.
@@ -70,7 +86,12 @@ impl<'a> JsonWriter<'a> {
     }
 
     fn next_pair(&mut self) -> Result<(), CallError> {
-        let Some(TableFrame::Object { table, key, is_first }) = self.frames.last_mut() else {
+        let Some(TableFrame::Object {
+            table,
+            key,
+            is_first,
+        }) = self.frames.last_mut()
+        else {
             return Ok(());
         };
         let (next, value): (Value, Value) = self.next.call((&*table, std::mem::take(key)))?;
@@ -97,13 +118,20 @@ impl<'a> JsonWriter<'a> {
             Value::Boolean(true) => self.out.extend_from_slice(b"true"),
             Value::Boolean(false) => self.out.extend_from_slice(b"false"),
             Value::Nil => self.out.extend_from_slice(b"null"),
-            Value::LightUserData(pointer) if pointer.0.is_null() => self.out.extend_from_slice(b"null"),
+            Value::LightUserData(pointer) if pointer.0.is_null() => {
+                self.out.extend_from_slice(b"null")
+            }
             _ => return Err(unsupported_value(value, "type not supported")),
         }
-        if self.out.len() > self.max_bytes { Err(CallError::Text(TOO_LONG.to_owned())) } else { Ok(()) }
+        if self.out.len() > self.max_bytes {
+            Err(CallError::Text(TOO_LONG.to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Writes a string. Escapes can make it six times as long, so the limit is checked for each part.
+    /// Writes a string. Escapes can make it six times as long, so the limit is checked for each
+    /// part.
     fn string(&mut self, text: &[u8]) -> Result<(), CallError> {
         const PART_BYTES: usize = 64 << 10;
         self.out.push(b'"');
@@ -120,7 +148,9 @@ impl<'a> JsonWriter<'a> {
     fn number(&mut self, number: f64, value: &Value) -> Result<(), CallError> {
         match self.settings.encode_invalid_numbers {
             _ if number.is_finite() => {}
-            InvalidNumbers::Reject => return Err(unsupported_value(value, "must not be NaN or Inf")),
+            InvalidNumbers::Reject => {
+                return Err(unsupported_value(value, "must not be NaN or Inf"));
+            }
             InvalidNumbers::Accept if number.is_nan() => {
                 self.out.extend_from_slice(b"nan");
                 return Ok(());
@@ -143,7 +173,12 @@ impl<'a> JsonWriter<'a> {
                 self.value(key)?;
                 self.out.push(b'"');
             }
-            _ => return Err(unsupported_value(key, "table key must be a number or string")),
+            _ => {
+                return Err(unsupported_value(
+                    key,
+                    "table key must be a number or string",
+                ));
+            }
         }
         self.out.push(b':');
         Ok(())
@@ -152,17 +187,27 @@ impl<'a> JsonWriter<'a> {
     fn table(&mut self, table: &Table) -> Result<(), CallError> {
         let depth = self.frames.len() + 1;
         if depth > self.settings.encode_max_depth.min(DEPTH_MAX) {
-            return Err(CallError::Text(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(CallError::Text(format!(
+                "Cannot serialise, excessive nesting ({depth})"
+            )));
         }
         let layout = self.inspect_table(table)?;
         if let Some(length) = layout.length.filter(|length| *length > 0) {
             self.out.push(b'[');
-            self.frames.push(TableFrame::Array { table: table.clone(), next: 0, length });
+            self.frames.push(TableFrame::Array {
+                table: table.clone(),
+                next: 0,
+                length,
+            });
             return Ok(());
         }
         self.out.push(b'{');
         if layout.holds_tables {
-            self.frames.push(TableFrame::Object { table: table.clone(), key: Value::Nil, is_first: true });
+            self.frames.push(TableFrame::Object {
+                table: table.clone(),
+                key: Value::Nil,
+                is_first: true,
+            });
             return Ok(());
         }
         let mut is_first = true;
@@ -171,11 +216,13 @@ impl<'a> JsonWriter<'a> {
             if !std::mem::take(&mut is_first) {
                 self.out.push(b',');
             }
-            self.key(&key).and_then(|()| self.value(&value)).map_err(|error| {
-                problem = Some(error);
-                // Ends the walk; `problem` has the error.
-                Error::StackError
-            })
+            self.key(&key)
+                .and_then(|()| self.value(&value))
+                .map_err(|error| {
+                    problem = Some(error);
+                    // Ends the walk; `problem` has the error.
+                    Error::StackError
+                })
         });
         match problem {
             Some(error) => return Err(error),
@@ -204,20 +251,38 @@ impl<'a> JsonWriter<'a> {
             }
             items += 1;
             if index > f64::from(highest) {
-                // As in Redis, an index beyond 32 bits makes the length negative, and the table an object.
-                highest = if index <= f64::from(i32::MAX) { index as i32 } else { i32::MIN };
+                // As in Redis, an index beyond 32 bits makes the length negative, and the table an
+                // object.
+                highest = if index <= f64::from(i32::MAX) {
+                    index as i32
+                } else {
+                    i32::MIN
+                };
             }
             Ok(())
         })?;
         if !is_array {
-            return Ok(TableLayout { length: None, holds_tables });
+            return Ok(TableLayout {
+                length: None,
+                holds_tables,
+            });
         }
-        let CjsonSettings { encode_sparse_ratio: ratio, encode_sparse_safe: safe, .. } = self.settings;
-        let is_sparse = ratio > 0 && i64::from(highest) > items * i64::from(ratio) && highest > safe;
+        let CjsonSettings {
+            encode_sparse_ratio: ratio,
+            encode_sparse_safe: safe,
+            ..
+        } = self.settings;
+        let is_sparse =
+            ratio > 0 && i64::from(highest) > items * i64::from(ratio) && highest > safe;
         if is_sparse && !self.settings.encode_sparse_convert {
-            return Err(CallError::Text("Cannot serialise table: excessively sparse array".to_owned()));
+            return Err(CallError::Text(
+                "Cannot serialise table: excessively sparse array".to_owned(),
+            ));
         }
-        Ok(TableLayout { length: (!is_sparse).then_some(highest), holds_tables })
+        Ok(TableLayout {
+            length: (!is_sparse).then_some(highest),
+            holds_tables,
+        })
     }
 }
 

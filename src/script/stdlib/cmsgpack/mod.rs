@@ -39,9 +39,12 @@ pub fn open(lua: &Lua) -> Result<Table> {
         unpack(args, limit, offset)
     };
     table.raw_set("unpack_limit", function(lua, unpack_limit)?)?;
-    for (field, text) in
-        [("_NAME", NAME), ("_VERSION", VERSION), ("_COPYRIGHT", COPYRIGHT), ("_DESCRIPTION", DESCRIPTION)]
-    {
+    for (field, text) in [
+        ("_NAME", NAME),
+        ("_VERSION", VERSION),
+        ("_COPYRIGHT", COPYRIGHT),
+        ("_DESCRIPTION", DESCRIPTION),
+    ] {
         table.raw_set(field, text)?;
     }
     Ok(table)
@@ -53,13 +56,15 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
     }
     let mut writer = MsgpackWriter::new(args);
     for value in args.values() {
-        writer.value(value, 0).map_err(|problem| problem.into_lua_error(args))?;
+        writer
+            .value(value, 0)
+            .map_err(|problem| problem.into_lua_error(args))?;
     }
     args.lua().create_string(writer.out)
 }
 
-/// Unpacks up to `limit` values from `offset` on. The first result is the offset of the next value, or -1 at
-/// the end. If both numbers are 0, it unpacks all values and returns no offset.
+/// Unpacks up to `limit` values from `offset` on. The first result is the offset of the next value,
+/// or -1 at the end. If both numbers are 0, it unpacks all values and returns no offset.
 fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let text = args.string(1)?;
     let bytes = text.as_bytes();
@@ -68,13 +73,15 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
         // As in Redis, the error shows the length as the limit, and 32 bits of each number.
         let offset = offset as i32;
         let length = length as i32;
-        return Err(
-            args.fail(&format!("Invalid request to unpack with offset of {offset} and limit of {length}."))
-        );
+        return Err(args.fail(&format!(
+            "Invalid request to unpack with offset of {offset} and limit of {length}."
+        )));
     };
     let Some(rest) = bytes.get(start..) else {
-        return Err(args
-            .fail(&format!("Start offset {} greater than input length {}.", offset as i32, length as i32)));
+        return Err(args.fail(&format!(
+            "Start offset {} greater than input length {}.",
+            offset as i32, length as i32
+        )));
     };
     let is_all = limit == 0 && start == 0;
     let mut reader = MsgpackReader::new(rest);
@@ -85,12 +92,16 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
             return Err(args.fail(TOO_MANY));
         }
         values.push_back(
-            value(args.lua(), &mut reader, &mut steps).map_err(|problem| problem.into_lua_error(args))?,
+            value(args.lua(), &mut reader, &mut steps)
+                .map_err(|problem| problem.into_lua_error(args))?,
         );
     }
     if !is_all {
-        let next =
-            if reader.remaining_bytes() == 0 { -1 } else { (length - reader.remaining_bytes()) as i64 };
+        let next = if reader.remaining_bytes() == 0 {
+            -1
+        } else {
+            (length - reader.remaining_bytes()) as i64
+        };
         values.push_front(Value::Integer(next));
     }
     Ok(values)
@@ -98,8 +109,16 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
 
 /// A container that is being read.
 enum OpenContainer {
-    Array { table: Table, next: i64, left: u32 },
-    Map { table: Table, key: Option<Value>, left: u32 },
+    Array {
+        table: Table,
+        next: i64,
+        left: u32,
+    },
+    Map {
+        table: Table,
+        key: Option<Value>,
+        left: u32,
+    },
 }
 
 impl From<MsgpackError> for CallError {
@@ -125,19 +144,28 @@ fn value(
             MsgpackItem::Text(text) => Value::String(lua.create_string(text)?),
             MsgpackItem::Array(left) => {
                 let table = lua.create_table()?;
-                open.push(OpenContainer::Array { table: table.clone(), next: 1, left });
+                open.push(OpenContainer::Array {
+                    table: table.clone(),
+                    next: 1,
+                    left,
+                });
                 Value::Table(table)
             }
             MsgpackItem::Map(left) => {
                 let table = lua.create_table()?;
-                open.push(OpenContainer::Map { table: table.clone(), key: None, left });
+                open.push(OpenContainer::Map {
+                    table: table.clone(),
+                    key: None,
+                    left,
+                });
                 Value::Table(table)
             }
         };
         if open.len() > DEPTH_MAX {
             return Err(CallError::Text(TOO_DEEP.to_owned()));
         }
-        // A container is stored in its parent once it is complete, because it may be the key of a map.
+        // A container is stored in its parent once it is complete, because it may be the key of a
+        // map.
         let mut is_whole = !value.is_table() || open.last().is_some_and(OpenContainer::is_complete);
         if is_whole && value.is_table() {
             open.pop();

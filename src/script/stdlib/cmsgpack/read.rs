@@ -1,6 +1,6 @@
-//! The MessagePack reader behind `cmsgpack.unpack`: returns one item at a time, knows no Lua, and allocates
-//! nothing. The caller tracks the nesting of arrays and maps. The announced length of a container may exceed
-//! the input.
+//! The MessagePack reader behind `cmsgpack.unpack`: returns one item at a time, knows no Lua, and
+//! allocates nothing. The caller tracks the nesting of arrays and maps. The announced length of a
+//! container may exceed the input.
 
 use std::fmt;
 
@@ -59,7 +59,11 @@ impl<'a> MsgpackReader<'a> {
     /// # Errors
     /// See [`MsgpackError`]. Do not continue after an error.
     pub(crate) fn next_item(&mut self) -> Result<MsgpackItem<'a>, MsgpackError> {
-        let first = self.rest.first().copied().ok_or(MsgpackError::UnexpectedEnd)?;
+        let first = self
+            .rest
+            .first()
+            .copied()
+            .ok_or(MsgpackError::UnexpectedEnd)?;
         if first == 0xc1 {
             return Err(MsgpackError::UnknownType);
         }
@@ -103,13 +107,18 @@ impl<'a> MsgpackReader<'a> {
     }
 
     fn take(&mut self, count: usize) -> Result<&'a [u8], MsgpackError> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(MsgpackError::UnexpectedEnd)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(count)
+            .ok_or(MsgpackError::UnexpectedEnd)?;
         self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MsgpackError> {
-        self.take(N)?.try_into().map_err(|_| MsgpackError::UnexpectedEnd)
+        self.take(N)?
+            .try_into()
+            .map_err(|_| MsgpackError::UnexpectedEnd)
     }
 
     fn text(&mut self, length: usize) -> Result<MsgpackItem<'a>, MsgpackError> {
@@ -130,16 +139,28 @@ mod tests {
             (b"\xcc\xff", MsgpackItem::Integer(255)),
             (b"\xcd\x01\x00", MsgpackItem::Integer(256)),
             (b"\xce\xff\xff\xff\xff", MsgpackItem::Integer(4_294_967_295)),
-            (b"\xcf\xff\xff\xff\xff\xff\xff\xff\xff", MsgpackItem::Integer(-1)),
+            (
+                b"\xcf\xff\xff\xff\xff\xff\xff\xff\xff",
+                MsgpackItem::Integer(-1),
+            ),
             (b"\xd0\x80", MsgpackItem::Integer(-128)),
             (b"\xd1\x80\x00", MsgpackItem::Integer(-32768)),
-            (b"\xd2\x80\x00\x00\x00", MsgpackItem::Integer(-2_147_483_648)),
-            (b"\xd3\x80\x00\x00\x00\x00\x00\x00\x00", MsgpackItem::Integer(i64::MIN)),
+            (
+                b"\xd2\x80\x00\x00\x00",
+                MsgpackItem::Integer(-2_147_483_648),
+            ),
+            (
+                b"\xd3\x80\x00\x00\x00\x00\x00\x00\x00",
+                MsgpackItem::Integer(i64::MIN),
+            ),
             (b"\xc0", MsgpackItem::Nil),
             (b"\xc2", MsgpackItem::Boolean(false)),
             (b"\xc3", MsgpackItem::Boolean(true)),
             (b"\xca\x3f\x00\x00\x00", MsgpackItem::Number(0.5)),
-            (b"\xcb\x3f\xe0\x00\x00\x00\x00\x00\x00", MsgpackItem::Number(0.5)),
+            (
+                b"\xcb\x3f\xe0\x00\x00\x00\x00\x00\x00",
+                MsgpackItem::Number(0.5),
+            ),
             (b"\xa2hi", MsgpackItem::Text(b"hi")),
             (b"\xd9\x02hi", MsgpackItem::Text(b"hi")),
             (b"\xda\x00\x02hi", MsgpackItem::Text(b"hi")),

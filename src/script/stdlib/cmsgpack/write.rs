@@ -1,7 +1,7 @@
 //! The MessagePack writer behind `cmsgpack.pack`: writes each value in its shortest form.
 //!
-//! Tables nested deeper than 16 levels are written as nil, as in Redis. This ends tables that contain
-//! themselves, and bounds the recursion of the writer.
+//! Tables nested deeper than 16 levels are written as nil, as in Redis. This ends tables that
+//! contain themselves, and bounds the recursion of the writer.
 //!
 //! Results of `rmp` are dropped, because writing to a vector cannot fail.
 
@@ -23,7 +23,11 @@ pub(super) struct MsgpackWriter<'a> {
 impl<'a> MsgpackWriter<'a> {
     /// A writer for the call `args`.
     pub(super) fn new(args: &CallArgs<'a>) -> Self {
-        Self { out: Vec::new(), max_bytes: args.output_max(), steps: args.steps() }
+        Self {
+            out: Vec::new(),
+            max_bytes: args.output_max(),
+            steps: args.steps(),
+        }
     }
 
     /// Appends `value`, which lies `level` tables deep.
@@ -40,7 +44,11 @@ impl<'a> MsgpackWriter<'a> {
             Value::Table(table) if level < NESTING_MAX => self.table(table, level)?,
             _ => self.out.push(0xc0),
         }
-        if self.out.len() > self.max_bytes { Err(CallError::Text(TOO_LONG.to_owned())) } else { Ok(()) }
+        if self.out.len() > self.max_bytes {
+            Err(CallError::Text(TOO_LONG.to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     fn table(&mut self, table: &Table, level: usize) -> Result<(), CallError> {
@@ -68,7 +76,9 @@ impl<'a> MsgpackWriter<'a> {
         encode::write_map_len(&mut self.out, count).ok();
         let mut problem = None;
         let walked = table.for_each(|key: Value, value: Value| {
-            let written = self.value(&key, level + 1).and_then(|()| self.value(&value, level + 1));
+            let written = self
+                .value(&key, level + 1)
+                .and_then(|()| self.value(&value, level + 1));
             written.map_err(|why| {
                 problem = Some(why);
                 // Ends the walk; `problem` has the error.

@@ -1,7 +1,7 @@
 //! Format strings of `struct`, and the encoding of numbers. Knows no Lua.
 //!
-//! Sizes and alignments follow the C library, even where they are unusual. Integers may have 32 bytes, of which 8
-//! count. Sizes that are not powers of two are aligned as the C code does it.
+//! Sizes and alignments follow the C library, even where they are unusual. Integers may have 32
+//! bytes, of which 8 count. Sizes that are not powers of two are aligned as the C code does it.
 
 use std::fmt;
 
@@ -27,7 +27,10 @@ impl fmt::Display for FormatError {
         match self {
             Self::Overflow => out.write_str("integral size overflow"),
             Self::Size(size) => {
-                write!(out, "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}")
+                write!(
+                    out,
+                    "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
+                )
             }
             Self::Alignment(size) => write!(out, "alignment {size} is not a power of 2"),
             Self::Option(letter) => write!(out, "invalid format option '{}'", char::from(*letter)),
@@ -47,8 +50,8 @@ pub(crate) enum ItemKind {
     Double,
     /// A byte without a value.
     Padding,
-    /// A string of the item's size. Size 0 means the whole string when packing, and the previous value when
-    /// unpacking.
+    /// A string of the item's size. Size 0 means the whole string when packing, and the previous
+    /// value when unpacking.
     Bytes,
     /// A string that ends with a NUL.
     Terminated,
@@ -77,12 +80,19 @@ pub(crate) struct Format<'a> {
 impl<'a> Format<'a> {
     /// Parses `text` up to its first NUL.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        let end = text.iter().position(|byte| *byte == 0).unwrap_or(text.len());
-        Self { rest: &text[..end], is_big_endian: false, alignment: 1 }
+        let end = text
+            .iter()
+            .position(|byte| *byte == 0)
+            .unwrap_or(text.len());
+        Self {
+            rest: &text[..end],
+            is_big_endian: false,
+            alignment: 1,
+        }
     }
 
-    /// The next item; `position` is the number of bytes before it. The caller passes an [`ItemKind::Control`]
-    /// to [`Self::control`], or ignores it.
+    /// The next item; `position` is the number of bytes before it. The caller passes an
+    /// [`ItemKind::Control`] to [`Self::control`], or ignores it.
     ///
     /// # Errors
     /// [`FormatError::Overflow`], [`FormatError::Size`]
@@ -109,7 +119,11 @@ impl<'a> Format<'a> {
             b's' => (ItemKind::Terminated, 0),
             _ => (ItemKind::Control(*letter), 0),
         };
-        Ok(Some(FormatItem { kind, size, padding: self.padding(position, kind, size) }))
+        Ok(Some(FormatItem {
+            kind,
+            size,
+            padding: self.padding(position, kind, size),
+        }))
     }
 
     /// Applies an [`ItemKind::Control`].
@@ -142,7 +156,9 @@ impl<'a> Format<'a> {
         while let Some((digit, rest)) = self.rest.split_first()
             && digit.is_ascii_digit()
         {
-            let grown = number.checked_mul(10).and_then(|tens| tens.checked_add(i32::from(digit - b'0')));
+            let grown = number
+                .checked_mul(10)
+                .and_then(|tens| tens.checked_add(i32::from(digit - b'0')));
             number = grown.ok_or(FormatError::Overflow)?;
             self.rest = rest;
         }
@@ -171,8 +187,11 @@ impl<'a> Format<'a> {
     /// Decodes an integer of any size.
     pub(crate) fn read_integer(&self, bytes: &[u8], is_signed: bool) -> f64 {
         let push = |sum: u64, byte: &u8| sum << 8 | u64::from(*byte);
-        let bits =
-            if self.is_big_endian { bytes.iter().fold(0, push) } else { bytes.iter().rev().fold(0, push) };
+        let bits = if self.is_big_endian {
+            bytes.iter().fold(0, push)
+        } else {
+            bytes.iter().rev().fold(0, push)
+        };
         if !is_signed {
             return bits as f64;
         }
@@ -185,7 +204,11 @@ impl<'a> Format<'a> {
     /// Appends a float of 4 bytes.
     pub(crate) fn write_single(&self, number: f64, out: &mut Vec<u8>) {
         let single = number as f32;
-        out.extend_from_slice(&if self.is_big_endian { single.to_be_bytes() } else { single.to_le_bytes() });
+        out.extend_from_slice(&if self.is_big_endian {
+            single.to_be_bytes()
+        } else {
+            single.to_le_bytes()
+        });
     }
 
     /// Decodes a float; `None` unless `bytes` has 4 bytes.
@@ -200,18 +223,28 @@ impl<'a> Format<'a> {
 
     /// Appends a float of 8 bytes.
     pub(crate) fn write_double(&self, number: f64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&if self.is_big_endian { number.to_be_bytes() } else { number.to_le_bytes() });
+        out.extend_from_slice(&if self.is_big_endian {
+            number.to_be_bytes()
+        } else {
+            number.to_le_bytes()
+        });
     }
 
     /// Decodes a float; `None` unless `bytes` has 8 bytes.
     pub(crate) fn read_double(&self, bytes: &[u8]) -> Option<f64> {
         let bytes = bytes.try_into().ok()?;
-        Some(if self.is_big_endian { f64::from_be_bytes(bytes) } else { f64::from_le_bytes(bytes) })
+        Some(if self.is_big_endian {
+            f64::from_be_bytes(bytes)
+        } else {
+            f64::from_le_bytes(bytes)
+        })
     }
 }
 
 fn integer(letter: u8) -> ItemKind {
-    ItemKind::Integer { is_signed: letter.is_ascii_lowercase() }
+    ItemKind::Integer {
+        is_signed: letter.is_ascii_lowercase(),
+    }
 }
 
 /// Converts a number to 64 bits as C does on x86-64.

@@ -40,7 +40,9 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
         out.resize(out.len() + item.padding, 0);
         let mut size = item.size;
         match item.kind {
-            ItemKind::Integer { .. } => format.write_integer(packed_number(args, next)?, size, &mut out),
+            ItemKind::Integer { .. } => {
+                format.write_integer(packed_number(args, next)?, size, &mut out)
+            }
             ItemKind::Single => format.write_single(packed_number(args, next)?, &mut out),
             ItemKind::Double => format.write_double(packed_number(args, next)?, &mut out),
             ItemKind::Padding => out.push(0),
@@ -49,7 +51,9 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
                 let bytes = bytes.as_bytes();
                 let size_given = if size == 0 { bytes.len() } else { size };
                 // As in Redis, the error names the next argument.
-                let part = bytes.get(..size_given).ok_or_else(|| args.bad(next + 1, "string too short"))?;
+                let part = bytes
+                    .get(..size_given)
+                    .ok_or_else(|| args.bad(next + 1, "string too short"))?;
                 if out.len() + part.len() > max_bytes {
                     return Err(args.fail(TOO_LONG));
                 }
@@ -60,7 +64,9 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
                     size += 1;
                 }
             }
-            ItemKind::Control(letter) => format.control(letter).map_err(|error| fail(args, error))?,
+            ItemKind::Control(letter) => {
+                format.control(letter).map_err(|error| fail(args, error))?
+            }
         }
         if !matches!(item.kind, ItemKind::Padding | ItemKind::Control(_)) {
             next += 1;
@@ -70,8 +76,8 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
     args.lua().create_string(out)
 }
 
-/// The error for the first missing argument of `pack`. The library sees a nil there, which Redis's text
-/// shows.
+/// The error for the first missing argument of `pack`. The library sees a nil there, which Redis's
+/// text shows.
 fn missing(args: &CallArgs<'_>, position: usize, expected: &str) -> Option<Error> {
     let is_first_missing = position == args.count() + 1;
     is_first_missing.then(|| args.bad(position, &format!("{expected} expected, got nil")))
@@ -119,8 +125,12 @@ fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
             ItemKind::Integer { is_signed } => {
                 results.push_back(Value::Number(format.read_integer(bytes, is_signed)));
             }
-            ItemKind::Single => results.push_back(Value::Number(format.read_single(bytes).unwrap_or(0.0))),
-            ItemKind::Double => results.push_back(Value::Number(format.read_double(bytes).unwrap_or(0.0))),
+            ItemKind::Single => {
+                results.push_back(Value::Number(format.read_single(bytes).unwrap_or(0.0)))
+            }
+            ItemKind::Double => {
+                results.push_back(Value::Number(format.read_double(bytes).unwrap_or(0.0)))
+            }
             ItemKind::Padding => {}
             ItemKind::Bytes => {
                 let mut bytes = bytes;
@@ -133,11 +143,14 @@ fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
             }
             ItemKind::Terminated => {
                 let rest = data.get(position..).unwrap_or_default();
-                let length = memchr::memchr(0, rest).ok_or_else(|| args.fail("unfinished string in data"))?;
+                let length = memchr::memchr(0, rest)
+                    .ok_or_else(|| args.fail("unfinished string in data"))?;
                 results.push_back(Value::String(args.lua().create_string(&rest[..length])?));
                 size = length + 1;
             }
-            ItemKind::Control(letter) => format.control(letter).map_err(|error| fail(args, error))?,
+            ItemKind::Control(letter) => {
+                format.control(letter).map_err(|error| fail(args, error))?
+            }
         }
         position = position.saturating_add(size);
     }
@@ -174,7 +187,9 @@ fn size(args: &CallArgs<'_>) -> Result<f64> {
         steps.step()?;
         match item.kind {
             ItemKind::Terminated => return Err(args.bad(1, "option 's' has no fixed size")),
-            ItemKind::Bytes if item.size == 0 => return Err(args.bad(1, "option 'c0' has no fixed size")),
+            ItemKind::Bytes if item.size == 0 => {
+                return Err(args.bad(1, "option 'c0' has no fixed size"));
+            }
             // As in Redis, only `struct.size` ignores unknown letters.
             ItemKind::Control(letter) if !letter.is_ascii_alphanumeric() => {
                 format.control(letter).map_err(|error| fail(args, error))?;

@@ -30,11 +30,21 @@ fn interpreter() -> Lua {
     const MEMORY_MAX_BYTES: usize = 256 << 20;
     let lua = Lua::new();
     let globals = lua.globals();
-    globals.raw_set("cjson", super::cjson::open(&lua).unwrap()).unwrap();
-    globals.raw_set("cmsgpack", super::cmsgpack::open(&lua).unwrap()).unwrap();
-    globals.raw_set("struct", super::structs::open(&lua).unwrap()).unwrap();
-    globals.raw_set("bit", super::bit::open(&lua).unwrap()).unwrap();
-    let redis = lua.create_table_from([("call", lua.create_function(|_, ()| Ok(())).unwrap())]).unwrap();
+    globals
+        .raw_set("cjson", super::cjson::open(&lua).unwrap())
+        .unwrap();
+    globals
+        .raw_set("cmsgpack", super::cmsgpack::open(&lua).unwrap())
+        .unwrap();
+    globals
+        .raw_set("struct", super::structs::open(&lua).unwrap())
+        .unwrap();
+    globals
+        .raw_set("bit", super::bit::open(&lua).unwrap())
+        .unwrap();
+    let redis = lua
+        .create_table_from([("call", lua.create_function(|_, ()| Ok(())).unwrap())])
+        .unwrap();
     globals.raw_set("redis", redis).unwrap();
     lua.set_memory_limit(MEMORY_MAX_BYTES).unwrap();
     lua
@@ -55,25 +65,43 @@ fn assert_results(rows: &[(&str, &str)]) {
     let mut wrong = Vec::new();
     for (expression, expected) in rows {
         let script = format!("{} return show({expression})", SHOW.replace('\n', " "));
-        super::cjson::default_settings(&lua).expect("it was opened").reset();
+        super::cjson::default_settings(&lua)
+            .expect("it was opened")
+            .reset();
         let found = match lua.load(script).set_name("=user_script").eval::<String>() {
             Ok(text) => text,
             Err(error) => format!("!{}", text_of(&error)),
         };
         if found != *expected {
-            wrong.push(format!("{expression}\n  found    {found}\n  expected {expected}"));
+            wrong.push(format!(
+                "{expression}\n  found    {found}\n  expected {expected}"
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), rows.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {}:\n{}",
+        wrong.len(),
+        rows.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn settings_last_until_they_are_reset() {
     let lua = interpreter();
-    let depth = || lua.load("return cjson.encode_max_depth()").eval::<i64>().unwrap();
-    lua.load("cjson.encode_max_depth(7) cjson.new().encode_max_depth(9)").exec().unwrap();
+    let depth = || {
+        lua.load("return cjson.encode_max_depth()")
+            .eval::<i64>()
+            .unwrap()
+    };
+    lua.load("cjson.encode_max_depth(7) cjson.new().encode_max_depth(9)")
+        .exec()
+        .unwrap();
     assert_eq!(depth(), 7);
-    super::cjson::default_settings(&lua).expect("it was opened").reset();
+    super::cjson::default_settings(&lua)
+        .expect("it was opened")
+        .reset();
     assert_eq!(depth(), 1000);
 }
 
@@ -97,16 +125,33 @@ fn depth_is_limited_whatever_a_script_sets() {
             "cjson.encode_max_depth(2000000000) local t = {} t.a = t return cjson.encode(t)",
             "Cannot serialise, excessive nesting (3001)",
         ),
-        ("cmsgpack.unpack(string.rep('\\145', 100000))", super::cmsgpack::TOO_DEEP),
-        ("cmsgpack.unpack(string.rep('\\129', 100000))", super::cmsgpack::TOO_DEEP),
-        ("cmsgpack.unpack(string.rep('\\161a', 100000))", super::cmsgpack::TOO_MANY),
+        (
+            "cmsgpack.unpack(string.rep('\\145', 100000))",
+            super::cmsgpack::TOO_DEEP,
+        ),
+        (
+            "cmsgpack.unpack(string.rep('\\129', 100000))",
+            super::cmsgpack::TOO_DEEP,
+        ),
+        (
+            "cmsgpack.unpack(string.rep('\\161a', 100000))",
+            super::cmsgpack::TOO_MANY,
+        ),
         (
             "struct.unpack(string.rep('c1', 100000), string.rep('a', 100000))",
             "stack overflow (too many results)",
         ),
     ] {
-        let error = lua.load(script).set_name("=user_script").exec().unwrap_err();
-        assert_eq!(text_of(&error), format!("user_script:1: {expected}"), "{script}");
+        let error = lua
+            .load(script)
+            .set_name("=user_script")
+            .exec()
+            .unwrap_err();
+        assert_eq!(
+            text_of(&error),
+            format!("user_script:1: {expected}"),
+            "{script}"
+        );
     }
     // References are released: the deepest allowed nesting still works.
     let script = "cjson.decode_max_depth(3000) cjson.encode_max_depth(3000)
@@ -119,7 +164,8 @@ fn depth_is_limited_whatever_a_script_sets() {
 fn output_is_limited() {
     let lua = interpreter();
     super::limit_output(&lua, 1 << 20);
-    let script = "local part = string.rep('a', 1024) local t = {} for i = 1, 1100 do t[i] = part end ";
+    let script =
+        "local part = string.rep('a', 1024) local t = {} for i = 1, 1100 do t[i] = part end ";
     for expression in [
         "cjson.encode(t)",
         "cjson.encode({a = t, b = {a = t}})",
@@ -129,9 +175,16 @@ fn output_is_limited() {
         "struct.pack(string.rep('c0', 1100), unpack(t))",
         "(function() cjson.encode_sparse_array(false, 0) return cjson.encode({[2147483647] = 1}) end)()",
     ] {
-        let error =
-            lua.load(format!("{script} return {expression}")).set_name("=user_script").exec().unwrap_err();
-        assert_eq!(text_of(&error), "user_script:1: not enough memory", "{expression}");
+        let error = lua
+            .load(format!("{script} return {expression}"))
+            .set_name("=user_script")
+            .exec()
+            .unwrap_err();
+        assert_eq!(
+            text_of(&error),
+            "user_script:1: not enough memory",
+            "{expression}"
+        );
     }
 }
 
@@ -151,7 +204,10 @@ fn long_calls_can_be_interrupted() {
         "struct.unpack(string.rep('x', 5000), string.rep('x', 5000))",
         "struct.size(string.rep('x', 5000))",
     ] {
-        let error = lua.load(format!("{many} return {expression}")).exec().unwrap_err();
+        let error = lua
+            .load(format!("{many} return {expression}"))
+            .exec()
+            .unwrap_err();
         assert_eq!(text_of(&error), "ended", "{expression}");
     }
 }
@@ -195,7 +251,9 @@ fn to_lua(lua: &Lua, tree: &Tree) -> Value {
         }
         Tree::Object(pairs) => {
             for (key, item) in pairs {
-                table.raw_set(lua.create_string(key).unwrap(), to_lua(lua, item)).unwrap();
+                table
+                    .raw_set(lua.create_string(key).unwrap(), to_lua(lua, item))
+                    .unwrap();
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of compression within one keyspace. The model of the store and the random tests of transfers compress, too.
+//! Tests of compression within one keyspace. The model of the store and the random tests of
+//! transfers compress, too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,18 +56,30 @@ fn import(keyspace: &Keyspace, prefix: &str, count: u64, value: impl Fn(u64) -> 
         let value = value(number);
         let shard = keyspace.shard_map().key(name.as_bytes()).shard;
         keyspace.train_if_needed(value.len());
-        keyspace.reclaimer(shard).before_change(value.len()).expect("there is room");
-        set(keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
+        keyspace
+            .reclaimer(shard)
+            .before_change(value.len())
+            .expect("there is room");
+        set(
+            keyspace,
+            name.as_bytes(),
+            &value,
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
 }
 
 fn get(keyspace: &Keyspace, name: &str) -> Option<Vec<u8>> {
-    keyspace.with_key(0, name.as_bytes(), |db, key| Some(db.plain_string(db.peek(key)?)?.to_vec()))?
+    keyspace.with_key(0, name.as_bytes(), |db, key| {
+        Some(db.plain_string(db.peek(key)?)?.to_vec())
+    })?
 }
 
 fn is_compressed(keyspace: &Keyspace, name: &str) -> bool {
-    let saved =
-        keyspace.with_key(0, name.as_bytes(), |db, key| db.expansion_bytes(db.peek(key).expect("it exists")));
+    let saved = keyspace.with_key(0, name.as_bytes(), |db, key| {
+        db.expansion_bytes(db.peek(key).expect("it exists"))
+    });
     saved.flatten().is_some()
 }
 
@@ -78,16 +91,37 @@ fn maintain(keyspace: &Keyspace) {
 }
 
 fn set_rules(keyspace: &Keyspace, text: &str) {
-    let rule = |(scope, options)| Rule { scope, options, is_configured: true, stats: Arc::default() };
+    let rule = |(scope, options)| Rule {
+        scope,
+        options,
+        is_configured: true,
+        stats: Arc::default(),
+    };
     keyspace.set_rules(&Arc::new(RuleSet::new(
-        parse_lines(text).expect("rules").into_iter().map(rule).collect(),
+        parse_lines(text)
+            .expect("rules")
+            .into_iter()
+            .map(rule)
+            .collect(),
     )));
 }
 
 #[test]
 fn strings_of_all_lengths_survive() {
-    let encoder = Encoder::new(&session(0), 0, &Arc::default(), 0).expect("any text is a dictionary");
-    for length in [0, 1, 7, 255, 256, 257, 16_384, 65_791, 65_792, PLAIN_BYTES_MAX] {
+    let encoder =
+        Encoder::new(&session(0), 0, &Arc::default(), 0).expect("any text is a dictionary");
+    for length in [
+        0,
+        1,
+        7,
+        255,
+        256,
+        257,
+        16_384,
+        65_791,
+        65_792,
+        PLAIN_BYTES_MAX,
+    ] {
         let repeated: Vec<u8> = (0..).flat_map(session).take(length).collect();
         for plain in [repeated, vec![0; length], random_bytes(1, length)] {
             let block = encoder.compress(&plain).expect("it has one block");
@@ -106,12 +140,17 @@ fn an_import_of_twice_the_limit_loses_no_key() {
         import(&keyspace, "s:", KEYS, session);
         maintain(&keyspace);
         let stats = keyspace.compression_stats();
-        assert_eq!((stats.state, stats.values, stats.dictionaries), (State::On, KEYS, 1));
+        assert_eq!(
+            (stats.state, stats.values, stats.dictionaries),
+            (State::On, KEYS, 1)
+        );
         assert!(
             stats.plain_bytes > LIMIT_BYTES * 3 / 2 && keyspace.counted_bytes() < LIMIT_BYTES,
             "{stats:?}"
         );
-        assert!((0..KEYS).all(|number| get(&keyspace, &format!("s:{number}")) == Some(session(number))));
+        assert!(
+            (0..KEYS).all(|number| get(&keyspace, &format!("s:{number}")) == Some(session(number)))
+        );
     }
 }
 
@@ -121,7 +160,10 @@ fn values_that_do_not_shrink_get_no_dictionary() {
     import(&keyspace, "r:", 10_000, |number| random_bytes(number, 600));
     maintain(&keyspace);
     let stats = keyspace.compression_stats();
-    assert_eq!((stats.state, stats.trainings, stats.dictionary_bytes), (State::Waiting, 1, 0));
+    assert_eq!(
+        (stats.state, stats.trainings, stats.dictionary_bytes),
+        (State::Waiting, 1, 0)
+    );
     assert!(keyspace.removals().evicted > 0);
 }
 
@@ -130,7 +172,9 @@ fn a_training_on_too_little_data_is_repeated() {
     let keyspace = keyspace(0, Policy::NoEviction, 1);
     keyspace.set_limit_bytes(LIMIT_BYTES);
     keyspace.set_compression(Mode::Yes);
-    import(&keyspace, "short:", 40_000, |_| b"too short to compress".to_vec());
+    import(&keyspace, "short:", 40_000, |_| {
+        b"too short to compress".to_vec()
+    });
     import(&keyspace, "s:", 500, session);
     keyspace.train_if_needed(LIMIT_BYTES as usize);
     assert_eq!(keyspace.compression_stats().state, State::Waiting);
@@ -157,13 +201,24 @@ fn a_dictionary_has_no_part_of_a_token() {
     let keyspace = cache(Policy::AllkeysLru);
     import(&keyspace, "s:", KEYS, session);
     // The sample is larger than the store, so each key is drawn many times.
-    let sample = Sample::draw(&keyspace, TRAINING_BYTES, BACKGROUND_LOCK_WAIT, &mut Rng::seeded(1));
+    let sample = Sample::draw(
+        &keyspace,
+        TRAINING_BYTES,
+        BACKGROUND_LOCK_WAIT,
+        &mut Rng::seeded(1),
+    );
     assert!(sample.training.len() as u64 > KEYS * 3 / 4);
     let dictionary = train(&sample.training).expect("the sample suffices");
     let runs: std::collections::HashSet<&[u8]> = dictionary.windows(8).collect();
     assert!(runs.contains(&b"Mozilla/"[..]));
     for number in 0..KEYS {
-        assert!(!token(number).as_bytes().windows(8).any(|run| runs.contains(run)), "token {number}");
+        assert!(
+            !token(number)
+                .as_bytes()
+                .windows(8)
+                .any(|run| runs.contains(run)),
+            "token {number}"
+        );
     }
 }
 
@@ -179,7 +234,10 @@ fn a_new_rule_expands_its_keys_and_replaces_the_dictionary() {
     keyspace.train_if_needed(LIMIT_BYTES as usize);
     maintain(&keyspace);
     let stats = keyspace.compression_stats();
-    assert_eq!((stats.values, stats.trainings, stats.dictionaries), (15_000, 2, 1));
+    assert_eq!(
+        (stats.values, stats.trainings, stats.dictionaries),
+        (15_000, 2, 1)
+    );
     assert_eq!(get(&keyspace, "secret:1"), Some(session(1)));
 }
 
@@ -187,11 +245,20 @@ fn a_new_rule_expands_its_keys_and_replaces_the_dictionary() {
 fn a_write_that_cannot_wait_evicts_nothing_during_a_training() {
     let keyspace = cache(Policy::AllkeysLru);
     let _turn = keyspace.compression.turn.lock();
-    for number in
-        (0..20_000).take_while(|_| keyspace.ledger.budget().excess() < LIMIT_BYTES.cast_signed() / 64)
+    for number in (0..20_000)
+        .take_while(|_| keyspace.ledger.budget().excess() < LIMIT_BYTES.cast_signed() / 64)
     {
-        keyspace.reclaimer(0).before_write(0).expect("there is room");
-        set(&keyspace, format!("s:{number}").as_bytes(), &session(number), ExpiryUpdate::Clear, START_MS);
+        keyspace
+            .reclaimer(0)
+            .before_write(0)
+            .expect("there is room");
+        set(
+            &keyspace,
+            format!("s:{number}").as_bytes(),
+            &session(number),
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     assert!(keyspace.ledger.budget().excess() > 0);
     assert_eq!(keyspace.removals().evicted, 0);
@@ -223,7 +290,11 @@ fn a_saved_dictionary_is_used_if_the_room_is_needed_and_renewed_if_the_rules_dif
         keyspace.end_restore();
         assert_eq!(keyspace.compression.state.lock().is_tainted, rule != RULE);
         import(&keyspace, "t:", 1, session);
-        assert_eq!(is_compressed(&keyspace, "t:0"), is_adopted, "{mode:?}, {limit_bytes} bytes, {rule}");
+        assert_eq!(
+            is_compressed(&keyspace, "t:0"),
+            is_adopted,
+            "{mode:?}, {limit_bytes} bytes, {rule}"
+        );
         assert_eq!(get(&keyspace, "t:0"), Some(session(0)));
     }
 }
@@ -239,7 +310,14 @@ fn a_damaged_dictionary_changes_no_value() {
     dictionaries.add(&field[..10], Some(&saved));
     dictionaries.add(&[&field[..], &[0; DICTIONARY_BYTES]].concat(), Some(&saved));
     assert!(dictionaries.get(field[0]).is_none());
-    let encoder = saved.compression.state.lock().setting.encoder.clone().expect("there is a dictionary");
+    let encoder = saved
+        .compression
+        .state
+        .lock()
+        .setting
+        .encoder
+        .clone()
+        .expect("there is a dictionary");
     let plain = session(0);
     for at in 0..DAMAGED_BYTES {
         let mut content = encoder.dictionary.content.to_vec();
@@ -248,7 +326,9 @@ fn a_damaged_dictionary_changes_no_value() {
             && let Some(block) = damaged.compress(&plain)
         {
             let mut out = Vec::new();
-            let is_intact = damaged.dictionary.expand(block.content(), plain.len(), &mut out);
+            let is_intact = damaged
+                .dictionary
+                .expand(block.content(), plain.len(), &mut out);
             assert!(!is_intact || out == plain, "byte {at}");
         }
     }
@@ -261,7 +341,11 @@ fn a_sweep_is_no_change_and_frees_the_old_dictionaries() {
     import(&keyspace, "s:", 500, session);
     import(&keyspace, "long:", 3, long);
     let is_changed = Arc::new(AtomicBool::new(false));
-    keyspace.lock(0).db(0).observers_mut().watch(b"s:1", Arc::clone(&is_changed));
+    keyspace
+        .lock(0)
+        .db(0)
+        .observers_mut()
+        .watch(b"s:1", Arc::clone(&is_changed));
     keyspace.set_compression(Mode::Always);
     for _ in 0..20 {
         keyspace.change_test_dictionary();
@@ -282,7 +366,9 @@ fn a_damaged_compressed_value_is_a_miss_and_is_evicted() {
     import(&keyspace, "s:", 500, session);
     maintain(&keyspace);
     for name in [&b"s:1"[..], b"s:2"] {
-        keyspace.with_key(0, name, |db, key| db.damage(db.peek(key).expect("it exists")));
+        keyspace.with_key(0, name, |db, key| {
+            db.damage(db.peek(key).expect("it exists"))
+        });
     }
     assert_eq!(get(&keyspace, "s:1"), None);
     assert_eq!(keyspace.compression_stats().unreadable_values, 1);
@@ -309,10 +395,17 @@ fn hot_values_are_bounded_and_follow_writes_and_dictionaries() {
         if round % 10 == 0 {
             keyspace.tick_compression(START_MS);
         }
-        // These values have the same length in both forms, so each takes the cell of the one before.
+        // These values have the same length in both forms, so each takes the cell of the one
+        // before.
         let value = [random_bytes(round, 100), vec![0; 20_000]].concat();
         for name in ["same".to_owned(), format!("other:{round}")] {
-            set(&keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
+            set(
+                &keyspace,
+                name.as_bytes(),
+                &value,
+                ExpiryUpdate::Clear,
+                START_MS,
+            );
             let reads = [(); 3].map(|()| read(&keyspace, &name));
             assert!(reads.iter().all(|(plain, _)| *plain == value));
             assert!(reads[2].1, "the third read expands {name} again");
@@ -321,6 +414,8 @@ fn hot_values_are_bounded_and_follow_writes_and_dictionaries() {
         assert!((20_000..2 << 20).contains(&keyspace.hot_values_bytes()));
     }
     assert_eq!(keyspace.compression_stats().dictionaries, 1);
-    let hot = (0..300).filter(|round| read(&keyspace, &format!("other:{round}")).1).count();
+    let hot = (0..300)
+        .filter(|round| read(&keyspace, &format!("other:{round}")).1)
+        .count();
     assert!(hot < 150, "a scan has made {hot} values hot");
 }

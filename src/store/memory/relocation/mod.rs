@@ -1,7 +1,8 @@
 //! Defragmentation of objects: a pass over all shards that allocates their memory anew.
 //!
-//! The store does not know the slabs of the general allocator. Its caller decides when a pass is needed, and for which size
-//! classes. A pass touches no entry, so it records no access, and neither observers nor cursors notice it.
+//! The store does not know the slabs of the general allocator. Its caller decides when a pass is
+//! needed, and for which size classes. A pass touches no entry, so it records no access, and
+//! neither observers nor cursors notice it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,7 +32,10 @@ struct ShardWalk {
 impl RelocationPass {
     /// Begins a pass that moves all allocations in the size classes of `sizes`, which must ascend.
     pub fn new(keyspace: &Keyspace, sizes: &[usize]) -> Self {
-        let walks = (0..keyspace.shards()).map(|shard| ShardWalk { shard, cursor: WalkCursor::default() });
+        let walks = (0..keyspace.shards()).map(|shard| ShardWalk {
+            shard,
+            cursor: WalkCursor::default(),
+        });
         Self {
             classes: sizes.iter().copied().map(size_class).collect(),
             walks: walks.collect(),
@@ -48,10 +52,13 @@ impl RelocationPass {
         self.work_bytes
     }
 
-    /// Runs a step in the next shard that is free within `wait`. Returns false if there is none. The caller may hold locks.
+    /// Runs a step in the next shard that is free within `wait`. Returns false if there is none.
+    /// The caller may hold locks.
     pub fn step(&mut self, keyspace: &Keyspace, wait: Duration) -> bool {
         for _ in 0..self.walks.len() {
-            let Some(mut walk) = self.walks.pop_front() else { break };
+            let Some(mut walk) = self.walks.pop_front() else {
+                break;
+            };
             let Some(mut shard) = keyspace.try_lock_for(walk.shard, wait) else {
                 self.walks.push_back(walk);
                 continue;

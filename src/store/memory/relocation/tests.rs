@@ -1,4 +1,5 @@
-//! Relocation reaches all memory of a value, in bounded steps, and changes neither its content nor its counted size.
+//! Relocation reaches all memory of a value, in bounded steps, and changes neither its content nor
+//! its counted size.
 
 use std::iter::once;
 use std::time::Duration;
@@ -39,16 +40,28 @@ fn objects(len: u64) -> [Object; 6] {
         for number in 0..len {
             edit(&mut value, number, true);
         }
-        Object { key: Some([b'k'; 300].into()), value, spare_bytes: 0 }
+        Object {
+            key: Some([b'k'; 300].into()),
+            value,
+            spare_bytes: 0,
+        }
     })
 }
 
 /// Adds or removes an element.
 fn edit(value: &mut Value, number: u64, adds: bool) {
     let limits = &Thresholds::default();
-    let width = if number < LENGTHS[0] { 1 } else { number as usize % 200 };
+    let width = if number < LENGTHS[0] {
+        1
+    } else {
+        number as usize % 200
+    };
     let text = format!("{number:width$}").into_bytes();
-    let expiry = if number % 8 == 7 { FieldExpiryUpdate::At(number) } else { FieldExpiryUpdate::Clear };
+    let expiry = if number % 8 == 7 {
+        FieldExpiryUpdate::At(number)
+    } else {
+        FieldExpiryUpdate::Clear
+    };
     match value {
         Value::Str(string) => *string = text.into(),
         Value::Hash(hash) if adds => _ = hash.set(&text, b"value", expiry, limits, 0),
@@ -57,7 +70,9 @@ fn edit(value: &mut Value, number: u64, adds: bool) {
         Value::List(list) => list.pop(ListEnd::Right, 1, limits),
         Value::Set(set) if adds => _ = set.add(&text, limits),
         Value::Set(set) => _ = set.remove(&text),
-        Value::SortedSet(set) if adds => _ = set.add(&text, width as f64, AddOptions::default(), limits),
+        Value::SortedSet(set) if adds => {
+            _ = set.add(&text, width as f64, AddOptions::default(), limits)
+        }
         Value::SortedSet(set) => _ = set.remove(&text),
         Value::Stream(stream) if adds => add_pending_entry(stream, number, &text),
         Value::Stream(stream) => _ = stream.entries_mut().delete(StreamId { ms: 1, seq: number }),
@@ -65,14 +80,25 @@ fn edit(value: &mut Value, number: u64, adds: bool) {
 }
 
 fn add_pending_entry(stream: &mut Stream, number: u64, text: &[u8]) {
-    let added = stream.entries_mut().add(NewId::AutoSequence(1), once((text, text)), &Thresholds::default());
+    let added = stream.entries_mut().add(
+        NewId::AutoSequence(1),
+        once((text, text)),
+        &Thresholds::default(),
+    );
     let group_name = [number as u8 % 2];
     stream.add_group(&group_name, ConsumerGroup::new(StreamId::MIN, None));
     stream.edit_group(&group_name, |_, group| {
         let name = [number as u8 % 3];
         group.create_consumer(&name, 0);
         let consumer = group.find_consumer(&name).expect("a consumer");
-        group.assign(added.expect("an ID"), Nack { delivery_ms: number, deliveries: 1, consumer });
+        group.assign(
+            added.expect("an ID"),
+            Nack {
+                delivery_ms: number,
+                deliveries: 1,
+                consumer,
+            },
+        );
     });
 }
 
@@ -99,7 +125,11 @@ fn the_shortest_steps_move_the_same_memory_as_one_walk() {
         assert_eq!(walk(&mut object, &classes, 1), work_bytes);
         // The counted size is rounded up to size classes.
         let moved_bytes = work_bytes - walk(&mut object, &[], usize::MAX);
-        assert!(moved_bytes >= object.heap_bytes() / 8 * 7, "{:?}", object.value.value_type());
+        assert!(
+            moved_bytes >= object.heap_bytes() / 8 * 7,
+            "{:?}",
+            object.value.value_type()
+        );
     }
 }
 
@@ -121,7 +151,11 @@ fn values_equal_their_twins_after_edits_between_the_steps() {
                 assert_eq!(object.heap_bytes(), twin.heap_bytes());
             }
             // The text shows the indexes and the order of the elements, too.
-            assert!(format!("{object:?}") == format!("{twin:?}"), "{:?} of {len}", twin.value.value_type());
+            assert!(
+                format!("{object:?}") == format!("{twin:?}"),
+                "{:?} of {len}",
+                twin.value.value_type()
+            );
         }
     }
 }
@@ -145,8 +179,14 @@ fn a_string_moves_with_its_spare_room_unless_it_is_shared() {
 fn sparse_pages_shrink_and_their_objects_keep_their_numbers() {
     const OBJECTS: u32 = 1000;
     let insert = |table: &mut ObjectTable| {
-        let number = table.insert(Object { key: None, value: Value::Str(Bytes::new()), spare_bytes: 0 });
-        table.edit(number, |object| object.key = Some(number.to_le_bytes().into()));
+        let number = table.insert(Object {
+            key: None,
+            value: Value::Str(Bytes::new()),
+            spare_bytes: 0,
+        });
+        table.edit(number, |object| {
+            object.key = Some(number.to_le_bytes().into())
+        });
     };
     let mut table = ObjectTable::default();
     for _ in 0..OBJECTS {
@@ -154,11 +194,19 @@ fn sparse_pages_shrink_and_their_objects_keep_their_numbers() {
     }
     for kept_share in [10, 7, 100] {
         let full_bytes = table.bytes();
-        let removed: Vec<u32> = (0..OBJECTS).filter(|number| number % kept_share != 0).collect();
+        let removed: Vec<u32> = (0..OBJECTS)
+            .filter(|number| number % kept_share != 0)
+            .collect();
         for &number in &removed {
             table.remove(number).expect("an object");
         }
-        table.relocate(&mut Relocator::new(&[], &mut WalkCursor::default(), usize::MAX)).expect("one step");
+        table
+            .relocate(&mut Relocator::new(
+                &[],
+                &mut WalkCursor::default(),
+                usize::MAX,
+            ))
+            .expect("one step");
         assert!(table.bytes() < full_bytes / 5);
         assert!(removed.iter().all(|&number| table.get(number).is_none()));
         for _ in &removed {
@@ -166,7 +214,10 @@ fn sparse_pages_shrink_and_their_objects_keep_their_numbers() {
         }
         table.validate(OBJECTS as usize);
         for number in 0..OBJECTS {
-            assert_eq!(table.existing(number).key.as_deref(), Some(&number.to_le_bytes()[..]));
+            assert_eq!(
+                table.existing(number).key.as_deref(),
+                Some(&number.to_le_bytes()[..])
+            );
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 
-use super::{MIGRATING, START_MS, entries, flush, keyspace, migrating_slots, remove, send_all, set};
+use super::{
+    MIGRATING, START_MS, entries, flush, keyspace, migrating_slots, remove, send_all, set,
+};
 use crate::db::ExpiryUpdate;
 use crate::db::collections::EditOutcome;
 use crate::entry::Queue;
@@ -40,9 +42,18 @@ fn large() -> Vec<(Vec<u8>, Value)> {
     let mut hash = Hash::new();
     for number in 0..MEMBERS {
         let member = format!("member:{number}");
-        list.push(ListEnd::Right, std::iter::once(member.as_bytes()), &thresholds);
+        list.push(
+            ListEnd::Right,
+            std::iter::once(member.as_bytes()),
+            &thresholds,
+        );
         set.add(member.as_bytes(), &thresholds);
-        sorted.add(member.as_bytes(), (number / 3) as f64, AddOptions::default(), &thresholds);
+        sorted.add(
+            member.as_bytes(),
+            (number / 3) as f64,
+            AddOptions::default(),
+            &thresholds,
+        );
         let expiry = if number % 2 == 0 {
             FieldExpiryUpdate::At(START_MS + 1_000 + number)
         } else {
@@ -62,18 +73,28 @@ fn large() -> Vec<(Vec<u8>, Value)> {
 fn add_entry(stream: &mut Stream, ms: u64) {
     let id = NewId::Explicit(StreamId::new(ms, 1));
     let pairs = [(&b"field"[..], &b"value"[..])].into_iter();
-    stream.entries_mut().add(id, pairs, &Thresholds::default()).expect("behind the last");
+    stream
+        .entries_mut()
+        .add(id, pairs, &Thresholds::default())
+        .expect("behind the last");
 }
 
 /// A stream with deleted entries, and a group whose two consumers have all entries pending.
 fn stream() -> Stream {
     let mut stream = Stream::new();
     let mut group = ConsumerGroup::new(StreamId::new(MEMBERS, 1), Some(MEMBERS));
-    let consumers = ["one", "two"].map(|name| group.create_consumer(name.as_bytes(), START_MS).expect("new"));
+    let consumers = ["one", "two"].map(|name| {
+        group
+            .create_consumer(name.as_bytes(), START_MS)
+            .expect("new")
+    });
     for ms in 1..=MEMBERS {
         add_entry(&mut stream, ms);
-        let nack =
-            Nack { delivery_ms: START_MS + ms, deliveries: ms % 7, consumer: consumers[ms as usize % 2] };
+        let nack = Nack {
+            delivery_ms: START_MS + ms,
+            deliveries: ms % 7,
+            consumer: consumers[ms as usize % 2],
+        };
         group.assign(StreamId::new(ms, 1), nack);
     }
     for ms in (1..MEMBERS).step_by(5) {
@@ -92,10 +113,20 @@ pub(crate) fn source() -> Keyspace {
     for (key, value) in large() {
         let key = source.shard_map().key(&key);
         let expiry = ExpiryUpdate::At(START_MS + 90_000);
-        source.lock(key.shard).db(0).set_value(&key, None, value, expiry, START_MS).expect("room");
+        source
+            .lock(key.shard)
+            .db(0)
+            .set_value(&key, None, value, expiry, START_MS)
+            .expect("room");
     }
     for number in 0..300 {
-        set(&source, format!("{}{number}", MIGRATING[1]).as_bytes(), b"small", ExpiryUpdate::Clear, START_MS);
+        set(
+            &source,
+            format!("{}{number}", MIGRATING[1]).as_bytes(),
+            b"small",
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     source
 }
@@ -105,10 +136,12 @@ fn add_member(keyspace: &Keyspace, member: &[u8]) {
     let key = keyspace.shard_map().key(&name);
     let mut shard = keyspace.lock(key.shard);
     let found = shard.db(0).find(&key, START_MS);
-    let added = shard.db(0).edit_value(&key, found, START_MS, |set: &mut SortedSet| {
-        set.add(member, 1.5, AddOptions::default(), &Thresholds::default());
-        EditOutcome::changed(())
-    });
+    let added = shard
+        .db(0)
+        .edit_value(&key, found, START_MS, |set: &mut SortedSet| {
+            set.add(member, 1.5, AddOptions::default(), &Thresholds::default());
+            EditOutcome::changed(())
+        });
     added.expect("a sorted set");
 }
 
@@ -117,10 +150,12 @@ fn edit_stream(keyspace: &Keyspace, edit: impl FnOnce(&mut Stream)) {
     let key = keyspace.shard_map().key(&name);
     let mut shard = keyspace.lock(key.shard);
     let found = shard.db(0).find(&key, START_MS);
-    let edited = shard.db(0).edit_value(&key, found, START_MS, |stream: &mut Box<Stream>| {
-        edit(stream);
-        EditOutcome::changed(())
-    });
+    let edited = shard
+        .db(0)
+        .edit_value(&key, found, START_MS, |stream: &mut Box<Stream>| {
+            edit(stream);
+            EditOutcome::changed(())
+        });
     edited.expect("a stream");
 }
 
@@ -146,7 +181,8 @@ fn scan_until(
 fn large_collections_are_sent_in_small_records() {
     let source = source();
     let target = keyspace(2, Policy::AllkeysLru, 2);
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     let mut records = 0;
@@ -183,15 +219,28 @@ fn a_clock_difference_does_not_expire_fields() {
     let few = name("few");
     let thresholds = Thresholds::default();
     let mut hash = Hash::new();
-    hash.set(b"first", b"1", FieldExpiryUpdate::At(START_MS + 500), &thresholds, START_MS);
-    hash.set(b"last", b"2", FieldExpiryUpdate::Clear, &thresholds, START_MS);
+    hash.set(
+        b"first",
+        b"1",
+        FieldExpiryUpdate::At(START_MS + 500),
+        &thresholds,
+        START_MS,
+    );
+    hash.set(
+        b"last",
+        b"2",
+        FieldExpiryUpdate::Clear,
+        &thresholds,
+        START_MS,
+    );
     let key = source.shard_map().key(&few);
     source
         .lock(key.shard)
         .db(0)
         .set_value(&key, None, hash.into_value(), ExpiryUpdate::Clear, START_MS)
         .expect("room");
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     let mut frame = Vec::new();
@@ -212,7 +261,9 @@ fn a_clock_difference_does_not_expire_fields() {
         let key = target.shard_map().key(&hash);
         let mut shard = target.lock(key.shard);
         let found = shard.db(0).peek(&key).expect("it has arrived");
-        let Some(ValueRef::Hash(hash)) = shard.db(0).collection(found) else { panic!("it is a hash") };
+        let Some(ValueRef::Hash(hash)) = shard.db(0).collection(found) else {
+            panic!("it is a hash")
+        };
         assert_eq!(
             hash.expires_at_ms(field, now_ms),
             Some(expires_at_ms),
@@ -229,7 +280,15 @@ fn changes_during_the_transfer_are_applied() {
     let changes: [fn(&Keyspace); 7] = [
         |source| add_member(source, b"late"),
         |source| remove(source, &name("sorted"), START_MS),
-        |source| set(source, &name("set"), b"a string by now", ExpiryUpdate::Clear, START_MS),
+        |source| {
+            set(
+                source,
+                &name("set"),
+                b"a string by now",
+                ExpiryUpdate::Clear,
+                START_MS,
+            )
+        },
         flush,
         |source| {
             flush(source);
@@ -252,8 +311,8 @@ fn changes_during_the_transfer_are_applied() {
         for at_step in [1, 2, 5, 9, 20, 40, 80, u64::MAX] {
             let source = source();
             let target = keyspace(0, Policy::AllkeysLru, 2);
-            let mut export =
-                SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+            let mut export = SlotExport::begin(&source, &migrating_slots())
+                .expect("no migration is in progress");
             let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
             let mut buffer = SendBuffer::default();
             let steps = Cell::new(0);
@@ -261,7 +320,12 @@ fn changes_during_the_transfer_are_applied() {
                 steps.set(step);
                 step == at_step
             });
-            assert_eq!(is_inside, at_step != u64::MAX, "after {} steps", steps.get());
+            assert_eq!(
+                is_inside,
+                at_step != u64::MAX,
+                "after {} steps",
+                steps.get()
+            );
             change(&source);
             let mut frame = Vec::new();
             buffer.fill(&mut frame, usize::MAX);
@@ -288,7 +352,13 @@ fn parts_out_of_sequence_are_rejected() {
     let mut one = Set::new();
     one.add(b"one", &Thresholds::default());
     let mut field = Hash::new();
-    field.set(b"one", b"1", FieldExpiryUpdate::Clear, &Thresholds::default(), 0);
+    field.set(
+        b"one",
+        b"1",
+        FieldExpiryUpdate::Clear,
+        &Thresholds::default(),
+        0,
+    );
     let set = bytes_of(one.into_value());
     let hash = bytes_of(field.into_value());
     let meta = |is_first, is_last| EntryMeta {
@@ -313,17 +383,38 @@ fn parts_out_of_sequence_are_rejected() {
     let mut send = |record: &[u8]| incoming.apply(&target, record, START_MS).map(drop);
     let out_of_sequence = Err(ApplyError::OutOfSequence);
     let unknown = Err(ApplyError::Malformed(RecordError::Unknown));
-    assert_eq!(send(&part("a", &set, false, true)), out_of_sequence, "without a first part");
+    assert_eq!(
+        send(&part("a", &set, false, true)),
+        out_of_sequence,
+        "without a first part"
+    );
     assert_eq!(send(&part("a", &set, true, false)), Ok(()));
-    assert_eq!(send(&part("b", &set, false, true)), out_of_sequence, "of another key");
-    assert_eq!(send(&part("a", &set, false, true)), out_of_sequence, "the first part was dropped");
+    assert_eq!(
+        send(&part("b", &set, false, true)),
+        out_of_sequence,
+        "of another key"
+    );
+    assert_eq!(
+        send(&part("a", &set, false, true)),
+        out_of_sequence,
+        "the first part was dropped"
+    );
     assert_eq!(send(&part("a", &set, true, false)), Ok(()));
-    assert_eq!(send(&part("a", &hash, false, false)), unknown, "of another type");
+    assert_eq!(
+        send(&part("a", &hash, false, false)),
+        unknown,
+        "of another type"
+    );
     assert_eq!(send(&part("a", b"\xFFgarbage", true, true)), unknown);
     assert_eq!(send(&part("a", &set, true, true)), Ok(()));
     let mut foreign = Vec::new();
-    Record::Entry { meta: meta(true, true), attributes: Default::default(), key: b"elsewhere", value: &set }
-        .encode_into(&mut foreign);
+    Record::Entry {
+        meta: meta(true, true),
+        attributes: Default::default(),
+        key: b"elsewhere",
+        value: &set,
+    }
+    .encode_into(&mut foreign);
     assert!(matches!(send(&foreign), Err(ApplyError::UnexpectedSlot(_))));
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
 }
@@ -333,7 +424,11 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let text = format!("late:{}", rng.below(MEMBERS)).into_bytes();
-        let end = if rng.below(2) == 0 { ListEnd::Left } else { ListEnd::Right };
+        let end = if rng.below(2) == 0 {
+            ListEnd::Left
+        } else {
+            ListEnd::Right
+        };
         let index = rng.below(MEMBERS) as i64;
         let choice = rng.below(20);
         edit(source, "list", |list: &mut List| match choice {
@@ -355,7 +450,14 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
             let read = |log: &StreamEntries, group: &mut ConsumerGroup| {
                 let consumer = group.find_consumer(b"one").expect("the consumer exists");
                 group.record_read(log, last_id);
-                group.assign(last_id, Nack { delivery_ms: START_MS, deliveries: 1, consumer });
+                group.assign(
+                    last_id,
+                    Nack {
+                        delivery_ms: START_MS,
+                        deliveries: 1,
+                        consumer,
+                    },
+                );
                 group.acknowledge(StreamId::new(index as u64, 1));
             };
             stream.edit_group(b"readers", read).expect("a group");
@@ -372,18 +474,19 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
         let score = rng.below(MEMBERS) as f64;
         let member = format!("member:{number}").into_bytes();
         let is_removed = rng.below(3) == 0;
-        edit(
-            source,
-            "set",
-            |set: &mut Set| {
-                if is_removed { set.remove(&member) } else { set.add(&member, &thresholds) }
-            },
-        );
+        edit(source, "set", |set: &mut Set| {
+            if is_removed {
+                set.remove(&member)
+            } else {
+                set.add(&member, &thresholds)
+            }
+        });
         edit(source, "sorted", |set: &mut SortedSet| {
             if is_removed {
                 set.remove(&member)
             } else {
-                set.add(&member, score, AddOptions::default(), &thresholds) != ZaddOutcome::Unchanged(score)
+                set.add(&member, score, AddOptions::default(), &thresholds)
+                    != ZaddOutcome::Unchanged(score)
             }
         });
         edit(source, "hash", |hash: &mut Hash| {
@@ -395,7 +498,13 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
             } else {
                 FieldExpiryUpdate::Keep
             };
-            hash.set(&member, score.to_string().as_bytes(), expiry, &thresholds, START_MS);
+            hash.set(
+                &member,
+                score.to_string().as_bytes(),
+                expiry,
+                &thresholds,
+                START_MS,
+            );
             true
         });
     }
@@ -406,8 +515,9 @@ fn edit<T: Typed>(source: &Keyspace, kind: &str, edit: impl FnOnce(&mut T) -> bo
     let key = source.shard_map().key(&name);
     let mut shard = source.lock(key.shard);
     let found = shard.db(0).find(&key, START_MS);
-    let edited =
-        shard.db(0).edit_value(&key, found, START_MS, |value| EditOutcome::changed_if(edit(value), ()));
+    let edited = shard.db(0).edit_value(&key, found, START_MS, |value| {
+        EditOutcome::changed_if(edit(value), ())
+    });
     edited.expect("a value of this type");
 }
 
@@ -433,7 +543,11 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
     let source = keyspace(0, Policy::AllkeysLru, 1);
     let element = [b'x'; 4_000];
     let push = |list: &mut List, count| {
-        list.push(ListEnd::Right, std::iter::repeat_n(&element[..], count), &Thresholds::default());
+        list.push(
+            ListEnd::Right,
+            std::iter::repeat_n(&element[..], count),
+            &Thresholds::default(),
+        );
     };
     for number in 0..LISTS {
         let mut list = List::new();
@@ -446,7 +560,8 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
             .set_value(&key, None, list.into_value(), ExpiryUpdate::Clear, START_MS)
             .expect("room");
     }
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut rounds = Vec::new();
     for _ in 0..3 {
         rounds.push(discard_all(&mut export, &source));
@@ -463,18 +578,33 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
 #[test]
 fn long_strings_that_are_left_to_the_log_fit_into_an_atomic_batch() {
     let source = keyspace(0, Policy::AllkeysLru, 1);
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     export.defer_long_strings(usize::MAX);
     let value = vec![b'v'; ATOMIC_BATCH_BYTES_MAX / 32];
     for number in 0..36 {
-        set(&source, &name(&number.to_string()), &value, ExpiryUpdate::Clear, START_MS);
+        set(
+            &source,
+            &name(&number.to_string()),
+            &value,
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     discard_all(&mut export, &source);
-    let first = export.hand_to_log(&source, 0, START_MS, &mut SendBuffer::default()).expect("all is sent");
+    let first = export
+        .hand_to_log(&source, 0, START_MS, &mut SendBuffer::default())
+        .expect("all is sent");
     while source.lock(0).seal().is_some() {}
-    let changesets = source.lock(0).changesets_from(first).expect("the log was not dropped");
+    let changesets = source
+        .lock(0)
+        .changesets_from(first)
+        .expect("the log was not dropped");
     let bytes: usize = changesets.iter().map(|changeset| changeset.bytes()).sum();
-    assert!((value.len()..ATOMIC_BATCH_BYTES_MAX).contains(&bytes), "{bytes} bytes");
+    assert!(
+        (value.len()..ATOMIC_BATCH_BYTES_MAX).contains(&bytes),
+        "{bytes} bytes"
+    );
 }
 
 /// Permanent writes to a leaderboard or a queue must not restart its transfer.
@@ -484,7 +614,8 @@ fn permanent_writes_do_not_restart_the_transfer() {
         let mut rng = Rng::seeded(seed);
         let source = source();
         let target = keyspace(0, Policy::AllkeysLru, 2);
-        let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+        let mut export =
+            SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
         let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
         let mut buffer = SendBuffer::default();
         let mut sent = 0;
@@ -513,7 +644,10 @@ fn permanent_writes_do_not_restart_the_transfer() {
         }
         send_all(&mut export, &mut incoming, &source, &target, START_MS);
         let slots = migrating_slots();
-        assert!(entries(&source, &slots) == entries(&target, &slots), "seed {seed}: they differ");
+        assert!(
+            entries(&source, &slots) == entries(&target, &slots),
+            "seed {seed}: they differ"
+        );
         export.end(&source);
     }
 }
@@ -523,7 +657,8 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
     const ELEMENTS: usize = 800;
     const ELEMENT: &[u8] = &[b'e'; 4_000];
     let thresholds = Thresholds::default();
-    let remove_absent = |list: &mut List| list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0;
+    let remove_absent =
+        |list: &mut List| list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0;
     let rewrite_all = |list: &mut List| {
         for index in 0..ELEMENTS {
             list.set(index as i64, ELEMENT, &thresholds);
@@ -531,8 +666,9 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
         false
     };
     let idle_edits: [&dyn Fn(&mut List) -> bool; 2] = [&remove_absent, &rewrite_all];
-    for (idle_edit, steps) in
-        idle_edits.into_iter().flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps)))
+    for (idle_edit, steps) in idle_edits
+        .into_iter()
+        .flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps)))
     {
         let source = keyspace(0, Policy::AllkeysLru, 1);
         let target = keyspace(0, Policy::AllkeysLru, 2);
@@ -540,7 +676,11 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
         let kinds = ["first", "second"];
         for kind in kinds {
             edit(&source, kind, |list: &mut List| {
-                list.push(ListEnd::Right, std::iter::repeat_n(ELEMENT, ELEMENTS), &thresholds);
+                list.push(
+                    ListEnd::Right,
+                    std::iter::repeat_n(ELEMENT, ELEMENTS),
+                    &thresholds,
+                );
                 true
             });
         }
@@ -556,7 +696,10 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
             edit(&source, kind, idle_edit);
         }
         send_all(&mut export, &mut incoming, &source, &target, START_MS);
-        assert!(entries(&target, &slots) == entries(&source, &slots), "the copy differs after {steps} steps");
+        assert!(
+            entries(&target, &slots) == entries(&source, &slots),
+            "the copy differs after {steps} steps"
+        );
         export.end(&source);
     }
 }
@@ -574,8 +717,17 @@ fn a_collection_that_the_target_lost_is_reported() {
     remove(&target, &name("set"), START_MS);
     change_elements(&source, &mut rng, 10);
     send_all(&mut export, &mut incoming, &source, &target, START_MS);
-    assert_eq!(incoming.take_lost_keys().first().map(|key| key.name.clone()), Some(name("set")));
-    assert!(!entries(&target, &slots).contains_key(&name("set")), "changes alone create no collection");
+    assert_eq!(
+        incoming
+            .take_lost_keys()
+            .first()
+            .map(|key| key.name.clone()),
+        Some(name("set"))
+    );
+    assert!(
+        !entries(&target, &slots).contains_key(&name("set")),
+        "changes alone create no collection"
+    );
     export.end(&source);
 }
 
@@ -589,7 +741,11 @@ fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
     };
     let mut times = Vec::new();
     for (_, group) in stream.groups() {
-        times.extend(group.pending_from(StreamId::MIN).map(|(_, nack)| nack.delivery_ms));
+        times.extend(
+            group
+                .pending_from(StreamId::MIN)
+                .map(|(_, nack)| nack.delivery_ms),
+        );
         times.extend(group.consumers().map(|consumer| consumer.seen_ms));
         times.extend(group.consumers().filter_map(|consumer| consumer.active_ms));
     }
@@ -602,7 +758,14 @@ fn add_busy_group(stream: &mut Stream) {
     group.create_consumer(b"idle", START_MS - 3).expect("new");
     let consumer = group.create_consumer(b"busy", START_MS - 2).expect("new");
     group.consumer_mut(consumer).expect("it exists").active_ms = Some(START_MS - 1);
-    group.assign(StreamId::new(2, 1), Nack { delivery_ms: START_MS, deliveries: 1, consumer });
+    group.assign(
+        StreamId::new(2, 1),
+        Nack {
+            delivery_ms: START_MS,
+            deliveries: 1,
+            consumer,
+        },
+    );
     assert!(stream.add_group(b"workers", group));
 }
 
@@ -622,11 +785,18 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
             .db(0)
             .set_value(&key, None, value, ExpiryUpdate::Clear, START_MS)
             .expect("room");
-        let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+        let mut export =
+            SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
         let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
         incoming.set_clock_offset(START_MS, target_ms);
         let mut send_and_compare = || {
-            send_all(&mut export, &mut incoming, &source, &target, START_MS.min(target_ms));
+            send_all(
+                &mut export,
+                &mut incoming,
+                &source,
+                &target,
+                START_MS.min(target_ms),
+            );
             for name in [name("small"), name("stream")] {
                 let sent = group_times(&source, &name);
                 let expected: Vec<u64> = sent.iter().map(|ms| ms + target_ms - START_MS).collect();

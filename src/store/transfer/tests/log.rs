@@ -1,4 +1,5 @@
-//! Random writes at a primary: after each atomic batch of its log, a replica must have the same keys.
+//! Random writes at a primary: after each atomic batch of its log, a replica must have the same
+//! keys.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains.
 
@@ -28,15 +29,16 @@ use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::large::{change_elements, source, write_queues};
 use crate::transfer::tests::writes::{any_key, change_key};
 use crate::transfer::tests::{
-    Entries, MIGRATING, OWN, START_MS, deliver, drain, each_shard, entries, flush, keyspace, migrating_slots,
-    send_all, set,
+    Entries, MIGRATING, OWN, START_MS, deliver, drain, each_shard, entries, flush, keyspace,
+    migrating_slots, send_all, set,
 };
 use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_of};
 
-/// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each shard.
+/// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each
+/// shard.
 struct Replica {
     keyspace: Keyspace,
     incoming: IncomingSlots,
@@ -46,16 +48,28 @@ struct Replica {
 impl Replica {
     /// A replica that has received a copy. `log_slots` was called in the same moment.
     fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
-        send_all(&mut copy.export, &mut copy.incoming, primary, &copy.keyspace, now_ms);
+        send_all(
+            &mut copy.export,
+            &mut copy.incoming,
+            primary,
+            &copy.keyspace,
+            now_ms,
+        );
         let log = |shard: usize| {
             let shard_map = primary.shard_map();
-            let slots = migrating_slots().into_iter().filter(|&slot| shard_map.shard_of(slot) == shard);
+            let slots = migrating_slots()
+                .into_iter()
+                .filter(|&slot| shard_map.shard_of(slot) == shard);
             let slots: Vec<LocalSlot> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
             (!slots.is_empty()).then(|| primary.lock(shard).log_slots(&slots))
         };
         let next_changesets = (0..primary.shards()).map(log).collect();
         copy.export.end(primary);
-        Self { keyspace: copy.keyspace, incoming: copy.incoming, next_changesets }
+        Self {
+            keyspace: copy.keyspace,
+            incoming: copy.incoming,
+            next_changesets,
+        }
     }
 
     /// Applies all changes until now. Returns the bytes of their records.
@@ -64,8 +78,10 @@ impl Replica {
         for shard in 0..primary.shards() {
             while let Some(number) = self.next_changesets[shard] {
                 let sealed = primary.lock(shard).seal();
-                let changesets =
-                    primary.lock(shard).changesets_from(number).expect("the replica has kept up");
+                let changesets = primary
+                    .lock(shard)
+                    .changesets_from(number)
+                    .expect("the replica has kept up");
                 assert_eq!(sealed, changesets.last().cloned());
                 let is_wanted = |slot| {
                     primary
@@ -75,17 +91,25 @@ impl Replica {
                 };
                 let mut records = Vec::new();
                 for changeset in &changesets {
-                    let wanted = changes(changeset).into_iter().filter(|(slot, _)| is_wanted(*slot));
+                    let wanted = changes(changeset)
+                        .into_iter()
+                        .filter(|(slot, _)| is_wanted(*slot));
                     for (_, record) in wanted {
                         records.extend(record);
                     }
                 }
-                deliver(&mut self.incoming, &self.keyspace, &records, now_ms).expect("the records are valid");
+                deliver(&mut self.incoming, &self.keyspace, &records, now_ms)
+                    .expect("the records are valid");
                 bytes += records.len();
-                let next = changesets.last().map_or(number, |changeset| changeset.number + 1);
+                let next = changesets
+                    .last()
+                    .map_or(number, |changeset| changeset.number + 1);
                 self.next_changesets[shard] = Some(next);
                 primary.lock(shard).release_changesets(next);
-                if changesets.last().is_none_or(|changeset| changeset.ends_batch) {
+                if changesets
+                    .last()
+                    .is_none_or(|changeset| changeset.ends_batch)
+                {
                     break;
                 }
             }
@@ -106,8 +130,14 @@ impl Replica {
         let mut found = live(&self.keyspace);
         for (key, entry) in &expected {
             let name = String::from_utf8_lossy(&key[..key.len().min(20)]);
-            let other = found.remove(key).unwrap_or_else(|| panic!("{name} is missing"));
-            assert_eq!((entry.1, entry.2), (other.1, other.2), "{name} has another expiration or encoding");
+            let other = found
+                .remove(key)
+                .unwrap_or_else(|| panic!("{name} is missing"));
+            assert_eq!(
+                (entry.1, entry.2),
+                (other.1, other.2),
+                "{name} has another expiration or encoding"
+            );
             assert!(entry.0 == other.0, "{name} has another value");
         }
         assert!(found.is_empty(), "{} removed keys are there", found.len());
@@ -119,7 +149,11 @@ fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
     let mut reader = ChangesetReader::new(Arc::clone(changeset));
     let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
-        assert!(record.len() < PART_BYTES + 1024, "a record of {} bytes", record.len());
+        assert!(
+            record.len() < PART_BYTES + 1024,
+            "a record of {} bytes",
+            record.len()
+        );
         changes.push((slot, record.to_vec()));
         false
     };
@@ -152,8 +186,13 @@ impl Copying {
         let mut buffer = SendBuffer::default();
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);
-        deliver(&mut self.incoming, &self.keyspace, &drain(&mut buffer), now_ms)
-            .expect("the records are valid");
+        deliver(
+            &mut self.incoming,
+            &self.keyspace,
+            &drain(&mut buffer),
+            now_ms,
+        )
+        .expect("the records are valid");
     }
 }
 
@@ -162,8 +201,8 @@ struct World {
     replica: Replica,
     /// The next replica, which takes the place of this one.
     copy: Option<Copying>,
-    /// The replica has joined since the last comparison, perhaps in the middle of a changeset. Such a changeset may refer
-    /// to keys that no longer existed when the copy was made.
+    /// The replica has joined since the last comparison, perhaps in the middle of a changeset. Such
+    /// a changeset may refer to keys that no longer existed when the copy was made.
     has_joined: bool,
     rng: Rng,
     now_ms: u64,
@@ -174,11 +213,25 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::seeded(seed);
-        let policies = [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileTtl, Policy::AllkeysRandom];
+        let policies = [
+            Policy::AllkeysLru,
+            Policy::AllkeysLfu,
+            Policy::VolatileTtl,
+            Policy::AllkeysRandom,
+        ];
         let primary = keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed);
         let replica = Replica::new(&primary, Copying::begin(&primary, seed), START_MS);
         let keys = 10 + rng.below(1000);
-        Self { primary, replica, copy: None, has_joined: false, rng, now_ms: START_MS, keys, replicas: 1 }
+        Self {
+            primary,
+            replica,
+            copy: None,
+            has_joined: false,
+            rng,
+            now_ms: START_MS,
+            keys,
+            replicas: 1,
+        }
     }
 
     fn step(&mut self) {
@@ -196,23 +249,32 @@ impl World {
 
     fn rename(&mut self) {
         let names = [(); 2].map(|()| any_key(&mut self.rng, self.keys));
-        let [from, to] = names.each_ref().map(|name| self.primary.shard_map().key(name));
+        let [from, to] = names
+            .each_ref()
+            .map(|name| self.primary.shard_map().key(name));
         if from.slot != to.slot || from.bytes == to.bytes {
             return;
         }
         let mut shard = self.primary.lock(from.shard);
         let db = shard.db(0);
-        let Some(found) = db.find(&from, self.now_ms) else { return };
+        let Some(found) = db.find(&from, self.now_ms) else {
+            return;
+        };
         let room = db.room().expect("room");
         let detached = db.detach(&from, found, room).expect("it is intact");
         let replaced = db.find(&to, self.now_ms);
-        db.attach(&to, replaced, detached, self.now_ms).expect("room");
+        db.attach(&to, replaced, detached, self.now_ms)
+            .expect("room");
     }
 
     fn compare(&mut self) {
         self.replica.catch_up(&self.primary, self.now_ms);
         let lost = self.replica.incoming.take_lost_keys();
-        assert!(lost.is_empty() || self.has_joined, "{} keys are lost", lost.len());
+        assert!(
+            lost.is_empty() || self.has_joined,
+            "{} keys are lost",
+            lost.len()
+        );
         for lost in &lost {
             let key = self.primary.shard_map().key(&lost.name);
             self.primary.lock(key.shard).log_key(&key);
@@ -240,7 +302,12 @@ impl World {
     }
 
     fn disturb(&mut self) {
-        let Self { primary, rng, now_ms, .. } = self;
+        let Self {
+            primary,
+            rng,
+            now_ms,
+            ..
+        } = self;
         match rng.below(50) {
             0..=19 => *now_ms += rng.below(400),
             20..=29 => each_shard(primary, |db| {
@@ -333,8 +400,11 @@ fn only_the_changes_of_large_collections_are_sent() {
 fn a_collection_is_never_shown_without_its_value() {
     let primary = source();
     let mut rng = Rng::seeded(1);
-    let Replica { keyspace, mut incoming, .. } =
-        Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let Replica {
+        keyspace,
+        mut incoming,
+        ..
+    } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
         SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_replica(true);
@@ -355,7 +425,12 @@ fn a_collection_is_never_shown_without_its_value() {
             let mut records = Vec::new();
             for shard in 0..primary.shards() {
                 let changeset = primary.lock(shard).seal();
-                records.extend(changeset.iter().flat_map(changes).flat_map(|(_, record)| record));
+                records.extend(
+                    changeset
+                        .iter()
+                        .flat_map(changes)
+                        .flat_map(|(_, record)| record),
+                );
             }
             deliver(&mut incoming, &keyspace, &records, START_MS).expect("the records are valid");
         }
@@ -364,7 +439,8 @@ fn a_collection_is_never_shown_without_its_value() {
     });
 }
 
-/// Such a key has no records of its own for an expiration, and here no element changes in the same changeset.
+/// Such a key has no records of its own for an expiration, and here no element changes in the same
+/// changeset.
 #[test]
 fn a_new_expiration_of_a_long_key_is_replicated() {
     let primary = keyspace(0, Policy::NoEviction, 1);
@@ -374,10 +450,13 @@ fn a_new_expiration_of_a_long_key_is_replicated() {
     let add = |members: Range<u32>| {
         let mut shard = primary.lock(0);
         let found = shard.db(0).peek(&key);
-        let edited = shard.db(0).edit_value::<Set, _>(&key, found, START_MS, |set| {
-            let is_new = members.map(|member| set.add(format!("member:{member}").as_bytes(), &bounds));
-            EditOutcome::changed_if(is_new.filter(|is_new| *is_new).count() > 0, ())
-        });
+        let edited = shard
+            .db(0)
+            .edit_value::<Set, _>(&key, found, START_MS, |set| {
+                let is_new =
+                    members.map(|member| set.add(format!("member:{member}").as_bytes(), &bounds));
+                EditOutcome::changed_if(is_new.filter(|is_new| *is_new).count() > 0, ())
+            });
         edited.expect("room").1
     };
     assert_eq!(add(0..1_000), KeyOutcome::Created);
@@ -385,7 +464,10 @@ fn a_new_expiration_of_a_long_key_is_replicated() {
     assert_eq!(add(0..1), KeyOutcome::Untouched);
     let mut shard = primary.lock(0);
     let found = shard.db(0).peek(&key).expect("it was created");
-    shard.db(0).set_expiry(&key, found, Some(START_MS + 5_000)).expect("room");
+    shard
+        .db(0)
+        .set_expiry(&key, found, Some(START_MS + 5_000))
+        .expect("room");
     drop(shard);
     replica.catch_up(&primary, START_MS);
     replica.compare(&primary, START_MS);
@@ -400,23 +482,46 @@ fn a_long_atomic_batch_is_sealed_in_steps() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
     let first = primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
-    assert_eq!(primary.lock(0).log_position(), Some(first - 1), "nothing to wait for");
+    assert_eq!(
+        primary.lock(0).log_position(),
+        Some(first - 1),
+        "nothing to wait for"
+    );
     let write = |number: u32| {
         let name = format!("{}{number}", MIGRATING[0]);
-        set(&primary, name.as_bytes(), &[b'v'; 10_000], ExpiryUpdate::Clear, START_MS);
+        set(
+            &primary,
+            name.as_bytes(),
+            &[b'v'; 10_000],
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     };
     for number in 0..100 {
         write(number);
     }
     assert_eq!(primary.lock(0).log_position(), Some(first));
     let mut changesets = Vec::new();
-    while changesets.last().is_none_or(|changeset: &Arc<Changeset>| !changeset.ends_batch) {
+    while changesets
+        .last()
+        .is_none_or(|changeset: &Arc<Changeset>| !changeset.ends_batch)
+    {
         changesets.extend(primary.lock(0).seal());
         // Clients go on writing.
         write(1_000 + changesets.len() as u32);
     }
-    assert!((10..20).contains(&changesets.len()), "{} changesets", changesets.len());
-    assert!(changesets.iter().rev().skip(1).all(|changeset| changeset.bytes() < 100_000));
+    assert!(
+        (10..20).contains(&changesets.len()),
+        "{} changesets",
+        changesets.len()
+    );
+    assert!(
+        changesets
+            .iter()
+            .rev()
+            .skip(1)
+            .all(|changeset| changeset.bytes() < 100_000)
+    );
     assert_eq!(primary.lock(0).changesets_from(first), Some(changesets));
 }
 
@@ -424,7 +529,9 @@ fn a_long_atomic_batch_is_sealed_in_steps() {
 fn write_at(primary: &Keyspace, offset: usize, bytes: &[u8]) {
     let key = primary.shard_map().key(MIGRATING[0].as_bytes());
     let edited = primary.with_slot(key.slot, |db, _| {
-        db.edit_string(&key, db.peek(&key), START_MS, |string| string.write_at(offset, bytes))
+        db.edit_string(&key, db.peek(&key), START_MS, |string| {
+            string.write_at(offset, bytes)
+        })
     });
     edited.expect("room");
 }
@@ -438,11 +545,20 @@ fn a_long_string_is_shared_with_its_changeset() {
     // The other listed keys do not fit into the same changeset, which must not drop the log.
     for number in 0..10 {
         let name = format!("{}{number}", MIGRATING[0]);
-        set(&primary, name.as_bytes(), &[b'v'; 5_000], ExpiryUpdate::Clear, START_MS);
+        set(
+            &primary,
+            name.as_bytes(),
+            &[b'v'; 5_000],
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     assert_eq!(primary.lock(0).seal_cost(), SealCost::Low);
     while primary.lock(0).seal().is_some() {}
-    assert!(primary.used_bytes() < before + (1 << 20), "the string counts twice");
+    assert!(
+        primary.used_bytes() < before + (1 << 20),
+        "the string counts twice"
+    );
     // An edit must not change the sealed changeset.
     write_at(&primary, 0, &vec![b'p'; 3 * PART_BYTES]);
     let bytes = replica.catch_up(&primary, START_MS);
@@ -453,17 +569,24 @@ fn a_long_string_is_shared_with_its_changeset() {
     replica.compare(&primary, START_MS);
 }
 
-/// Applies the next changeset of the first shard. Returns the cost of its seal, and the number of long steps.
+/// Applies the next changeset of the first shard. Returns the cost of its seal, and the number of
+/// long steps.
 fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
     let cost = primary.lock(0).seal_cost();
     let changeset = primary.lock(0).seal().expect("a change");
     assert!(changeset.ends_batch && primary.lock(0).seal_cost() == SealCost::Low);
-    let records: Vec<u8> = changes(&changeset).into_iter().flat_map(|(_, record)| record).collect();
+    let records: Vec<u8> = changes(&changeset)
+        .into_iter()
+        .flat_map(|(_, record)| record)
+        .collect();
     let mut rest = &records[..];
     let mut steps = 0;
     while !rest.is_empty() {
         steps += usize::from(replica.incoming.is_long_step(rest));
-        rest = &rest[replica.incoming.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
+        rest = &rest[replica
+            .incoming
+            .apply(&replica.keyspace, rest, START_MS)
+            .expect("valid records")..];
     }
     replica.compare(primary, START_MS);
     (cost, steps)
@@ -488,17 +611,32 @@ fn slow_encoding_and_decoding_are_detected_in_advance() {
         added.expect("a set");
     };
     add(0..LONG_VALUE_BYTES / 900);
-    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::High, 1));
+    assert_eq!(
+        replicate_changeset(&primary, &mut replica),
+        (SealCost::High, 1)
+    );
     add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
-    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Unknown, 0));
+    assert_eq!(
+        replicate_changeset(&primary, &mut replica),
+        (SealCost::Unknown, 0)
+    );
 
     write_at(&primary, LONG_VALUE_BYTES, b"x");
-    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(
+        replicate_changeset(&primary, &mut replica),
+        (SealCost::Low, 0)
+    );
     write_at(&primary, 0, b"x");
-    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(
+        replicate_changeset(&primary, &mut replica),
+        (SealCost::Low, 0)
+    );
     write_at(&primary, 1, b"x");
     write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
-    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 1));
+    assert_eq!(
+        replicate_changeset(&primary, &mut replica),
+        (SealCost::Low, 1)
+    );
 }
 
 #[test]
@@ -506,14 +644,30 @@ fn changes_of_other_slots_are_not_logged() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slots = migrating_slots();
     let first = primary.lock(0).log_slots(&[local_slot(&primary, slots[0])]);
-    set(&primary, MIGRATING[1].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
+    set(
+        &primary,
+        MIGRATING[1].as_bytes(),
+        b"value",
+        ExpiryUpdate::Clear,
+        START_MS,
+    );
     assert_eq!(primary.lock(0).seal(), None);
-    set(&primary, MIGRATING[0].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
-    let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(local_slot(&primary, slot)));
+    set(
+        &primary,
+        MIGRATING[0].as_bytes(),
+        b"value",
+        ExpiryUpdate::Clear,
+        START_MS,
+    );
+    let changed =
+        [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(local_slot(&primary, slot)));
     assert_eq!(changed, [Some(first), None]);
     let changeset = primary.lock(0).seal().expect("a change");
     assert_eq!(
-        changes(&changeset).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
+        changes(&changeset)
+            .into_iter()
+            .map(|(slot, _)| slot)
+            .collect::<Vec<_>>(),
         [local_slot(&primary, slots[0])]
     );
     assert_eq!(primary.take_logged_shards(), ShardSet::of(0));
@@ -528,10 +682,22 @@ fn a_small_node_keeps_changesets_for_a_short_pause() {
     let number = local_slot(&primary, slot);
     let first = primary.lock(shard).log_slots(&[number]);
     for _ in 0..50 {
-        set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 4_000], ExpiryUpdate::Clear, START_MS);
+        set(
+            &primary,
+            MIGRATING[0].as_bytes(),
+            &[b'v'; 4_000],
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
         assert!(primary.lock(shard).seal().is_some());
     }
-    assert_eq!(primary.lock(shard).changesets_from(first).map(|changesets| changesets.len()), Some(50));
+    assert_eq!(
+        primary
+            .lock(shard)
+            .changesets_from(first)
+            .map(|changesets| changesets.len()),
+        Some(50)
+    );
 }
 
 #[test]
@@ -543,7 +709,13 @@ fn the_writes_of_a_full_replica_do_not_pay_for_the_growth_of_its_copies() {
     replica.keyspace.set_limit_bytes(16 << 20);
     let write = |keyspace: &Keyspace, number: usize| {
         keyspace.reclaimer(0).before_write(0).expect("a victim");
-        set(keyspace, format!("{OWN}{number}").as_bytes(), VALUE, ExpiryUpdate::Clear, START_MS);
+        set(
+            keyspace,
+            format!("{OWN}{number}").as_bytes(),
+            VALUE,
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     };
     for number in 0..20_000 {
         write(&replica.keyspace, number);
@@ -561,12 +733,19 @@ fn the_writes_of_a_full_replica_do_not_pay_for_the_growth_of_its_copies() {
         replica.catch_up(&primary, START_MS);
         write(&replica.keyspace, number);
     }
-    assert!(own_keys(&replica).abs_diff(before) < 100, "{} of {before} keys", own_keys(&replica));
+    assert!(
+        own_keys(&replica).abs_diff(before) < 100,
+        "{} of {before} keys",
+        own_keys(&replica)
+    );
     while replica.keyspace.maintain(0, START_MS + 10, true) != Backlog::None {}
     for number in 21_000..23_000 {
         write(&replica.keyspace, number);
     }
-    assert!(own_keys(&replica).abs_diff(before) < 100, "they have taken the room of expired copies");
+    assert!(
+        own_keys(&replica).abs_diff(before) < 100,
+        "they have taken the room of expired copies"
+    );
 }
 
 #[test]
@@ -576,7 +755,13 @@ fn only_a_long_backlog_counts_towards_maxmemory() {
     primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
     let overwrite = |times: usize| {
         for _ in 0..times {
-            set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 1_000], ExpiryUpdate::Clear, START_MS);
+            set(
+                &primary,
+                MIGRATING[0].as_bytes(),
+                &[b'v'; 1_000],
+                ExpiryUpdate::Clear,
+                START_MS,
+            );
             assert!(primary.lock(0).seal().is_some());
         }
     };
@@ -587,9 +772,16 @@ fn only_a_long_backlog_counts_towards_maxmemory() {
     assert!(primary.lock(0).log_buffer_bytes() > 1_000_000);
     overwrite(3_000);
     assert!(primary.used_bytes() > before + 2_000_000);
-    // Overwritten values of a long string stay in memory until the replica has them, so they must count.
+    // Overwritten values of a long string stay in memory until the replica has them, so they must
+    // count.
     for _ in 0..11 {
-        set(&primary, MIGRATING[0].as_bytes(), &vec![b'v'; 1 << 20], ExpiryUpdate::Clear, START_MS);
+        set(
+            &primary,
+            MIGRATING[0].as_bytes(),
+            &vec![b'v'; 1 << 20],
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
         assert!(primary.lock(0).seal().is_some());
     }
     assert!(primary.used_bytes() > before + (12 << 20));
@@ -602,26 +794,52 @@ fn a_log_beyond_its_bounds_is_dropped() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
     let number = local_slot(&primary, slot);
-    set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+    set(
+        &primary,
+        MIGRATING[0].as_bytes(),
+        &[b'v'; VALUE_BYTES],
+        ExpiryUpdate::Clear,
+        START_MS,
+    );
     let before = primary.used_bytes();
     let first = primary.lock(0).log_slots(&[number]);
     for _ in 0..ATOMIC_BATCH_BYTES_MAX / VALUE_BYTES {
-        set(&primary, MIGRATING[0].as_bytes(), &[b'w'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+        set(
+            &primary,
+            MIGRATING[0].as_bytes(),
+            &[b'w'; VALUE_BYTES],
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     assert!(primary.used_bytes() < before + 3 * ATOMIC_BATCH_BYTES_MAX as u64);
-    // A replica that needs the dropped changeset must receive a copy. The next one takes the place of its number.
-    set(&primary, MIGRATING[0].as_bytes(), &[b'x'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+    // A replica that needs the dropped changeset must receive a copy. The next one takes the place
+    // of its number.
+    set(
+        &primary,
+        MIGRATING[0].as_bytes(),
+        &[b'x'; VALUE_BYTES],
+        ExpiryUpdate::Clear,
+        START_MS,
+    );
     let changeset = primary.lock(0).seal().expect("a change");
     assert!(changeset.number > first && changeset.bytes() < ATOMIC_BATCH_BYTES_MAX / 2);
     assert_eq!(primary.lock(0).changesets_from(first), None);
-    assert_eq!(primary.lock(0).changesets_from(changeset.number), Some(vec![changeset]));
+    assert_eq!(
+        primary.lock(0).changesets_from(changeset.number),
+        Some(vec![changeset])
+    );
     primary.lock(0).unlog_slots(&[number]);
-    assert!(primary.lock(0).log_slots(&[number]) > first + 1, "no number is used twice");
+    assert!(
+        primary.lock(0).log_slots(&[number]) > first + 1,
+        "no number is used twice"
+    );
     primary.lock(0).unlog_slots(&[number]);
     assert!(primary.used_bytes() <= before);
 }
 
-/// Whole values would multiply the traffic of the clients by a hundred, and no replica would keep up.
+/// Whole values would multiply the traffic of the clients by a hundred, and no replica would keep
+/// up.
 #[test]
 fn small_changes_of_a_hot_key_make_few_records() {
     let primary = keyspace(0, Policy::AllkeysLru, 1);
@@ -632,7 +850,10 @@ fn small_changes_of_a_hot_key_make_few_records() {
         for number in 0..400u64 {
             let edited = primary.with_slot(key.slot, |db, _| {
                 db.edit_string(&key, db.peek(&key), START_MS, |string| {
-                    string.write_at(if appends { string.len() } else { 0 }, &number.to_le_bytes())
+                    string.write_at(
+                        if appends { string.len() } else { 0 },
+                        &number.to_le_bytes(),
+                    )
                 })
             });
             edited.expect("room");

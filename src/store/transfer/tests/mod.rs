@@ -1,4 +1,5 @@
-//! Migration between two keyspaces; the tests of single cases, and helpers that the tests of replication share.
+//! Migration between two keyspaces; the tests of single cases, and helpers that the tests of
+//! replication share.
 
 pub(crate) mod large;
 mod log;
@@ -34,20 +35,39 @@ pub(crate) const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 const OWN: &str = "{own}";
 
 pub(crate) fn migrating_slots() -> Vec<Slot> {
-    MIGRATING.iter().map(|tag| slot_of(tag.as_bytes())).collect()
+    MIGRATING
+        .iter()
+        .map(|tag| slot_of(tag.as_bytes()))
+        .collect()
 }
 
 pub(crate) fn keyspace(shard_bits: u32, policy: Policy, seed: u64) -> Keyspace {
-    Keyspace::new(ShardMap::seeded(shard_bits, seed), policy, 0, seed, START_MS)
+    Keyspace::new(
+        ShardMap::seeded(shard_bits, seed),
+        policy,
+        0,
+        seed,
+        START_MS,
+    )
 }
 
-pub(crate) fn set(keyspace: &Keyspace, key: &[u8], value: &[u8], expiry: ExpiryUpdate, now_ms: u64) {
+pub(crate) fn set(
+    keyspace: &Keyspace,
+    key: &[u8],
+    value: &[u8],
+    expiry: ExpiryUpdate,
+    now_ms: u64,
+) {
     let key = keyspace.shard_map().key(key);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
     let found = db.find(&key, now_ms);
-    let new = NewString { bytes: value, raw: false };
-    db.set_string(&key, found, new, expiry, now_ms).expect("the arena is not full");
+    let new = NewString {
+        bytes: value,
+        raw: false,
+    };
+    db.set_string(&key, found, new, expiry, now_ms)
+        .expect("the arena is not full");
 }
 
 fn remove(keyspace: &Keyspace, key: &[u8], now_ms: u64) {
@@ -60,20 +80,32 @@ fn remove(keyspace: &Keyspace, key: &[u8], now_ms: u64) {
 
 pub(crate) type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
 
-/// The contents of slots, including hidden and expired entries. A value includes its attributes, and an expiration
-/// its stale window.
+/// The contents of slots, including hidden and expired entries. A value includes its attributes,
+/// and an expiration its stale window.
 pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
     let mut entries = Entries::new();
     for &slot in slots {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
         let db = shard.db(0);
-        for handle in db.table.index.handles(keyspace.shard_map().slot_in_shard(slot)) {
+        for handle in db
+            .table
+            .index
+            .handles(keyspace.shard_map().slot_in_shard(slot))
+        {
             let found = db.found(handle);
-            let Metadata { expires_at_ms, raw, attributes } = db.metadata(found);
-            let kept_until_ms = expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
+            let Metadata {
+                expires_at_ms,
+                raw,
+                attributes,
+            } = db.metadata(found);
+            let kept_until_ms =
+                expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
             let value = (
                 [
-                    &content(db.plain_value(found, &mut ValueBuffer::default()).expect("it is intact")),
+                    &content(
+                        db.plain_value(found, &mut ValueBuffer::default())
+                            .expect("it is intact"),
+                    ),
                     attributes.as_bytes(),
                 ]
                 .concat(),
@@ -89,7 +121,8 @@ pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
 
 /// The contents of a value, independent of its encoding and order.
 fn content(value: ValueRef<'_>) -> Vec<u8> {
-    let joined = |parts: &[Vec<u8>]| [value.value_type().name().as_bytes(), &parts.join(&b'|')].concat();
+    let joined =
+        |parts: &[Vec<u8>]| [value.value_type().name().as_bytes(), &parts.join(&b'|')].concat();
     let mut parts: Vec<Vec<u8>> = Vec::new();
     match value {
         ValueRef::Str(bytes) => return bytes.to_vec(),
@@ -106,7 +139,12 @@ fn content(value: ValueRef<'_>) -> Vec<u8> {
         }
         ValueRef::Hash(hash) => hash.for_each_field(|field, value, expires_at_ms| {
             parts.push(
-                [field.to_vec(), value.to_vec(), expires_at_ms.unwrap_or(0).to_le_bytes().to_vec()].concat(),
+                [
+                    field.to_vec(),
+                    value.to_vec(),
+                    expires_at_ms.unwrap_or(0).to_le_bytes().to_vec(),
+                ]
+                .concat(),
             );
         }),
         ValueRef::Stream(_) => {
@@ -126,7 +164,11 @@ pub(crate) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
 }
 
 pub(crate) fn flush(keyspace: &Keyspace) {
-    for mut shard in keyspace.all_shards().into_iter().map(|number| keyspace.lock(number)) {
+    for mut shard in keyspace
+        .all_shards()
+        .into_iter()
+        .map(|number| keyspace.lock(number))
+    {
         shard.take_db(0);
     }
 }
@@ -182,9 +224,17 @@ fn drain(buffer: &mut SendBuffer) -> Vec<u8> {
 fn clients_on_other_threads_lose_nothing() {
     let source = keyspace(2, Policy::AllkeysLru, 1);
     let target = keyspace(1, Policy::AllkeysLru, 2);
-    let name = |number: u64| format!("{}{number}", MIGRATING[number as usize % MIGRATING.len()]).into_bytes();
+    let name = |number: u64| {
+        format!("{}{number}", MIGRATING[number as usize % MIGRATING.len()]).into_bytes()
+    };
     for number in 0..20_000 {
-        set(&source, &name(number), b"before", ExpiryUpdate::Clear, START_MS);
+        set(
+            &source,
+            &name(number),
+            b"before",
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     let slots = migrating_slots();
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
@@ -198,7 +248,13 @@ fn clients_on_other_threads_lose_nothing() {
                     let key = name(rng.below(30_000));
                     match rng.below(5) {
                         0 => remove(source, &key, START_MS),
-                        _ => set(source, &key, &round.to_le_bytes(), ExpiryUpdate::Clear, START_MS),
+                        _ => set(
+                            source,
+                            &key,
+                            &round.to_le_bytes(),
+                            ExpiryUpdate::Clear,
+                            START_MS,
+                        ),
                     }
                 }
             });
@@ -220,7 +276,13 @@ fn the_bound_of_dirty_keys_grows_with_the_memory_limit() {
         let mut incoming = IncomingSlots::begin(&target, &slots);
         for number in 0..100_000 {
             let name = format!("{}{number}", MIGRATING[0]);
-            set(&source, name.as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
+            set(
+                &source,
+                name.as_bytes(),
+                b"v",
+                ExpiryUpdate::Clear,
+                START_MS,
+            );
         }
         send_all(&mut export, &mut incoming, &source, &target, START_MS);
         assert_eq!(export.overflows(), overflows);
@@ -233,8 +295,15 @@ fn parts() -> (Keyspace, Vec<Vec<u8>>) {
     let source = keyspace(0, Policy::AllkeysLru, 1);
     let key = format!("{}{}", MIGRATING[0], "k".repeat(PART_BYTES / 2));
     let value: Vec<u8> = (0..PART_BYTES * 2).map(|at| (at / 251) as u8).collect();
-    set(&source, key.as_bytes(), &value, ExpiryUpdate::At(START_MS + 5000), START_MS);
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    set(
+        &source,
+        key.as_bytes(),
+        &value,
+        ExpiryUpdate::At(START_MS + 5000),
+        START_MS,
+    );
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut buffer = SendBuffer::default();
     while export.scan_step(&source, START_MS, &mut buffer) {}
     export.end(&source);
@@ -255,7 +324,10 @@ fn parts_are_put_together_or_refused() {
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     incoming.set_clock_offset(START_MS, START_MS + 70);
     let mut absent = Vec::new();
-    Record::Absent { key: MIGRATING[1].as_bytes() }.encode_into(&mut absent);
+    Record::Absent {
+        key: MIGRATING[1].as_bytes(),
+    }
+    .encode_into(&mut absent);
     let out_of_sequence = Err(ApplyError::OutOfSequence);
     for at in 0..records.len() {
         let mut send = |record: &[u8]| incoming.apply(&target, record, START_MS + 70).map(drop);
@@ -295,13 +367,25 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     IncomingSlots::begin(&target, &[slot_of(b"{c}")]);
     for tag in ["{d}", "{c}"] {
         let mut frame = Vec::new();
-        Record::Absent { key: tag.as_bytes() }.encode_into(&mut frame);
+        Record::Absent {
+            key: tag.as_bytes(),
+        }
+        .encode_into(&mut frame);
         let slot = slot_of(tag.as_bytes());
-        assert_eq!(incoming.apply(&target, &frame, START_MS), Err(ApplyError::UnexpectedSlot(slot)));
+        assert_eq!(
+            incoming.apply(&target, &frame, START_MS),
+            Err(ApplyError::UnexpectedSlot(slot))
+        );
     }
     let mut clear = Vec::new();
-    Record::Clear { slot: slot_of(b"{d}") }.encode_into(&mut clear);
-    assert_eq!(incoming.apply(&target, &clear, START_MS), Err(ApplyError::UnexpectedSlot(slot_of(b"{d}"))));
+    Record::Clear {
+        slot: slot_of(b"{d}"),
+    }
+    .encode_into(&mut clear);
+    assert_eq!(
+        incoming.apply(&target, &clear, START_MS),
+        Err(ApplyError::UnexpectedSlot(slot_of(b"{d}")))
+    );
     let version = Err(ApplyError::Malformed(RecordError::UnsupportedVersion));
     assert_eq!(incoming.apply(&target, &[0xFF], START_MS), version);
     // Late records are rejected once the slot is owned.
@@ -309,7 +393,10 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     Record::Absent { key: b"{a}" }.encode_into(&mut late);
     assert_eq!(incoming.apply(&target, &late, START_MS), Ok(late.len()));
     target.show_slot(slots[0]);
-    assert_eq!(incoming.apply(&target, &late, START_MS), Err(ApplyError::UnexpectedSlot(slots[0])));
+    assert_eq!(
+        incoming.apply(&target, &late, START_MS),
+        Err(ApplyError::UnexpectedSlot(slots[0]))
+    );
     target.show_slot(slot_of(b"{c}"));
     for &slot in &slots {
         target.show_slot(slot);
@@ -323,8 +410,17 @@ fn without_room_nothing_arrives_under_noeviction() {
     let target = keyspace(0, Policy::NoEviction, 2);
     target.set_limit_bytes(target.used_bytes() + 10_000);
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
-    set(&target, OWN.as_bytes(), &[7; 30_000], ExpiryUpdate::Clear, START_MS);
-    assert_eq!(incoming.apply(&target, &records[0], START_MS), Err(ApplyError::OutOfMemory));
+    set(
+        &target,
+        OWN.as_bytes(),
+        &[7; 30_000],
+        ExpiryUpdate::Clear,
+        START_MS,
+    );
+    assert_eq!(
+        incoming.apply(&target, &records[0], START_MS),
+        Err(ApplyError::OutOfMemory)
+    );
     purge(&target);
     // With eviction the same records are applied, and hidden entries may be evicted.
     let target = keyspace(0, Policy::AllkeysLru, 2);
@@ -332,7 +428,9 @@ fn without_room_nothing_arrives_under_noeviction() {
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     for _ in 0..3 {
         for record in &records {
-            incoming.apply(&target, record, START_MS).expect("the records are valid");
+            incoming
+                .apply(&target, record, START_MS)
+                .expect("the records are valid");
         }
     }
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
@@ -360,19 +458,29 @@ fn what_was_hot_stays_hot() {
     drop(shard);
     // The other entries are evicted first, and the hot one moves to the main queue.
     for number in 0..100 {
-        set(&source, format!("{number}").as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
+        set(
+            &source,
+            format!("{number}").as_bytes(),
+            b"v",
+            ExpiryUpdate::Clear,
+            START_MS,
+        );
     }
     for _ in 0..50 {
-        Evictor::new(source.lock(0).db(0)).evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
+        Evictor::new(source.lock(0).db(0))
+            .evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
     }
     set(&source, cold, b"v", ExpiryUpdate::Clear, START_MS);
-    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut export =
+        SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     send_all(&mut export, &mut incoming, &source, &target, START_MS);
     let meta = |keyspace: &Keyspace, key: &[u8]| {
         let mut shard = keyspace.lock(0);
         let db = shard.db(0);
-        let found = db.peek(&keyspace.shard_map().key(key)).expect("it is there");
+        let found = db
+            .peek(&keyspace.shard_map().key(key))
+            .expect("it is there");
         (
             entry::queue(db.table.arena.cell(found.handle)),
             db.frequency(found),
@@ -392,18 +500,35 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
     let slot = slot_of(MIGRATING[0].as_bytes());
     let number = keyspace.shard_map().slot_in_shard(slot);
     for at in 0..1000 {
-        let expiry = if at % 2 == 0 { ExpiryUpdate::At(START_MS + 10) } else { ExpiryUpdate::Clear };
-        set(&keyspace, format!("{}{at}", MIGRATING[0]).as_bytes(), b"v", expiry, START_MS);
+        let expiry = if at % 2 == 0 {
+            ExpiryUpdate::At(START_MS + 10)
+        } else {
+            ExpiryUpdate::Clear
+        };
+        set(
+            &keyspace,
+            format!("{}{at}", MIGRATING[0]).as_bytes(),
+            b"v",
+            expiry,
+            START_MS,
+        );
     }
     keyspace.hide_slot(slot);
     keyspace.hide_slot(slot);
     let counts = |keyspace: &Keyspace| {
         let mut shard = keyspace.lock(0);
-        (shard.db(0).entries(), shard.db(0).entries_with_ttl(), shard.db(0).slot_entries(number))
+        (
+            shard.db(0).entries(),
+            shard.db(0).entries_with_ttl(),
+            shard.db(0).slot_entries(number),
+        )
     };
     assert_eq!(counts(&keyspace), (0, 0, 0));
     // Half of the entries expire. Their owner counts that, not this node.
-    assert_eq!(ActiveExpiry::new(keyspace.lock(0).db(0)).expire(START_MS + 10, 2000), 500);
+    assert_eq!(
+        ActiveExpiry::new(keyspace.lock(0).db(0)).expire(START_MS + 10, 2000),
+        500
+    );
     assert_eq!(keyspace.removals(), Default::default());
     keyspace.show_slot(slot);
     assert_eq!(counts(&keyspace), (500, 0, 500));
@@ -417,7 +542,12 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
     assert!(keyspace.lock(0).db(0).observers.get().is_none());
     let mut handles = Vec::new();
     assert_eq!(
-        keyspace.lock(0).db(0).table.index.scan(number, ScanPosition::default(), 10, &mut handles),
+        keyspace
+            .lock(0)
+            .db(0)
+            .table
+            .index
+            .scan(number, ScanPosition::default(), 10, &mut handles),
         None
     );
     assert!(handles.is_empty());

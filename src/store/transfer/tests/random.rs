@@ -1,4 +1,5 @@
-//! Random writes, flushes, expiry and eviction during a migration: both sides must be equal at the end.
+//! Random writes, flushes, expiry and eviction during a migration: both sides must be equal at the
+//! end.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains.
 
@@ -8,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::writes::{any_key, change_key};
 use super::{
-    OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all, set,
+    OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove,
+    send_all, set,
 };
 use crate::compression::Mode;
 use crate::db::ExpiryUpdate;
@@ -49,8 +51,19 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::seeded(seed);
-        let policies = [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileTtl, Policy::AllkeysRandom];
-        let mut one = |salt: u64| keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed ^ salt);
+        let policies = [
+            Policy::AllkeysLru,
+            Policy::AllkeysLfu,
+            Policy::VolatileTtl,
+            Policy::AllkeysRandom,
+        ];
+        let mut one = |salt: u64| {
+            keyspace(
+                rng.below(3) as u32,
+                policies[rng.below(4) as usize],
+                seed ^ salt,
+            )
+        };
         let source = one(0);
         let target = one(1 << 40);
         let compresses = is_compressed_seed(seed);
@@ -60,7 +73,13 @@ impl World {
         }
         let slots = migrating_slots();
         for number in 0..OWN_KEYS {
-            set(&target, format!("{OWN}{number}").as_bytes(), b"own", ExpiryUpdate::Clear, START_MS);
+            set(
+                &target,
+                format!("{OWN}{number}").as_bytes(),
+                b"own",
+                ExpiryUpdate::Clear,
+                START_MS,
+            );
         }
         Self {
             source_export: SlotExport::begin(&source, &slots).expect("no migration is in progress"),
@@ -109,7 +128,12 @@ impl World {
             }),
             37 => flush(&self.source),
             38 if rng.below(4) == 0 => {
-                for mut shard in self.source.all_shards().into_iter().map(|number| self.source.lock(number)) {
+                for mut shard in self
+                    .source
+                    .all_shards()
+                    .into_iter()
+                    .map(|number| self.source.lock(number))
+                {
                     shard.swap_dbs(0, 1, *now_ms);
                 }
             }
@@ -132,7 +156,8 @@ impl World {
         self.overflows += export.overflows();
         export.end(&self.source);
         let slots = migrating_slots();
-        self.source_export = SlotExport::begin(&self.source, &slots).expect("the previous export ended");
+        self.source_export =
+            SlotExport::begin(&self.source, &slots).expect("the previous export ended");
         super::purge(&self.target);
         self.target_incoming = IncomingSlots::begin(&self.target, &slots);
     }
@@ -145,14 +170,20 @@ impl World {
         match self.rng.below(100) {
             0..=69 => self.write(),
             70..=75 => {
-                self.source_export.scan_step(&self.source, self.now_ms, &mut self.send_buffer);
+                self.source_export
+                    .scan_step(&self.source, self.now_ms, &mut self.send_buffer);
             }
             76..=83 => {
-                self.source_export.dirty_keys_step(&self.source, self.now_ms, &mut self.send_buffer);
+                self.source_export.dirty_keys_step(
+                    &self.source,
+                    self.now_ms,
+                    &mut self.send_buffer,
+                );
             }
             84..=89 => {
                 let mut frame = Vec::new();
-                self.send_buffer.fill(&mut frame, 1 + self.rng.below(200_000) as usize);
+                self.send_buffer
+                    .fill(&mut frame, 1 + self.rng.below(200_000) as usize);
                 self.wire.push_back(frame);
             }
             90..=95 => {
@@ -185,7 +216,10 @@ impl World {
                     .0;
             }
             let random = db.sampler().random_key(&mut rng, 0);
-            assert!(random.is_none_or(|key| key.starts_with(OWN.as_bytes())), "a hidden key is chosen");
+            assert!(
+                random.is_none_or(|key| key.starts_with(OWN.as_bytes())),
+                "a hidden key is chosen"
+            );
             db.validate();
         });
         assert_eq!((counted, with_ttl), (walked, 0));
@@ -209,20 +243,30 @@ impl World {
                 {
                     let expires_at_ms = expires_at_ms.unwrap_or(0);
                     let other_expires_at_ms = other_expires_at_ms.unwrap_or(0);
-                    assert!(other_expires_at_ms >= expires_at_ms, "{name} expires too early");
+                    assert!(
+                        other_expires_at_ms >= expires_at_ms,
+                        "{name} expires too early"
+                    );
                     assert!(
                         other_expires_at_ms <= expires_at_ms + lag_ms,
                         "{name} expires later than the transmission explains"
                     );
                     assert_eq!(expires_at_ms == 0, other_expires_at_ms == 0);
-                    assert!(*value == other && *raw == other_raw, "{name} has a different value");
+                    assert!(
+                        *value == other && *raw == other_raw,
+                        "{name} has a different value"
+                    );
                 }
                 None if live(*expires_at_ms) => assert!(self.evicts, "{name} is lost"),
                 _ => {}
             }
         }
         target.retain(|_, (_, expires_at_ms, _)| live(*expires_at_ms));
-        assert!(target.is_empty(), "{} keys were removed and exist again", target.len());
+        assert!(
+            target.is_empty(),
+            "{} keys were removed and exist again",
+            target.len()
+        );
     }
 
     fn overflows(&self) -> u64 {
@@ -238,15 +282,31 @@ impl World {
         }
         let mut frame = Vec::new();
         while self.send_buffer.fill(&mut frame, usize::MAX) {}
-        deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms).expect("the records are valid");
-        send_all(&mut self.source_export, &mut self.target_incoming, &self.source, &self.target, self.now_ms);
+        deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
+            .expect("the records are valid");
+        send_all(
+            &mut self.source_export,
+            &mut self.target_incoming,
+            &self.source,
+            &self.target,
+            self.now_ms,
+        );
         assert_eq!(
-            (self.source_export.changes_left(&self.source), self.source_export.is_scanning()),
+            (
+                self.source_export.changes_left(&self.source),
+                self.source_export.is_scanning()
+            ),
             (0, false)
         );
         self.check_equal();
         self.check_hidden();
-        let Self { source, target, source_export: export, now_ms, .. } = self;
+        let Self {
+            source,
+            target,
+            source_export: export,
+            now_ms,
+            ..
+        } = self;
         let before = target.entries(0);
         let moved = entries(&target, &migrating_slots()).len();
         export.end(&source);
@@ -256,8 +316,12 @@ impl World {
         assert_eq!(target.entries(0), before + moved);
         purge(&source, now_ms);
         each_shard(&target, |db| db.validate());
-        assert!((0..source.shards()).all(|shard| source.lock(shard).db(0).observers.get().is_none()));
-        assert!((0..target.shards()).all(|shard| target.lock(shard).db(0).observers.get().is_none()));
+        assert!(
+            (0..source.shards()).all(|shard| source.lock(shard).db(0).observers.get().is_none())
+        );
+        assert!(
+            (0..target.shards()).all(|shard| target.lock(shard).db(0).observers.get().is_none())
+        );
     }
 }
 
@@ -268,20 +332,37 @@ fn purge(source: &Keyspace, now_ms: u64) {
     let removals = source.removals();
     let others = source.entries(0);
     let flag = Arc::new(AtomicBool::new(false));
-    // A stale entry has ended for clients already, so its removal is no change. A key without a TTL is never stale.
-    let lasting = held.iter().filter(|(_, (_, expires_at_ms, _))| expires_at_ms.is_none());
+    // A stale entry has ended for clients already, so its removal is no change. A key without a TTL
+    // is never stale.
+    let lasting = held
+        .iter()
+        .filter(|(_, (_, expires_at_ms, _))| expires_at_ms.is_none());
     let watched = lasting.map(|(key, _)| key.clone()).min();
     if let Some(key) = &watched {
-        source.lock(source.shard_map().key(key).shard).db(0).observers_mut().watch(key, Arc::clone(&flag));
+        source
+            .lock(source.shard_map().key(key).shard)
+            .db(0)
+            .observers_mut()
+            .watch(key, Arc::clone(&flag));
     }
     for &slot in &slots {
         while !source.purge_slot(slot, 7) {}
     }
-    assert_eq!((source.removals(), source.entries(0)), (removals, others - held.len()));
+    assert_eq!(
+        (source.removals(), source.entries(0)),
+        (removals, others - held.len())
+    );
     if let Some(key) = &watched {
-        assert!(flag.load(Ordering::Relaxed), "a watched key was removed without notice");
+        assert!(
+            flag.load(Ordering::Relaxed),
+            "a watched key was removed without notice"
+        );
         remove(source, key, now_ms);
-        source.lock(source.shard_map().key(key).shard).db(0).observers_mut().unwatch(key, &flag);
+        source
+            .lock(source.shard_map().key(key).shard)
+            .db(0)
+            .observers_mut()
+            .unwatch(key, &flag);
     }
     each_shard(source, |db| db.validate());
 }
@@ -306,11 +387,19 @@ fn run_seeds(steps: u64) -> Vec<Summary> {
         let overflows = world.overflows();
         let restarts = world.restarts;
         world.finish();
-        Summary { overflows, restarts }
+        Summary {
+            overflows,
+            restarts,
+        }
     };
     let join = |seed| {
-        let thread = std::thread::Builder::new().name(format!("seed {seed}")).spawn(move || run(seed));
-        thread.expect("a thread starts").join().unwrap_or_else(|_| panic!("seed {seed} failed"))
+        let thread = std::thread::Builder::new()
+            .name(format!("seed {seed}"))
+            .spawn(move || run(seed));
+        thread
+            .expect("a thread starts")
+            .join()
+            .unwrap_or_else(|_| panic!("seed {seed} failed"))
     };
     (0..24).map(join).collect()
 }
@@ -318,6 +407,12 @@ fn run_seeds(steps: u64) -> Vec<Summary> {
 #[test]
 fn both_sides_are_equal_whatever_happens_during_the_move() {
     let seeds = run_seeds(5_000);
-    assert!(seeds.iter().any(|seed| seed.overflows > 0), "no dirty-key set overflowed");
-    assert!(seeds.iter().any(|seed| seed.restarts > 0), "no migration restarted");
+    assert!(
+        seeds.iter().any(|seed| seed.overflows > 0),
+        "no dirty-key set overflowed"
+    );
+    assert!(
+        seeds.iter().any(|seed| seed.restarts > 0),
+        "no migration restarted"
+    );
 }

@@ -23,7 +23,11 @@ pub(crate) const STAYING: &str = "{stays}";
 /// One of `keys` keys. A few are longer than an entry holds, fewer longer than a record holds.
 pub(crate) fn any_key(rng: &mut Rng, keys: u64) -> Vec<u8> {
     let number = rng.below(keys);
-    let tag = if number.is_multiple_of(9) { STAYING } else { MIGRATING[number as usize % MIGRATING.len()] };
+    let tag = if number.is_multiple_of(9) {
+        STAYING
+    } else {
+        MIGRATING[number as usize % MIGRATING.len()]
+    };
     let length = match number {
         3 => PART_BYTES + 77,
         5 => PART_BYTES * 2,
@@ -53,9 +57,13 @@ fn any_expiry(rng: &mut Rng, now_ms: u64) -> ExpiryUpdate {
 }
 
 fn any_attributes(rng: &mut Rng) -> AttributesBuf {
-    let names =
-        [&b"red"[..], b"blue", &[b't'; 100]].map(|name| CacheTag::new(name).filter(|_| rng.below(2) == 0));
-    AttributesBuf::new(rng.below(3) as u32, rng.below(2) as u16, names.into_iter().flatten())
+    let names = [&b"red"[..], b"blue", &[b't'; 100]]
+        .map(|name| CacheTag::new(name).filter(|_| rng.below(2) == 0));
+    AttributesBuf::new(
+        rng.below(3) as u32,
+        rng.below(2) as u16,
+        names.into_iter().flatten(),
+    )
 }
 
 /// Runs a random write command on a key.
@@ -76,24 +84,47 @@ pub(crate) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &
     let found = db.find(&key, now_ms);
     if choice < 12 {
         let expires_at_ms = expiry.resolve(|| None);
-        let attributes = any_attributes(rng).as_attributes().for_expiration(expires_at_ms);
-        let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
-        return db.put(&key, found, NewValue::String(value.into()), metadata, now_ms).expect("room");
+        let attributes = any_attributes(rng)
+            .as_attributes()
+            .for_expiration(expires_at_ms);
+        let metadata = Metadata {
+            expires_at_ms,
+            raw: false,
+            attributes: attributes.as_attributes(),
+        };
+        return db
+            .put(
+                &key,
+                found,
+                NewValue::String(value.into()),
+                metadata,
+                now_ms,
+            )
+            .expect("room");
     }
     let is_string = found.is_none_or(|found| db.value_type(found) == ValueType::String);
     match (choice, found) {
         (12..=14, _) if !is_string => {}
         (12, _) => {
-            db.edit_string(&key, found, now_ms, |buffer| buffer.append(&value)).expect("room");
+            db.edit_string(&key, found, now_ms, |buffer| buffer.append(&value))
+                .expect("room");
         }
         (13, _) => write_range(db, &key, found, rng.below(10_000) as usize, &value, now_ms),
         (14, Some(found)) => {
-            let same: Vec<u8> = db.plain_string(found).expect("a string").iter().map(|byte| !byte).collect();
+            let same: Vec<u8> = db
+                .plain_string(found)
+                .expect("a string")
+                .iter()
+                .map(|byte| !byte)
+                .collect();
             db.overwrite(&key, found, &same, now_ms);
         }
         (15..=16, Some(found)) => {
-            let expires_at_ms =
-                if let ExpiryUpdate::At(expires_at_ms) = expiry { Some(expires_at_ms) } else { None };
+            let expires_at_ms = if let ExpiryUpdate::At(expires_at_ms) = expiry {
+                Some(expires_at_ms)
+            } else {
+                None
+            };
             db.set_expiry(&key, found, expires_at_ms).expect("room");
         }
         (17, Some(found)) => db.touch(found, now_ms),
@@ -103,9 +134,17 @@ pub(crate) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &
 }
 
 /// Writes bytes into a string as SETRANGE does.
-fn write_range(db: &mut Db, key: &Key<'_>, found: Option<Found>, offset: usize, bytes: &[u8], now_ms: u64) {
+fn write_range(
+    db: &mut Db,
+    key: &Key<'_>,
+    found: Option<Found>,
+    offset: usize,
+    bytes: &[u8],
+    now_ms: u64,
+) {
     if !found.is_some_and(|found| db.write_range(key, found, offset, bytes, now_ms)) {
-        db.edit_string(key, found, now_ms, |buffer| buffer.write_at(offset, bytes)).expect("room");
+        db.edit_string(key, found, now_ms, |buffer| buffer.write_at(offset, bytes))
+            .expect("room");
     }
 }
 
@@ -147,8 +186,14 @@ fn add_element(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8], valu
             EditOutcome::changed(())
         }),
         _ => db.edit_value::<Box<Stream>, _>(&key, found, now_ms, |stream| {
-            let id = NewId::Explicit(StreamId { ms: now_ms, seq: stream.entries().length() });
-            let is_added = stream.entries_mut().add(id, [(&name[..], value)].into_iter(), &bounds).is_ok();
+            let id = NewId::Explicit(StreamId {
+                ms: now_ms,
+                seq: stream.entries().length(),
+            });
+            let is_added = stream
+                .entries_mut()
+                .add(id, [(&name[..], value)].into_iter(), &bounds)
+                .is_ok();
             EditOutcome::changed_if(is_added, ())
         }),
     };

@@ -1,4 +1,5 @@
-//! A hash as one run of bytes, which is what compression stores. It keeps the encoding and the order of the fields.
+//! A hash as one run of bytes, which is what compression stores. It keeps the encoding and the
+//! order of the fields.
 //!
 //! ```text
 //! 0   the encoding: 0 for a listpack, 1 for a table
@@ -12,7 +13,8 @@ use crate::value::rdb::{RdbReader, put_length};
 
 const LISTPACK: u8 = 0;
 const TABLE: u8 = 1;
-/// A hash with more fields is no record but a table, whose clients read single fields. Each of those reads would expand all others.
+/// A hash with more fields is no record but a table, whose clients read single fields. Each of
+/// those reads would expand all others.
 const FIELDS_MAX: usize = 512;
 
 impl HashRef<'_> {
@@ -21,10 +23,15 @@ impl HashRef<'_> {
         self.next_expiry_ms().is_none() && self.len(0) <= FIELDS_MAX
     }
 
-    /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash [has none](Self::may_flatten).
+    /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash
+    /// [has none](Self::may_flatten).
     pub(crate) fn flatten(self, max_bytes: usize, out: &mut Vec<u8>) -> bool {
         out.clear();
-        out.push(if matches!(self, Self::Table(_)) { TABLE } else { LISTPACK });
+        out.push(if matches!(self, Self::Table(_)) {
+            TABLE
+        } else {
+            LISTPACK
+        });
         let mut put = |text: &[u8]| {
             put_length(out, text.len() as u64);
             let fits = out.len() + text.len() <= max_bytes;
@@ -37,7 +44,9 @@ impl HashRef<'_> {
             _ if !self.may_flatten() => false,
             Self::Packed(pack) => pack.iter().all(|element| element.with_bytes(&mut put)),
             Self::WithTtl(_) => false,
-            Self::Table(table) => table.iter().all(|field| put(field.name) && put(field.value)),
+            Self::Table(table) => table
+                .iter()
+                .all(|field| put(field.name) && put(field.value)),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Hashes: field-value pairs with an optional TTL for each field.
 //!
-//! A small hash is a listpack of fields and values. Once a field gets a TTL, the listpack holds triples of
-//! field, value and expiration time (Unix ms, 0 for none). Triples are sorted by expiration time, those without
-//! one last. A large hash is a [`FieldTable`]. A hash never converts back to a smaller encoding.
+//! A small hash is a listpack of fields and values. Once a field gets a TTL, the listpack holds
+//! triples of field, value and expiration time (Unix ms, 0 for none). Triples are sorted by
+//! expiration time, those without one last. A large hash is a [`FieldTable`]. A hash never converts
+//! back to a smaller encoding.
 //!
-//! Readers pass the current time and do not see expired fields; [`Hash::expire_fields`] removes them.
+//! Readers pass the current time and do not see expired fields; [`Hash::expire_fields`] removes
+//! them.
 
 use std::collections::HashSet;
 
@@ -21,8 +23,8 @@ use larder_base::rng::Rng;
 /// Listpack elements per field, without and with an expiration time.
 const PAIR: usize = 2;
 const TRIPLE: usize = 3;
-/// [`HashRef::sample`] draws random fields from a table only for less than a third of them. Otherwise it
-/// iterates over all fields once.
+/// [`HashRef::sample`] draws random fields from a table only for less than a third of them.
+/// Otherwise it iterates over all fields once.
 const SAMPLE_WALK_SHARE: usize = 3;
 
 /// An owned hash, for writing.
@@ -89,8 +91,12 @@ impl Hash {
             self.make_table();
         }
         match self {
-            Self::Packed(_) | Self::WithTtl(_) => self.set_packed(name, value, expiry, thresholds, now_ms),
-            Self::Table(table) => table.set(name, value, now_ms, |present_ms| expiry.resolve(present_ms)),
+            Self::Packed(_) | Self::WithTtl(_) => {
+                self.set_packed(name, value, expiry, thresholds, now_ms)
+            }
+            Self::Table(table) => {
+                table.set(name, value, now_ms, |present_ms| expiry.resolve(present_ms))
+            }
         }
     }
 
@@ -108,9 +114,12 @@ impl Hash {
         let read = self.as_ref();
         let found = read.find_packed(name);
         let width = read.width();
-        let (Self::Packed(buf) | Self::WithTtl(buf)) = &*self else { return false };
+        let (Self::Packed(buf) | Self::WithTtl(buf)) = &*self else {
+            return false;
+        };
         let fits = buf.has_room(name.len() + value.len())
-            && (found.is_some() || buf.as_pack().len() / width < thresholds.hash_max_listpack_entries);
+            && (found.is_some()
+                || buf.as_pack().len() / width < thresholds.hash_max_listpack_entries);
         if !fits {
             self.make_table();
             return self.set(name, value, expiry, thresholds, now_ms);
@@ -126,7 +135,9 @@ impl Hash {
                 true
             }
             (Self::WithTtl(buf), Some(place)) => {
-                let is_new = place.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
+                let is_new = place
+                    .expires_at_ms
+                    .is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
                 let expires_at_ms = expiry.resolve(if is_new { None } else { place.expires_at_ms });
                 if expires_at_ms == place.expires_at_ms {
                     buf.replace(place.value_at, value);
@@ -144,8 +155,8 @@ impl Hash {
         }
     }
 
-    /// Sets the expiration time of a field (Unix ms, not 0) or removes it. Returns false if the field does not
-    /// exist.
+    /// Sets the expiration time of a field (Unix ms, not 0) or removes it. Returns false if the
+    /// field does not exist.
     pub fn set_expiry(&mut self, name: &[u8], expires_at_ms: Option<u64>) -> bool {
         if expires_at_ms.is_some() {
             self.make_with_ttl();
@@ -176,7 +187,11 @@ impl Hash {
             Self::Packed(buf) | Self::WithTtl(buf) => {
                 let place = found?;
                 buf.remove(place.at, width);
-                Some(place.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms))
+                Some(
+                    place
+                        .expires_at_ms
+                        .is_none_or(|expires_at_ms| expires_at_ms > now_ms),
+                )
             }
         }
     }
@@ -201,11 +216,15 @@ impl Hash {
 
     /// The set that records changed fields; `None` in a listpack.
     pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Table(table) = self { Some(&mut table.dirty_elements) } else { None }
+        if let Self::Table(table) = self {
+            Some(&mut table.dirty_elements)
+        } else {
+            None
+        }
     }
 
-    /// Shifts every expiration time by `by_ms`, but never to 0. Corrects the clock difference to the node that
-    /// sent the hash.
+    /// Shifts every expiration time by `by_ms`, but never to 0. Corrects the clock difference to
+    /// the node that sent the hash.
     pub(crate) fn shift_expiry(&mut self, by_ms: i64) {
         let later = |expires_at_ms: u64| expires_at_ms.saturating_add_signed(by_ms).max(1);
         match self {
@@ -218,7 +237,9 @@ impl Hash {
                 {
                     shifted.push_back_element(name);
                     shifted.push_back_element(value);
-                    shifted.push_back(IntegerText::new().format_u64(expiry_of(expiry).map_or(0, later)));
+                    shifted.push_back(
+                        IntegerText::new().format_u64(expiry_of(expiry).map_or(0, later)),
+                    );
                 }
                 *buf = shifted;
             }
@@ -226,7 +247,9 @@ impl Hash {
             Self::Table(table) => {
                 let mut timed: Vec<(Box<[u8]>, u64)> = Vec::new();
                 HashRef::Table(table).for_each_field(|name, _, expires_at_ms| {
-                    timed.extend(expires_at_ms.map(|expires_at_ms| (name.to_vec().into(), expires_at_ms)));
+                    timed.extend(
+                        expires_at_ms.map(|expires_at_ms| (name.to_vec().into(), expires_at_ms)),
+                    );
                 });
                 for (name, expires_at_ms) in timed {
                     table.set_expiry(&name, Some(later(expires_at_ms)));
@@ -254,7 +277,9 @@ impl Hash {
         }
         let mut table = Box::<FieldTable>::default();
         self.as_ref().for_each_field(|name, value, expires_at_ms| {
-            name.with_bytes(|name| value.with_bytes(|value| table.set(name, value, 0, |_| expires_at_ms)));
+            name.with_bytes(|name| {
+                value.with_bytes(|value| table.set(name, value, 0, |_| expires_at_ms))
+            });
         });
         *self = Self::Table(table);
     }
@@ -313,7 +338,11 @@ impl Collection for Hash {
     #[inline]
     fn from_packed(encoding: PackedEncoding, bytes: Vec<u8>) -> Self {
         let buf = PackBuf::from_vec(bytes);
-        if encoding == PackedEncoding::HashWithTtl { Self::WithTtl(buf) } else { Self::Packed(buf) }
+        if encoding == PackedEncoding::HashWithTtl {
+            Self::WithTtl(buf)
+        } else {
+            Self::Packed(buf)
+        }
     }
 
     fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
@@ -334,7 +363,11 @@ impl Collection for Hash {
     #[inline]
     fn packed_reference(encoding: PackedEncoding, bytes: &[u8]) -> HashRef<'_> {
         let pack = Pack::from_trusted(bytes);
-        if encoding == PackedEncoding::HashWithTtl { HashRef::WithTtl(pack) } else { HashRef::Packed(pack) }
+        if encoding == PackedEncoding::HashWithTtl {
+            HashRef::WithTtl(pack)
+        } else {
+            HashRef::Packed(pack)
+        }
     }
 
     fn encoding(reference: HashRef<'_>) -> &'static str {
@@ -376,7 +409,9 @@ fn expiry_of(element: Element<'_>) -> Option<u64> {
 fn expired_triples(pack: Pack<'_>, now_ms: u64) -> usize {
     let expiry = pack.iter().skip(TRIPLE - 1).step_by(TRIPLE);
     expiry
-        .take_while(|&element| expiry_of(element).is_some_and(|expires_at_ms| expires_at_ms <= now_ms))
+        .take_while(|&element| {
+            expiry_of(element).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+        })
         .count()
 }
 
@@ -456,14 +491,16 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Expiration time of a field; `Some(None)` if it has no TTL. `None` if the field does not exist or has
-    /// expired.
+    /// Expiration time of a field; `Some(None)` if it has no TTL. `None` if the field does not
+    /// exist or has expired.
     pub fn expires_at_ms(self, name: &[u8], now_ms: u64) -> Option<Option<u64>> {
         let expires_at_ms = match self {
             Self::Packed(_) | Self::WithTtl(_) => self.find_packed(name)?.expires_at_ms,
             Self::Table(table) => table.get(name)?.expires_at_ms,
         };
-        expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms).then_some(expires_at_ms)
+        expires_at_ms
+            .is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+            .then_some(expires_at_ms)
     }
 
     /// Calls `each` with the name and value of every field that has not expired.
@@ -484,8 +521,12 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Calls `each` with the name, value and expiration time (Unix ms) of every field, expired ones included.
-    pub(crate) fn for_each_field(self, mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>)) {
+    /// Calls `each` with the name, value and expiration time (Unix ms) of every field, expired ones
+    /// included.
+    pub(crate) fn for_each_field(
+        self,
+        mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>),
+    ) {
         match self {
             Self::Packed(pack) => {
                 let mut elements = pack.iter();
@@ -503,7 +544,11 @@ impl<'a> HashRef<'a> {
             }
             Self::Table(table) => {
                 for field in table.iter() {
-                    each(Element::Bytes(field.name), Element::Bytes(field.value), field.expires_at_ms);
+                    each(
+                        Element::Bytes(field.name),
+                        Element::Bytes(field.value),
+                        field.expires_at_ms,
+                    );
                 }
             }
         }
@@ -530,7 +575,8 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Calls `each` with `count` distinct random fields that have not expired, or with all if there are fewer.
+    /// Calls `each` with `count` distinct random fields that have not expired, or with all if there
+    /// are fewer.
     pub fn sample(
         self,
         count: usize,
@@ -545,7 +591,9 @@ impl<'a> HashRef<'a> {
         {
             let mut seen = HashSet::with_capacity(count);
             while seen.len() < count {
-                let Some(field) = table.random(rng, now_ms) else { return };
+                let Some(field) = table.random(rng, now_ms) else {
+                    return;
+                };
                 if seen.insert(element_hash(field.name)) {
                     each(Element::Bytes(field.name), Element::Bytes(field.value));
                 }
@@ -565,8 +613,8 @@ impl<'a> HashRef<'a> {
     }
 
     /// One step of an HSCAN iteration over fields that have not expired: see
-    /// [`ElementTable::scan`](crate::value::hash_table::ElementTable::scan). A listpack is returned in one
-    /// step.
+    /// [`ElementTable::scan`](crate::value::hash_table::ElementTable::scan). A listpack is returned
+    /// in one step.
     pub fn scan(
         self,
         cursor: u64,
@@ -585,7 +633,8 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Like [`scan`](Self::scan), but includes expired fields and passes expiration times (Unix ms).
+    /// Like [`scan`](Self::scan), but includes expired fields and passes expiration times (Unix
+    /// ms).
     pub(crate) fn scan_fields(
         self,
         cursor: u64,
@@ -599,7 +648,11 @@ impl<'a> HashRef<'a> {
             }
             // At time 0 no field has expired, so the table returns all.
             Self::Table(table) => table.scan(cursor, count, 0, |field| {
-                emit(Element::Bytes(field.name), Element::Bytes(field.value), field.expires_at_ms);
+                emit(
+                    Element::Bytes(field.name),
+                    Element::Bytes(field.value),
+                    field.expires_at_ms,
+                );
             }),
         }
     }
@@ -607,7 +660,11 @@ impl<'a> HashRef<'a> {
     /// Listpack elements per field.
     #[inline]
     fn width(self) -> usize {
-        if matches!(self, Self::WithTtl(_)) { TRIPLE } else { PAIR }
+        if matches!(self, Self::WithTtl(_)) {
+            TRIPLE
+        } else {
+            PAIR
+        }
     }
 
     /// Finds a field in a listpack, expired or not.
@@ -616,23 +673,37 @@ impl<'a> HashRef<'a> {
         match self {
             Self::Packed(pack) => {
                 let at = pack.find(pack.first()?, name, PAIR - 1)?;
-                Some(PackedField { at, value_at: pack.next(at)?, expires_at_ms: None })
+                Some(PackedField {
+                    at,
+                    value_at: pack.next(at)?,
+                    expires_at_ms: None,
+                })
             }
             Self::WithTtl(pack) => {
                 let at = pack.find(pack.first()?, name, TRIPLE - 1)?;
                 let value_at = pack.next(at)?;
-                Some(PackedField { at, value_at, expires_at_ms: expiry_of(pack.get(pack.next(value_at)?)) })
+                Some(PackedField {
+                    at,
+                    value_at,
+                    expires_at_ms: expiry_of(pack.get(pack.next(value_at)?)),
+                })
             }
             Self::Table(_) => None,
         }
     }
 }
 
-/// Validates an untrusted listpack as a hash: complete fields, no duplicates and, with TTLs, ascending
-/// expiration times.
+/// Validates an untrusted listpack as a hash: complete fields, no duplicates and, with TTLs,
+/// ascending expiration times.
 fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
-    let Some(pack) = Pack::from_untrusted(bytes) else { return false };
-    let hash = if with_ttl { HashRef::WithTtl(pack) } else { HashRef::Packed(pack) };
+    let Some(pack) = Pack::from_untrusted(bytes) else {
+        return false;
+    };
+    let hash = if with_ttl {
+        HashRef::WithTtl(pack)
+    } else {
+        HashRef::Packed(pack)
+    };
     let elements = pack.iter().count();
     if elements == 0 || !elements.is_multiple_of(hash.width()) {
         return false;
@@ -648,7 +719,9 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
     let mut expiry = pack.iter().skip(TRIPLE - 1).step_by(TRIPLE);
     valid
         && (!with_ttl
-            || expiry.all(|element| matches!(element, Element::Int(expires_at_ms) if expires_at_ms >= 0)))
+            || expiry.all(
+                |element| matches!(element, Element::Int(expires_at_ms) if expires_at_ms >= 0),
+            ))
 }
 
 mod flat;

@@ -1,7 +1,8 @@
-//! Fields of a large hash: one record per field in a hash table, and an ordered index of expiration times.
+//! Fields of a large hash: one record per field in a hash table, and an ordered index of expiration
+//! times.
 //!
-//! A record holds field, value and expiration time in one [`SmallBytes`]: no allocation if short, a single one
-//! otherwise. Its layout:
+//! A record holds field, value and expiration time in one [`SmallBytes`]: no allocation if short, a
+//! single one otherwise. Its layout:
 //!
 //! ```text
 //! head    1 to 5 bytes, 7 bits each, lowest first: 2 × length of the field, + 1 if the field has a TTL
@@ -10,7 +11,8 @@
 //! value
 //! ```
 //!
-//! Invariant: `expiries` holds (expiration time, hash of the field) for exactly the fields with a TTL.
+//! Invariant: `expiries` holds (expiration time, hash of the field) for exactly the fields with a
+//! TTL.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +47,8 @@ impl Field<'_> {
     /// Whether the field's TTL has passed, so that readers must not see it.
     #[inline]
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        self.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+        self.expires_at_ms
+            .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
     }
 }
 
@@ -67,11 +70,21 @@ impl FieldRecord {
             *byte |= 0x80;
         }
         let expiry = field.expires_at_ms.unwrap_or(0).to_le_bytes();
-        let expiry = if field.expires_at_ms.is_some() { &expiry[..] } else { &[] };
-        Self(SmallBytes::concat(&[&head[..len], expiry, field.name, field.value]))
+        let expiry = if field.expires_at_ms.is_some() {
+            &expiry[..]
+        } else {
+            &[]
+        };
+        Self(SmallBytes::concat(&[
+            &head[..len],
+            expiry,
+            field.name,
+            field.value,
+        ]))
     }
 
-    /// Returns the length of the field's name, whether it has a TTL, and the offset behind the head.
+    /// Returns the length of the field's name, whether it has a TTL, and the offset behind the
+    /// head.
     #[inline]
     fn head(&self) -> (usize, bool, usize) {
         let mut head = 0;
@@ -94,7 +107,11 @@ impl FieldRecord {
     #[inline]
     fn expires_at_ms(&self) -> Option<u64> {
         let (_, has_ttl, _) = self.head();
-        if has_ttl { self.field().expires_at_ms } else { None }
+        if has_ttl {
+            self.field().expires_at_ms
+        } else {
+            None
+        }
     }
 
     #[inline]
@@ -102,10 +119,15 @@ impl FieldRecord {
         let (len, has_ttl, start) = self.head();
         let (expiry, rest) = self.0[start..].split_at(if has_ttl { EXPIRY_WIDTH } else { 0 });
         let (name, value) = rest.split_at(len);
-        Field { name, value, expires_at_ms: expiry.try_into().ok().map(u64::from_le_bytes) }
+        Field {
+            name,
+            value,
+            expires_at_ms: expiry.try_into().ok().map(u64::from_le_bytes),
+        }
     }
 
-    /// Overwrites value and expiration time in place. Returns false if the new record has another length.
+    /// Overwrites value and expiration time in place. Returns false if the new record has another
+    /// length.
     fn overwrite(&mut self, value: &[u8], expires_at_ms: Option<u64>) -> bool {
         let (len, has_ttl, start) = self.head();
         let value_at = start + len + if has_ttl { EXPIRY_WIDTH } else { 0 };
@@ -128,9 +150,13 @@ fn hash(record: &FieldRecord) -> u64 {
     element_hash(record.name())
 }
 
-/// Expiration times in ascending order, each with the hash of its field. Allocates nothing while empty.
+/// Expiration times in ascending order, each with the hash of its field. Allocates nothing while
+/// empty.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::box_collection, reason = "most hashes have none, and a pointer is less than a set")]
+#[expect(
+    clippy::box_collection,
+    reason = "most hashes have none, and a pointer is less than a set"
+)]
 struct FieldExpiries(Option<Box<BTreeSet<(u64, u64)>>>);
 
 impl FieldExpiries {
@@ -139,11 +165,15 @@ impl FieldExpiries {
     }
 
     fn count_until(&self, now_ms: u64) -> usize {
-        self.0.as_ref().map_or(0, |times| times.range(..=(now_ms, u64::MAX)).count())
+        self.0
+            .as_ref()
+            .map_or(0, |times| times.range(..=(now_ms, u64::MAX)).count())
     }
 
     fn insert(&mut self, expires_at_ms: u64, hashed: u64) {
-        self.0.get_or_insert_default().insert((expires_at_ms, hashed));
+        self.0
+            .get_or_insert_default()
+            .insert((expires_at_ms, hashed));
     }
 
     fn remove(&mut self, expires_at_ms: u64, hashed: u64) {
@@ -156,15 +186,23 @@ impl FieldExpiries {
 
     fn heap_bytes(&self) -> usize {
         let tree = size_class(size_of::<BTreeSet<(u64, u64)>>());
-        self.0.as_ref().map_or(0, |times| tree + times.len() * EXPIRY_NODE_BYTES)
+        self.0
+            .as_ref()
+            .map_or(0, |times| tree + times.len() * EXPIRY_NODE_BYTES)
     }
 
-    /// A `BTreeSet` hides its nodes. But the removal of a run of times frees most of theirs, and its insertion allocates new ones.
+    /// A `BTreeSet` hides its nodes. But the removal of a run of times frees most of theirs, and
+    /// its insertion allocates new ones.
     fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
-        let Some(times) = &mut self.0 else { return Ok(()) };
+        let Some(times) = &mut self.0 else {
+            return Ok(());
+        };
         relocator.boxed(times, Box::default);
         let mut from = (relocator.resume(), relocator.resume());
-        while EXPIRY_NODE_SIZES.into_iter().any(|bytes| relocator.selects(bytes)) {
+        while EXPIRY_NODE_SIZES
+            .into_iter()
+            .any(|bytes| relocator.selects(bytes))
+        {
             relocator.add_work(times.len().min(RELOCATED_EXPIRIES_MAX) * EXPIRY_NODE_BYTES);
             if times.len() <= RELOCATED_EXPIRIES_MAX {
                 **times = BTreeSet::clone(times);
@@ -211,7 +249,9 @@ impl FieldTable {
 
     /// Earliest expiration time, which may have passed.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.first().map(|(expires_at_ms, _)| expires_at_ms)
+        self.expiries
+            .first()
+            .map(|(expires_at_ms, _)| expires_at_ms)
     }
 
     /// Heap memory, this struct included.
@@ -226,12 +266,14 @@ impl FieldTable {
     /// Finds a field, expired or not.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<Field<'_>> {
-        let record = self.records.get(element_hash(name), |record| record.name() == name)?;
+        let record = self
+            .records
+            .get(element_hash(name), |record| record.name() == name)?;
         Some(record.field())
     }
 
-    /// Sets the value of a field. `update` maps the present expiration time to the new one; a new or expired
-    /// field has none. Returns whether the field is new or had expired.
+    /// Sets the value of a field. `update` maps the present expiration time to the new one; a new
+    /// or expired field has none. Returns whether the field is new or had expired.
     pub fn set(
         &mut self,
         name: &[u8],
@@ -243,7 +285,11 @@ impl FieldTable {
         self.dirty_elements.mark_dirty(name);
         let Some(record) = self.records.get_mut(hashed, |record| record.name() == name) else {
             let expires_at_ms = update(None);
-            let record = FieldRecord::new(Field { name, value, expires_at_ms });
+            let record = FieldRecord::new(Field {
+                name,
+                value,
+                expires_at_ms,
+            });
             self.record_bytes += record.0.heap_bytes();
             self.records.insert(hashed, record, hash);
             self.reindex_expiry(hashed, None, expires_at_ms);
@@ -254,7 +300,11 @@ impl FieldTable {
         let expires_at_ms = update(if is_new { None } else { before_ms });
         if !record.overwrite(value, expires_at_ms) {
             self.record_bytes -= record.0.heap_bytes();
-            *record = FieldRecord::new(Field { name, value, expires_at_ms });
+            *record = FieldRecord::new(Field {
+                name,
+                value,
+                expires_at_ms,
+            });
             self.record_bytes += record.0.heap_bytes();
         }
         self.reindex_expiry(hashed, before_ms, expires_at_ms);
@@ -274,7 +324,9 @@ impl FieldTable {
 
     /// Sets or removes the expiration time of a field. Returns false if the field does not exist.
     pub fn set_expiry(&mut self, name: &[u8], expires_at_ms: Option<u64>) -> bool {
-        let Some(field) = self.get(name) else { return false };
+        let Some(field) = self.get(name) else {
+            return false;
+        };
         if field.expires_at_ms != expires_at_ms {
             let value = SmallBytes::from(field.value);
             self.set(name, &value, 0, |_| expires_at_ms);
@@ -285,7 +337,9 @@ impl FieldTable {
     /// Removes a field. Returns whether it was still alive, or `None` if it does not exist.
     pub fn remove(&mut self, name: &[u8], now_ms: u64) -> Option<bool> {
         let hashed = element_hash(name);
-        let record = self.records.remove(hashed, |record| record.name() == name, hash)?;
+        let record = self
+            .records
+            .remove(hashed, |record| record.name() == name, hash)?;
         self.record_bytes -= record.0.heap_bytes();
         self.dirty_elements.mark_dirty(name);
         let field = record.field();
@@ -295,13 +349,15 @@ impl FieldTable {
         Some(!field.is_expired(now_ms))
     }
 
-    /// Removes up to `max` expired fields, the earliest first. Returns their number; fields that share both
-    /// hash and expiration time may exceed `max`.
+    /// Removes up to `max` expired fields, the earliest first. Returns their number; fields that
+    /// share both hash and expiration time may exceed `max`.
     pub fn expire(&mut self, now_ms: u64, max: usize) -> usize {
         let mut removed = 0;
         while removed < max {
-            let Some((expires_at_ms, hashed)) =
-                self.expiries.first().filter(|(expires_at_ms, _)| *expires_at_ms <= now_ms)
+            let Some((expires_at_ms, hashed)) = self
+                .expiries
+                .first()
+                .filter(|(expires_at_ms, _)| *expires_at_ms <= now_ms)
             else {
                 break;
             };
@@ -334,7 +390,13 @@ impl FieldTable {
     }
 
     /// One step of an HSCAN iteration that skips expired fields: see [`ElementTable::scan`].
-    pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut emit: impl FnMut(Field<'_>)) -> u64 {
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        now_ms: u64,
+        mut emit: impl FnMut(Field<'_>),
+    ) -> u64 {
         self.records.scan(cursor, count, hash, |record| {
             let field = record.field();
             if !field.is_expired(now_ms) {
@@ -346,7 +408,9 @@ impl FieldTable {
     /// Moves the allocations to new memory.
     pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
         relocator.each(2, |relocator, part| match part {
-            0 => self.records.relocate(relocator, |record, relocator| record.0.relocate(relocator)),
+            0 => self
+                .records
+                .relocate(relocator, |record, relocator| record.0.relocate(relocator)),
             _ => self.expiries.relocate(relocator),
         })
     }
@@ -355,9 +419,25 @@ impl FieldTable {
     #[cfg(test)]
     pub fn validate(&self) {
         self.records.validate(hash);
-        let expiry = self.iter().filter_map(|field| Some((field.expires_at_ms?, element_hash(field.name))));
-        assert_eq!(expiry.collect::<BTreeSet<_>>(), *self.expiries.0.clone().unwrap_or_default());
-        assert!(self.expiries.0.as_ref().is_none_or(|times| !times.is_empty()));
-        assert_eq!(self.records.iter().map(|record| record.0.heap_bytes()).sum::<usize>(), self.record_bytes);
+        let expiry = self
+            .iter()
+            .filter_map(|field| Some((field.expires_at_ms?, element_hash(field.name))));
+        assert_eq!(
+            expiry.collect::<BTreeSet<_>>(),
+            *self.expiries.0.clone().unwrap_or_default()
+        );
+        assert!(
+            self.expiries
+                .0
+                .as_ref()
+                .is_none_or(|times| !times.is_empty())
+        );
+        assert_eq!(
+            self.records
+                .iter()
+                .map(|record| record.0.heap_bytes())
+                .sum::<usize>(),
+            self.record_bytes
+        );
     }
 }

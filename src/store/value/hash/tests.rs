@@ -1,4 +1,5 @@
-//! Hashes against a standard map: random operations in all encodings, expired fields, scans and samples.
+//! Hashes against a standard map: random operations in all encodings, expired fields, scans and
+//! samples.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -32,8 +33,9 @@ fn validate(hash: &Hash) {
 }
 
 fn visible(model: &Model, now_ms: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let alive =
-        |expires_at_ms: &Option<u64>| expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms);
+    let alive = |expires_at_ms: &Option<u64>| {
+        expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+    };
     model
         .iter()
         .filter(|(_, (_, expires_at_ms))| alive(expires_at_ms))
@@ -52,7 +54,13 @@ fn compare(hash: &Hash, model: &Model, now_ms: u64) {
     assert_eq!(found, wanted);
     assert_eq!(read.len(now_ms), wanted.len());
     assert_eq!(hash.is_empty(), model.is_empty());
-    assert_eq!(read.next_expiry_ms(), model.values().filter_map(|(_, expires_at_ms)| *expires_at_ms).min());
+    assert_eq!(
+        read.next_expiry_ms(),
+        model
+            .values()
+            .filter_map(|(_, expires_at_ms)| *expires_at_ms)
+            .min()
+    );
     let mut scanned = BTreeMap::new();
     let mut cursor = 0;
     loop {
@@ -68,19 +76,27 @@ fn compare(hash: &Hash, model: &Model, now_ms: u64) {
 
 fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u64, long: bool) {
     let name = text(rng, names, long);
-    let present = model
-        .get(&name)
-        .cloned()
-        .filter(|(_, expires_at_ms)| expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms));
+    let present = model.get(&name).cloned().filter(|(_, expires_at_ms)| {
+        expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+    });
     let expires_at_ms = now_ms + 1 + rng.below(300);
-    assert_eq!(hash.as_ref().get(&name, now_ms).map(|value| value.to_vec()), present.clone().map(|it| it.0));
-    assert_eq!(hash.as_ref().expires_at_ms(&name, now_ms), present.clone().map(|it| it.1));
+    assert_eq!(
+        hash.as_ref().get(&name, now_ms).map(|value| value.to_vec()),
+        present.clone().map(|it| it.0)
+    );
+    assert_eq!(
+        hash.as_ref().expires_at_ms(&name, now_ms),
+        present.clone().map(|it| it.1)
+    );
     match rng.below(10) {
         0..5 => {
             let value = text(rng, 1000, long);
             let (expiry, after_ms) = match rng.below(6) {
                 0 => (FieldExpiryUpdate::At(expires_at_ms), Some(expires_at_ms)),
-                1 => (FieldExpiryUpdate::Keep, present.as_ref().and_then(|it| it.1)),
+                1 => (
+                    FieldExpiryUpdate::Keep,
+                    present.as_ref().and_then(|it| it.1),
+                ),
                 _ => (FieldExpiryUpdate::Clear, None),
             };
             let is_new = hash.set(&name, &value, expiry, &Thresholds::default(), now_ms);
@@ -93,7 +109,10 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u
         }
         7 => {
             let expires_at_ms = (rng.below(3) > 0).then_some(expires_at_ms);
-            assert_eq!(hash.set_expiry(&name, expires_at_ms), model.contains_key(&name));
+            assert_eq!(
+                hash.set_expiry(&name, expires_at_ms),
+                model.contains_key(&name)
+            );
             if let Some(field) = model.get_mut(&name) {
                 field.1 = expires_at_ms;
             }
@@ -104,7 +123,10 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u
             let mut expiry: Vec<_> = model
                 .iter()
                 .filter_map(|(name, (_, expires_at_ms))| {
-                    Some((expires_at_ms.filter(|expires_at_ms| *expires_at_ms <= now_ms)?, name.clone()))
+                    Some((
+                        expires_at_ms.filter(|expires_at_ms| *expires_at_ms <= now_ms)?,
+                        name.clone(),
+                    ))
                 })
                 .collect();
             expiry.sort();
@@ -112,15 +134,18 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u
             // Among fields with equal expiration times, the hash chooses which to remove.
             for (_, name) in expiry {
                 let mut left = HashSet::new();
-                hash.as_ref().for_each_field(|name, _, _| assert!(left.insert(name.to_vec())));
+                hash.as_ref()
+                    .for_each_field(|name, _, _| assert!(left.insert(name.to_vec())));
                 if !left.contains(&name) {
                     model.remove(&name);
                 }
             }
         }
         _ => {
-            let field =
-                hash.as_ref().random(rng, now_ms).map(|(name, value)| (name.to_vec(), value.to_vec()));
+            let field = hash
+                .as_ref()
+                .random(rng, now_ms)
+                .map(|(name, value)| (name.to_vec(), value.to_vec()));
             let wanted = visible(model, now_ms);
             assert_eq!(field.is_none(), wanted.is_empty());
             assert!(field.is_none_or(|(name, value)| wanted.get(&name) == Some(&value)));
@@ -146,7 +171,10 @@ fn random_operations_match_a_map() {
         }
         compare(&hash, &model, now_ms);
         compare(&hash.clone(), &model, now_ms);
-        let left = model.values().filter(|(_, expires_at_ms)| expires_at_ms.is_none()).count();
+        let left = model
+            .values()
+            .filter(|(_, expires_at_ms)| expires_at_ms.is_none())
+            .count();
         hash.expire_fields(u64::MAX, usize::MAX);
         assert_eq!(hash.as_ref().len(0), left);
         validate(&hash);
@@ -155,9 +183,18 @@ fn random_operations_match_a_map() {
 
 #[test]
 fn encodings_change_as_in_redis() {
-    let thresholds = Thresholds { hash_max_listpack_entries: 3, ..Thresholds::default() };
+    let thresholds = Thresholds {
+        hash_max_listpack_entries: 3,
+        ..Thresholds::default()
+    };
     let set = |hash: &mut Hash, name: &str, value: &str| {
-        hash.set(name.as_bytes(), value.as_bytes(), FieldExpiryUpdate::Clear, &thresholds, 5)
+        hash.set(
+            name.as_bytes(),
+            value.as_bytes(),
+            FieldExpiryUpdate::Clear,
+            &thresholds,
+            5,
+        )
     };
     let mut hash = Hash::new();
     for name in ["a", "b", "c"] {
@@ -173,10 +210,22 @@ fn encodings_change_as_in_redis() {
     );
     assert_eq!(encoding(&timed), "listpackex");
     let mut order = Vec::new();
-    timed.as_ref().for_each_field(|name, _, expires_at_ms| order.push((name.to_vec(), expires_at_ms)));
-    assert_eq!(order, [(b"c".to_vec(), Some(7)), (b"b".to_vec(), Some(9)), (b"a".to_vec(), None)]);
+    timed
+        .as_ref()
+        .for_each_field(|name, _, expires_at_ms| order.push((name.to_vec(), expires_at_ms)));
+    assert_eq!(
+        order,
+        [
+            (b"c".to_vec(), Some(7)),
+            (b"b".to_vec(), Some(9)),
+            (b"a".to_vec(), None)
+        ]
+    );
     assert!(set(&mut timed, "d", "4"));
-    assert_eq!((encoding(&timed), timed.as_ref().next_expiry_ms()), ("hashtable", Some(7)));
+    assert_eq!(
+        (encoding(&timed), timed.as_ref().next_expiry_ms()),
+        ("hashtable", Some(7))
+    );
     assert!(set(&mut hash, "d", "4"));
     assert_eq!(encoding(&hash), "hashtable");
     let mut long = Hash::new();
@@ -192,8 +241,18 @@ fn samples_are_uniform_and_distinct() {
         let mut rng = Rng::seeded(size);
         let mut hash = Hash::new();
         for number in 0..size {
-            let expiry = if number % 5 == 0 { FieldExpiryUpdate::At(50) } else { FieldExpiryUpdate::Clear };
-            hash.set(format!("f{number}").as_bytes(), b"v", expiry, &Thresholds::default(), 1);
+            let expiry = if number % 5 == 0 {
+                FieldExpiryUpdate::At(50)
+            } else {
+                FieldExpiryUpdate::Clear
+            };
+            hash.set(
+                format!("f{number}").as_bytes(),
+                b"v",
+                expiry,
+                &Thresholds::default(),
+                1,
+            );
         }
         let alive = (size - size / 5) as usize;
         for count in [0, 1, alive / 5, alive / 2, alive, alive + 7] {
@@ -201,7 +260,9 @@ fn samples_are_uniform_and_distinct() {
             let rounds = 2000 * 10 / size.max(10);
             for _ in 0..rounds {
                 let mut seen = HashSet::new();
-                hash.as_ref().sample(count, &mut rng, 60, |name, _| assert!(seen.insert(name.to_vec())));
+                hash.as_ref().sample(count, &mut rng, 60, |name, _| {
+                    assert!(seen.insert(name.to_vec()))
+                });
                 assert_eq!(seen.len(), count.min(alive));
                 for name in seen {
                     *counts.entry(name).or_default() += 1;
@@ -209,7 +270,12 @@ fn samples_are_uniform_and_distinct() {
             }
             let expected = rounds as f64 * count.min(alive) as f64 / alive as f64;
             let limit = 6.0 * expected.sqrt() + 4.0;
-            assert!(counts.values().all(|&seen| (seen as f64 - expected).abs() < limit), "{size} {count}");
+            assert!(
+                counts
+                    .values()
+                    .all(|&seen| (seen as f64 - expected).abs() < limit),
+                "{size} {count}"
+            );
         }
     }
 }
@@ -220,7 +286,13 @@ fn a_large_hash_has_a_small_overhead_per_field() {
     for number in 0..50_000u64 {
         let name = format!("field:{number:010}");
         let value = format!("value:{number:020}");
-        hash.set(name.as_bytes(), value.as_bytes(), FieldExpiryUpdate::Clear, &Thresholds::default(), 1);
+        hash.set(
+            name.as_bytes(),
+            value.as_bytes(),
+            FieldExpiryUpdate::Clear,
+            &Thresholds::default(),
+            1,
+        );
     }
     // Redis 7.0 takes 32 bytes for the entry, 32 for each text and at least 8 for the bucket.
     let each = hash.heap_bytes() / 50_000;

@@ -1,7 +1,8 @@
-//! A bucket of the hash table: the elements of one range of hashes in a dense array, with a compact index.
+//! A bucket of the hash table: the elements of one range of hashes in a dense array, with a compact
+//! index.
 //!
-//! The index takes two bytes per slot: seven bits of the hash and nine bits of position. Up to four elements have
-//! no index and are searched linearly.
+//! The index takes two bytes per slot: seven bits of the hash and nine bits of position. Up to four
+//! elements have no index and are searched linearly.
 //!
 //! A bucket holds at most [`BUCKET_MAX`] elements; callers check this before [`TableBucket::push`].
 
@@ -21,8 +22,8 @@ const POSITION_MASK: u16 = (1 << POSITION_BITS) - 1;
 /// An index slot without an element.
 const VACANT: u16 = u16::MAX;
 
-/// Allocates an index for `elements`, at least a quarter of its slots vacant. Empty for [`UNINDEXED_MAX`] or
-/// fewer.
+/// Allocates an index for `elements`, at least a quarter of its slots vacant. Empty for
+/// [`UNINDEXED_MAX`] or fewer.
 fn new_index(elements: usize) -> Box<[u16]> {
     if elements <= UNINDEXED_MAX {
         return Box::default();
@@ -33,8 +34,8 @@ fn new_index(elements: usize) -> Box<[u16]> {
 #[derive(Clone, Debug)]
 pub(super) struct TableBucket<T> {
     pub(super) items: Vec<T>,
-    /// Each slot holds a tag of the hash and a position in `items`. Linear probing starts at the lowest bits of
-    /// the hash. Empty only with at most [`UNINDEXED_MAX`] elements.
+    /// Each slot holds a tag of the hash and a position in `items`. Linear probing starts at the
+    /// lowest bits of the hash. Empty only with at most [`UNINDEXED_MAX`] elements.
     index: Box<[u16]>,
     /// First `depth` bits of the hashes of all elements.
     pub(super) prefix: u32,
@@ -43,7 +44,12 @@ pub(super) struct TableBucket<T> {
 
 impl<T> TableBucket<T> {
     pub(super) fn new(prefix: u32, depth: u8) -> Self {
-        Self { items: Vec::new(), index: Box::default(), prefix, depth }
+        Self {
+            items: Vec::new(),
+            index: Box::default(),
+            prefix,
+            depth,
+        }
     }
 
     /// Creates a bucket with capacity for `elements`.
@@ -130,7 +136,8 @@ impl<T> TableBucket<T> {
             self.reindex(len, hasher);
         }
         if len > self.items.capacity() {
-            self.items.reserve_exact(capacity_for::<T>(len + len / 8) - self.items.len());
+            self.items
+                .reserve_exact(capacity_for::<T>(len + len / 8) - self.items.len());
         }
         self.heap_bytes() - before
     }
@@ -159,7 +166,12 @@ impl<T> TableBucket<T> {
     }
 
     /// Removes the element at an index slot and position. Returns it and the heap bytes freed.
-    pub(super) fn take(&mut self, slot: usize, position: usize, hasher: &impl Fn(&T) -> u64) -> (T, usize) {
+    pub(super) fn take(
+        &mut self,
+        slot: usize,
+        position: usize,
+        hasher: &impl Fn(&T) -> u64,
+    ) -> (T, usize) {
         if !self.index.is_empty() {
             self.unlink(slot, hasher);
         }
@@ -218,7 +230,10 @@ impl<T> TableBucket<T> {
     #[cfg(test)]
     pub(super) fn validate(&self, hasher: &impl Fn(&T) -> u64) {
         let indexed = self.index.iter().filter(|&&slot| slot != VACANT).count();
-        assert!(indexed == self.items.len() || self.index.is_empty() && self.items.len() <= UNINDEXED_MAX);
+        assert!(
+            indexed == self.items.len()
+                || self.index.is_empty() && self.items.len() <= UNINDEXED_MAX
+        );
         for (position, item) in self.items.iter().enumerate() {
             let found = self.find(hasher(item), &|other| std::ptr::eq(other, item));
             assert_eq!(found.map(|(_, position)| position), Some(position));
@@ -235,5 +250,7 @@ fn tag(hash: u64) -> u16 {
 /// Capacity of the size class that fits `elements`, at most [`BUCKET_MAX`].
 fn capacity_for<T>(elements: usize) -> usize {
     let bytes = size_class(elements.max(1) * size_of::<T>());
-    (bytes / size_of::<T>().max(1)).min(BUCKET_MAX).max(elements.min(BUCKET_MAX))
+    (bytes / size_of::<T>().max(1))
+        .min(BUCKET_MAX)
+        .max(elements.min(BUCKET_MAX))
 }

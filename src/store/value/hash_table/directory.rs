@@ -3,8 +3,8 @@
 //! Invariants:
 //! - `directory` has `2^depth` entries, or none at depth 0.
 //! - A hash belongs to the bucket whose `prefix` equals the first bits of the hash.
-//! - `overflow` holds the elements that no allowed split can separate. It is empty unless hundreds of hashes share
-//!   their first bits.
+//! - `overflow` holds the elements that no allowed split can separate. It is empty unless hundreds
+//!   of hashes share their first bits.
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
@@ -16,8 +16,8 @@ use larder_base::rng::Rng;
 const MERGE_MAX: usize = BUCKET_MAX / 2;
 /// Buckets per allocation.
 const PAGE_BUCKETS: usize = 512;
-/// A split must leave at least this many elements per directory entry. Otherwise the element goes to `overflow`,
-/// so that colliding hashes cannot inflate the directory.
+/// A split must leave at least this many elements per directory entry. Otherwise the element goes
+/// to `overflow`, so that colliding hashes cannot inflate the directory.
 const ELEMENTS_PER_NUMBER: usize = 32;
 /// Random positions to try before choosing an element of the next bucket that has any.
 const RANDOM_TRIES: usize = 128;
@@ -31,7 +31,8 @@ pub(super) struct TableDirectory<T> {
     directory: Vec<u32>,
     overflow: Vec<T>,
     depth: u32,
-    /// Buckets whose depth equals that of the directory. The directory is halved when there are none.
+    /// Buckets whose depth equals that of the directory. The directory is halved when there are
+    /// none.
     deepest_buckets: usize,
     buckets: usize,
     len: usize,
@@ -53,7 +54,13 @@ impl<T: Clone> Clone for TableDirectory<T> {
         let bucket_bytes = pages.iter().flatten().map(TableBucket::heap_bytes).sum();
         let directory = self.directory.clone();
         let overflow = self.overflow.clone();
-        let mut copied = Self { pages, directory, overflow, bucket_bytes, ..*self };
+        let mut copied = Self {
+            pages,
+            directory,
+            overflow,
+            bucket_bytes,
+            ..*self
+        };
         copied.recount_overhead();
         copied
     }
@@ -80,7 +87,11 @@ impl<T> TableDirectory<T> {
 
     /// Removes and returns the only bucket, if there is one only and no overflow.
     pub(super) fn take_single(&mut self) -> Option<TableBucket<T>> {
-        if self.buckets > 1 || !self.overflow.is_empty() { None } else { self.take_bucket(0) }
+        if self.buckets > 1 || !self.overflow.is_empty() {
+            None
+        } else {
+            self.take_bucket(0)
+        }
     }
 
     /// The bucket that a hash belongs to.
@@ -110,7 +121,8 @@ impl<T> TableDirectory<T> {
     }
 
     fn measure_overhead(&self) -> usize {
-        let page = |page: &Vec<TableBucket<T>>| size_class(page.capacity() * size_of::<TableBucket<T>>());
+        let page =
+            |page: &Vec<TableBucket<T>>| size_class(page.capacity() * size_of::<TableBucket<T>>());
         let full = size_class(PAGE_BUCKETS * size_of::<TableBucket<T>>());
         self.pages.last().map_or(0, page)
             + self.pages.len().saturating_sub(1) * full
@@ -122,7 +134,9 @@ impl<T> TableDirectory<T> {
     /// See [`super::ElementTable::prefetch`].
     #[inline]
     pub(super) fn prefetch(&self, hash: u64, step: usize) -> bool {
-        let Some(bucket) = self.bucket_of(hash) else { return false };
+        let Some(bucket) = self.bucket_of(hash) else {
+            return false;
+        };
         match step {
             0 => {
                 cpu::prefetch_value(bucket);
@@ -146,7 +160,10 @@ impl<T> TableDirectory<T> {
     #[inline]
     pub(super) fn get_mut(&mut self, hash: u64, eq: impl Fn(&T) -> bool) -> Option<&mut T> {
         let number = self.number(hash);
-        let bucket = self.pages.get_mut(number / PAGE_BUCKETS)?.get_mut(number % PAGE_BUCKETS)?;
+        let bucket = self
+            .pages
+            .get_mut(number / PAGE_BUCKETS)?
+            .get_mut(number % PAGE_BUCKETS)?;
         match bucket.find(hash, &eq) {
             Some((_, position)) => bucket.items.get_mut(position),
             None => self.overflow.iter_mut().find(|item| eq(item)),
@@ -169,7 +186,8 @@ impl<T> TableDirectory<T> {
         }
     }
 
-    /// Adds an element whose bucket is full: splits buckets until it fits, or puts it into `overflow`.
+    /// Adds an element whose bucket is full: splits buckets until it fits, or puts it into
+    /// `overflow`.
     fn insert_splitting(&mut self, hash: u64, item: T, hasher: &impl Fn(&T) -> u64) {
         loop {
             let number = self.number(hash);
@@ -213,19 +231,32 @@ impl<T> TableDirectory<T> {
         Some(item)
     }
 
-    /// All elements, bucket by bucket in the order of their hashes. A new table that gets them in this order keeps it.
+    /// All elements, bucket by bucket in the order of their hashes. A new table that gets them in
+    /// this order keeps it.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
-        let numbers = if self.directory.is_empty() { &[0][..] } else { &self.directory[..] };
-        let buckets = numbers.chunk_by(u32::eq).filter_map(|run| self.bucket(run[0] as usize));
-        buckets.flat_map(|bucket| bucket.items.iter()).chain(&self.overflow)
+        let numbers = if self.directory.is_empty() {
+            &[0][..]
+        } else {
+            &self.directory[..]
+        };
+        let buckets = numbers
+            .chunk_by(u32::eq)
+            .filter_map(|run| self.bucket(run[0] as usize));
+        buckets
+            .flat_map(|bucket| bucket.items.iter())
+            .chain(&self.overflow)
     }
 
-    /// Picks a random element. Probabilities are equal, unless the table has just lost almost all elements.
+    /// Picks a random element. Probabilities are equal, unless the table has just lost almost all
+    /// elements.
     pub(super) fn random(&self, rng: &mut Rng) -> Option<&T> {
         if !self.overflow.is_empty() && rng.below(self.len as u64) < self.overflow.len() as u64 {
-            return self.overflow.get(rng.below(self.overflow.len() as u64) as usize);
+            return self
+                .overflow
+                .get(rng.below(self.overflow.len() as u64) as usize);
         }
-        // Buckets have equally many positions, so rejecting vacant ones keeps the probabilities equal.
+        // Buckets have equally many positions, so rejecting vacant ones keeps the probabilities
+        // equal.
         for _ in 0..RANDOM_TRIES {
             let bucket = self.bucket(rng.below(self.buckets as u64) as usize)?;
             if let Some(item) = bucket.items.get(rng.below(BUCKET_MAX as u64) as usize) {
@@ -234,29 +265,39 @@ impl<T> TableDirectory<T> {
         }
         let start = rng.below(self.buckets as u64) as usize;
         let mut numbers = (start..self.buckets).chain(0..start);
-        let bucket = numbers.find_map(|number| self.bucket(number).filter(|it| !it.items.is_empty()))?;
-        bucket.items.get(rng.below(bucket.items.len() as u64) as usize)
+        let bucket =
+            numbers.find_map(|number| self.bucket(number).filter(|it| !it.items.is_empty()))?;
+        bucket
+            .items
+            .get(rng.below(bucket.items.len() as u64) as usize)
     }
 
     /// The number of the bucket that a hash belongs to.
     #[inline]
     fn number(&self, hash: u64) -> usize {
         let at = (hash >> 1) >> (u64::BITS - 1 - self.depth);
-        self.directory.get(at as usize).map_or(0, |&number| number as usize)
+        self.directory
+            .get(at as usize)
+            .map_or(0, |&number| number as usize)
     }
 
     #[inline]
     fn bucket(&self, number: usize) -> Option<&TableBucket<T>> {
-        self.pages.get(number / PAGE_BUCKETS)?.get(number % PAGE_BUCKETS)
+        self.pages
+            .get(number / PAGE_BUCKETS)?
+            .get(number % PAGE_BUCKETS)
     }
 
     #[inline]
     fn bucket_mut(&mut self, number: usize) -> Option<&mut TableBucket<T>> {
-        self.pages.get_mut(number / PAGE_BUCKETS)?.get_mut(number % PAGE_BUCKETS)
+        self.pages
+            .get_mut(number / PAGE_BUCKETS)?
+            .get_mut(number % PAGE_BUCKETS)
     }
 
     fn may_split(&self, number: usize) -> bool {
-        self.bucket(number).is_some_and(|bucket| self.len >> bucket.depth >= ELEMENTS_PER_NUMBER)
+        self.bucket(number)
+            .is_some_and(|bucket| self.len >> bucket.depth >= ELEMENTS_PER_NUMBER)
     }
 
     /// Adds a bucket and returns its number.
@@ -268,7 +309,11 @@ impl<T> TableDirectory<T> {
         if let Some(page) = self.pages.last_mut() {
             if page.len() == page.capacity() {
                 // The first page grows with the table; later pages get their full size at once.
-                page.reserve_exact(if number < PAGE_BUCKETS { page.len().max(1) } else { PAGE_BUCKETS });
+                page.reserve_exact(if number < PAGE_BUCKETS {
+                    page.len().max(1)
+                } else {
+                    PAGE_BUCKETS
+                });
             }
             self.bucket_bytes += bucket.heap_bytes();
             self.deepest_buckets += usize::from(u32::from(bucket.depth) == self.depth);
@@ -305,13 +350,19 @@ impl<T> TableDirectory<T> {
 
     /// Splits a bucket into two with half its range each.
     fn split(&mut self, number: usize, hasher: &impl Fn(&T) -> u64) {
-        let Some(bucket) = self.bucket_mut(number) else { return };
+        let Some(bucket) = self.bucket_mut(number) else {
+            return;
+        };
         let prefix = bucket.prefix;
         let depth = bucket.depth;
         let before = bucket.heap_bytes();
         let items = std::mem::take(&mut bucket.items);
         if u32::from(depth) == self.depth {
-            let numbers = if self.directory.is_empty() { &[0][..] } else { &self.directory[..] };
+            let numbers = if self.directory.is_empty() {
+                &[0][..]
+            } else {
+                &self.directory[..]
+            };
             let mut doubled = Vec::with_capacity(numbers.len() * 2);
             doubled.extend(numbers.iter().flat_map(|&number| [number, number]));
             self.directory = doubled;
@@ -342,21 +393,32 @@ impl<T> TableDirectory<T> {
 
     /// Merges a bucket with its neighbour if both together hold few elements.
     fn merge(&mut self, number: usize, hasher: &impl Fn(&T) -> u64) {
-        let Some(bucket) = self.bucket(number).filter(|bucket| bucket.depth > 0) else { return };
+        let Some(bucket) = self.bucket(number).filter(|bucket| bucket.depth > 0) else {
+            return;
+        };
         let prefix = bucket.prefix;
         let depth = bucket.depth;
         let len = bucket.items.len();
         let at = ((prefix ^ 1) as usize) << (self.depth - u32::from(depth));
         let neighbour = self.directory.get(at).map_or(0, |&number| number as usize);
-        let fits = |other: &TableBucket<T>| other.depth == depth && other.items.len() + len <= MERGE_MAX;
+        let fits =
+            |other: &TableBucket<T>| other.depth == depth && other.items.len() + len <= MERGE_MAX;
         if !self.bucket(neighbour).is_some_and(fits) {
             return;
         }
-        let Some(other) = self.take_bucket(neighbour) else { return };
+        let Some(other) = self.take_bucket(neighbour) else {
+            return;
+        };
         // `take_bucket` moved the last bucket, which may be this one.
-        let number = if number == self.buckets { neighbour } else { number };
+        let number = if number == self.buckets {
+            neighbour
+        } else {
+            number
+        };
         let is_deepest = u32::from(depth) == self.depth;
-        let Some(bucket) = self.bucket_mut(number) else { return };
+        let Some(bucket) = self.bucket_mut(number) else {
+            return;
+        };
         let mut added = 0;
         for item in other.items {
             added += bucket.push(hasher(&item), item, hasher);
@@ -374,8 +436,11 @@ impl<T> TableDirectory<T> {
 
     fn halve_directory(&mut self) {
         self.depth -= 1;
-        self.directory =
-            if self.depth == 0 { Vec::new() } else { self.directory.iter().step_by(2).copied().collect() };
+        self.directory = if self.depth == 0 {
+            Vec::new()
+        } else {
+            self.directory.iter().step_by(2).copied().collect()
+        };
         let depth = self.depth;
         let deepest = |bucket: &&TableBucket<T>| u32::from(bucket.depth) == depth;
         self.deepest_buckets = self.pages.iter().flatten().filter(deepest).count();
@@ -394,7 +459,9 @@ impl<T> TableDirectory<T> {
                 return relocator.items(&mut self.overflow, visit);
             };
             relocator.vec(page);
-            relocator.each(page.len(), |relocator, at| page[at].relocate(relocator, visit))
+            relocator.each(page.len(), |relocator, at| {
+                page[at].relocate(relocator, visit)
+            })
         })
     }
 
@@ -403,17 +470,34 @@ impl<T> TableDirectory<T> {
     pub(super) fn validate(&self, hasher: impl Fn(&T) -> u64) {
         let buckets: Vec<&TableBucket<T>> = self.pages.iter().flatten().collect();
         assert_eq!(buckets.len(), self.buckets);
-        assert_eq!(buckets.iter().map(|it| it.items.len()).sum::<usize>() + self.overflow.len(), self.len);
-        assert_eq!(buckets.iter().map(|it| it.heap_bytes()).sum::<usize>(), self.bucket_bytes);
+        assert_eq!(
+            buckets.iter().map(|it| it.items.len()).sum::<usize>() + self.overflow.len(),
+            self.len
+        );
+        assert_eq!(
+            buckets.iter().map(|it| it.heap_bytes()).sum::<usize>(),
+            self.bucket_bytes
+        );
         assert_eq!(self.overhead_bytes, self.measure_overhead());
         assert_eq!(
-            buckets.iter().filter(|it| u32::from(it.depth) == self.depth).count(),
+            buckets
+                .iter()
+                .filter(|it| u32::from(it.depth) == self.depth)
+                .count(),
             self.deepest_buckets
         );
-        assert_eq!(self.directory.len(), if self.depth == 0 { 0 } else { 1 << self.depth });
+        assert_eq!(
+            self.directory.len(),
+            if self.depth == 0 { 0 } else { 1 << self.depth }
+        );
         for (number, bucket) in buckets.iter().enumerate() {
             bucket.validate(&hasher);
-            assert!(bucket.items.iter().all(|item| self.number(hasher(item)) == number));
+            assert!(
+                bucket
+                    .items
+                    .iter()
+                    .all(|item| self.number(hasher(item)) == number)
+            );
         }
     }
 }

@@ -1,14 +1,17 @@
-//! Hash table for sets, large hashes and sorted sets. It grows and shrinks in small steps, so no call stalls.
+//! Hash table for sets, large hashes and sorted sets. It grows and shrinks in small steps, so no
+//! call stalls.
 //!
-//! It uses extendible hashing: a directory over the first bits of the hash points to buckets of at most
-//! [`BUCKET_MAX`] elements. A full bucket splits, and two small neighbours merge. No call moves more than the
-//! elements of one bucket, except that doubling copies the directory (4 bytes for about 250 elements).
+//! It uses extendible hashing: a directory over the first bits of the hash points to buckets of at
+//! most [`BUCKET_MAX`] elements. A full bucket splits, and two small neighbours merge. No call
+//! moves more than the elements of one bucket, except that doubling copies the directory (4 bytes
+//! for about 250 elements).
 //!
-//! Overhead is about 5 bytes per element at any size. Open addressing would waste up to the size of the elements
-//! themselves. A table of one bucket has no directory.
+//! Overhead is about 5 bytes per element at any size. Open addressing would waste up to the size of
+//! the elements themselves. A table of one bucket has no directory.
 //!
-//! The table neither hashes nor compares. Callers pass the hash, an equality test and, where elements may move,
-//! the hash function. Hashes must be uniform in all 64 bits, as those of [`element_hash`] are.
+//! The table neither hashes nor compares. Callers pass the hash, an equality test and, where
+//! elements may move, the hash function. Hashes must be uniform in all 64 bits, as those of
+//! [`element_hash`] are.
 
 use std::sync::OnceLock;
 
@@ -22,10 +25,12 @@ use crate::value::hash_table::directory::TableDirectory;
 use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
 
-/// Bits of the hash in the cursor of a scan. Clients get it with further bits, which must fit into a double.
+/// Bits of the hash in the cursor of a scan. Clients get it with further bits, which must fit into
+/// a double.
 pub const CURSOR_BITS: u32 = 37;
 
-/// Hashes a member or field. The seed is random for each process, so clients cannot construct collisions.
+/// Hashes a member or field. The seed is random for each process, so clients cannot construct
+/// collisions.
 #[inline]
 pub fn element_hash(bytes: &[u8]) -> u64 {
     static SEEDS: OnceLock<RandomState> = OnceLock::new();
@@ -50,13 +55,18 @@ impl<T> Default for ElementTable<T> {
 impl<T> ElementTable<T> {
     /// Creates an empty table without allocating.
     pub(crate) fn new() -> Self {
-        Self { single: TableBucket::new(0, 0), directory: None }
+        Self {
+            single: TableBucket::new(0, 0),
+            directory: None,
+        }
     }
 
     /// Number of elements.
     #[inline]
     pub(crate) fn len(&self) -> usize {
-        self.directory.as_ref().map_or(self.single.items.len(), |directory| directory.len())
+        self.directory
+            .as_ref()
+            .map_or(self.single.items.len(), |directory| directory.len())
     }
 
     /// Whether the table has no elements.
@@ -73,8 +83,8 @@ impl<T> ElementTable<T> {
         }
     }
 
-    /// Prefetches one more level on the path to the element with this hash. Call it with `step` 0, 1, … until it
-    /// returns false.
+    /// Prefetches one more level on the path to the element with this hash. Call it with `step` 0,
+    /// 1, … until it returns false.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64, step: usize) -> bool {
         match (&self.directory, step) {
@@ -116,7 +126,9 @@ impl<T> ElementTable<T> {
             }
             None => {
                 let only = std::mem::replace(&mut self.single, TableBucket::new(0, 0));
-                self.directory.insert(Box::new(TableDirectory::of(only))).insert(hash, item, hasher);
+                self.directory
+                    .insert(Box::new(TableDirectory::of(only)))
+                    .insert(hash, item, hasher);
             }
             Some(directory) => directory.insert(hash, item, hasher),
         }
@@ -141,14 +153,20 @@ impl<T> ElementTable<T> {
         if directory.len() == 0 {
             self.clear();
         } else if let Some(only) = directory.take_single() {
-            *self = Self { single: only, directory: None };
+            *self = Self {
+                single: only,
+                directory: None,
+            };
         }
         item
     }
 
     /// All elements in no order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
-        self.single.items.iter().chain(self.directory.iter().flat_map(|directory| directory.iter()))
+        self.single
+            .items
+            .iter()
+            .chain(self.directory.iter().flat_map(|directory| directory.iter()))
     }
 
     /// Removes all elements and frees all memory.
@@ -156,20 +174,24 @@ impl<T> ElementTable<T> {
         *self = Self::new();
     }
 
-    /// Picks a random element. Probabilities are equal, unless the table has just lost almost all elements.
+    /// Picks a random element. Probabilities are equal, unless the table has just lost almost all
+    /// elements.
     pub(crate) fn random(&self, rng: &mut Rng) -> Option<&T> {
         match &self.directory {
-            None => self.single.items.get(rng.below(self.single.items.len() as u64) as usize),
+            None => self
+                .single
+                .items
+                .get(rng.below(self.single.items.len() as u64) as usize),
             Some(directory) => directory.random(rng),
         }
     }
 
-    /// One step of a SCAN iteration in the order of hashes. Calls `emit` for `count` elements from `cursor` on (0
-    /// at the start), or for all that are left, and returns the next cursor, 0 at the end. Only elements whose
-    /// hashes are almost equal exceed `count`.
+    /// One step of a SCAN iteration in the order of hashes. Calls `emit` for `count` elements from
+    /// `cursor` on (0 at the start), or for all that are left, and returns the next cursor, 0 at
+    /// the end. Only elements whose hashes are almost equal exceed `count`.
     ///
-    /// An element that stays in the table during the whole iteration is emitted exactly once, even if the table is
-    /// resized.
+    /// An element that stays in the table during the whole iteration is emitted exactly once, even
+    /// if the table is resized.
     pub(crate) fn scan(
         &self,
         cursor: u64,
@@ -178,12 +200,17 @@ impl<T> ElementTable<T> {
         mut emit: impl FnMut(&T),
     ) -> u64 {
         const SPACE: u64 = 1 << CURSOR_BITS;
-        let overflow = self.directory.as_deref().map_or(&[][..], TableDirectory::overflow);
+        let overflow = self
+            .directory
+            .as_deref()
+            .map_or(&[][..], TableDirectory::overflow);
         let place = |item: &T| hasher(item) >> (u64::BITS - CURSOR_BITS);
         let mut at = cursor;
         let mut left = count.max(1);
         while at < SPACE && left > 0 {
-            let Some(bucket) = self.bucket_of(at << (u64::BITS - CURSOR_BITS)) else { break };
+            let Some(bucket) = self.bucket_of(at << (u64::BITS - CURSOR_BITS)) else {
+                break;
+            };
             let width = SPACE >> bucket.depth;
             let start = u64::from(bucket.prefix) * width;
             let end = start + width;
@@ -196,8 +223,15 @@ impl<T> ElementTable<T> {
                 continue;
             }
             let items = || bucket.items.iter().chain(overflow);
-            let mut places: Vec<u64> = items().map(place).filter(|place| (at..end).contains(place)).collect();
-            let stop = if places.len() > left { *places.select_nth_unstable(left - 1).1 + 1 } else { end };
+            let mut places: Vec<u64> = items()
+                .map(place)
+                .filter(|place| (at..end).contains(place))
+                .collect();
+            let stop = if places.len() > left {
+                *places.select_nth_unstable(left - 1).1 + 1
+            } else {
+                end
+            };
             for item in items().filter(|item| (at..stop).contains(&place(item))) {
                 emit(item);
             }
@@ -221,8 +255,12 @@ impl<T> ElementTable<T> {
         relocator: &mut Relocator<'_>,
         visit: impl Fn(&mut T, &mut Relocator<'_>) + Copy,
     ) -> Result<(), Paused> {
-        let Some(directory) = &mut self.directory else { return self.single.relocate(relocator, visit) };
-        relocator.boxed(directory, || Box::new(TableDirectory::of(TableBucket::new(0, 0))));
+        let Some(directory) = &mut self.directory else {
+            return self.single.relocate(relocator, visit);
+        };
+        relocator.boxed(directory, || {
+            Box::new(TableDirectory::of(TableBucket::new(0, 0)))
+        });
         directory.relocate(relocator, visit)
     }
 

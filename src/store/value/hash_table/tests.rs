@@ -1,4 +1,5 @@
-//! Hash tables against standard sets: random operations, scans during resizing, random elements, memory.
+//! Hash tables against standard sets: random operations, scans during resizing, random elements,
+//! memory.
 
 use std::collections::{HashMap, HashSet};
 
@@ -57,14 +58,17 @@ fn a_scan_emits_elements_that_stay_exactly_once() {
         for number in 0..size {
             insert(&mut table, number);
         }
-        // Numbers below a third of `size` stay. The others are added and removed; the seed decides which prevails.
+        // Numbers below a third of `size` stay. The others are added and removed; the seed decides
+        // which prevails.
         let stays = size / 3 + 1;
         let grows = seed % 2 == 0;
         let mut seen = HashMap::new();
         let mut cursor = 0;
         for _ in 0..1_000_000 {
             let count = 1 + rng.below(700) as usize;
-            cursor = table.scan(cursor, count, hash, |number| *seen.entry(*number).or_insert(0) += 1);
+            cursor = table.scan(cursor, count, hash, |number| {
+                *seen.entry(*number).or_insert(0) += 1
+            });
             if cursor == 0 {
                 break;
             }
@@ -80,7 +84,11 @@ fn a_scan_emits_elements_that_stay_exactly_once() {
         assert_eq!(cursor, 0);
         table.validate(hash);
         for number in 0..stays.min(size) {
-            assert_eq!(seen.get(&number), Some(&1), "seed {seed}, {number} of {size}");
+            assert_eq!(
+                seen.get(&number),
+                Some(&1),
+                "seed {seed}, {number} of {size}"
+            );
         }
     }
 }
@@ -98,7 +106,11 @@ fn a_scan_emits_count_elements_until_the_end() {
             let mut emitted = 0;
             cursor = table.scan(cursor, count, hash, |_| emitted += 1);
             left -= emitted;
-            assert_eq!(emitted, if cursor == 0 { emitted } else { count as u64 }, "{count} of {size}");
+            assert_eq!(
+                emitted,
+                if cursor == 0 { emitted } else { count as u64 },
+                "{count} of {size}"
+            );
             assert!(cursor < 1 << 48);
             if cursor == 0 {
                 break;
@@ -126,8 +138,14 @@ fn random_elements_are_uniform() {
             counts[number as usize] += 1;
         }
         // Chi-squared has the mean `size` and the variance `2 × size`.
-        let squares: f64 = counts.iter().map(|&count| (count as f64 - 100.0).powi(2) / 100.0).sum();
-        assert!(squares < size as f64 + 6.0 * (2.0 * size as f64).sqrt(), "{size}: {squares}");
+        let squares: f64 = counts
+            .iter()
+            .map(|&count| (count as f64 - 100.0).powi(2) / 100.0)
+            .sum();
+        assert!(
+            squares < size as f64 + 6.0 * (2.0 * size as f64).sqrt(),
+            "{size}: {squares}"
+        );
     }
     assert_eq!(ElementTable::<u64>::new().random(&mut Rng::seeded(1)), None);
 }
@@ -146,10 +164,17 @@ fn elements_with_equal_hashes_are_distinct() {
     assert_eq!(table.scan(0, 10_000, same, |number| seen.push(*number)), 0);
     seen.sort_unstable();
     assert_eq!(seen, (0..2000).collect::<Vec<_>>());
-    assert!(table.heap_bytes() < 2000 * 16 + 20_000, "{}", table.heap_bytes());
+    assert!(
+        table.heap_bytes() < 2000 * 16 + 20_000,
+        "{}",
+        table.heap_bytes()
+    );
     for number in 0..2000u64 {
         assert!(table.random(&mut Rng::seeded(number)).is_some());
-        assert_eq!(table.remove(same(&0), |other| *other == number, same), Some(number));
+        assert_eq!(
+            table.remove(same(&0), |other| *other == number, same),
+            Some(number)
+        );
     }
     assert!(table.is_empty());
 }

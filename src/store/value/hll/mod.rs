@@ -1,11 +1,12 @@
-//! HyperLogLog: estimates the number of distinct elements from 16384 registers, with a standard error of 0.81 %.
+//! HyperLogLog: estimates the number of distinct elements from 16384 registers, with a standard
+//! error of 0.81 %.
 //!
-//! The value is a string in Redis's format, byte for byte: `HYLL`, the encoding (1 byte), three zero bytes, the
-//! cached count (8 bytes, highest bit set if stale), and the registers. These are dense (six bits each) or
-//! [`sparse`].
+//! The value is a string in Redis's format, byte for byte: `HYLL`, the encoding (1 byte), three
+//! zero bytes, the cached count (8 bytes, highest bit set if stale), and the registers. These are
+//! dense (six bits each) or [`sparse`].
 //!
-//! Clients can write arbitrary bytes to a string, so all input is validated while reading and never causes a
-//! panic.
+//! Clients can write arbitrary bytes to a string, so all input is validated while reading and never
+//! causes a panic.
 
 pub mod sparse;
 
@@ -111,12 +112,17 @@ pub fn register_for(element: &[u8]) -> (usize, u8) {
     (index, rest.trailing_zeros() as u8 + 1)
 }
 
-/// Raises a register to at least `value`. Returns whether it changed. Converts to the dense encoding if the sparse
-/// one would exceed `sparse_max` bytes or cannot represent the value.
+/// Raises a register to at least `value`. Returns whether it changed. Converts to the dense
+/// encoding if the sparse one would exceed `sparse_max` bytes or cannot represent the value.
 ///
 /// # Errors
 /// [`CorruptHll`] if the registers are invalid.
-pub fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) -> Result<bool, CorruptHll> {
+pub fn raise(
+    bytes: &mut Vec<u8>,
+    index: usize,
+    value: u8,
+    sparse_max: usize,
+) -> Result<bool, CorruptHll> {
     if encoding(bytes) == Some(HllEncoding::Dense) {
         return Ok(raise_dense(bytes, index, value));
     }
@@ -133,7 +139,8 @@ pub fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, sparse_max: usize) ->
     }
 }
 
-/// Raises a register of a dense HyperLogLog. Returns whether it changed. The cached count is not invalidated.
+/// Raises a register of a dense HyperLogLog. Returns whether it changed. The cached count is not
+/// invalidated.
 #[inline]
 pub fn raise_dense(bytes: &mut [u8], index: usize, value: u8) -> bool {
     let registers = bytes.get_mut(HEADER_BYTES..).unwrap_or_default();
@@ -237,11 +244,17 @@ fn set(registers: &mut [u8], index: usize, value: u8) {
 
 /// Visits all dense registers in order. Four of them take three bytes.
 fn for_each_dense(bytes: &[u8], mut visit: impl FnMut(usize, u8)) {
-    let groups = bytes.get(HEADER_BYTES..).unwrap_or_default().chunks_exact(3);
+    let groups = bytes
+        .get(HEADER_BYTES..)
+        .unwrap_or_default()
+        .chunks_exact(3);
     for (number, group) in groups.enumerate() {
         let all = u32::from_le_bytes([group[0], group[1], group[2], 0]);
         for at in 0..4 {
-            visit(number * 4 + at, (all >> (at * REGISTER_BITS)) as u8 & REGISTER_MAX);
+            visit(
+                number * 4 + at,
+                (all >> (at * REGISTER_BITS)) as u8 & REGISTER_MAX,
+            );
         }
     }
 }
@@ -256,9 +269,9 @@ pub fn registers(bytes: &[u8]) -> Result<Box<Registers>, CorruptHll> {
     Ok(all)
 }
 
-/// Estimates the cardinality from the number of registers with each value. This is the improved raw estimator of
-/// Otmar Ertl ("New cardinality estimation algorithms for HyperLogLog sketches", 2017), which needs no bias
-/// tables.
+/// Estimates the cardinality from the number of registers with each value. This is the improved raw
+/// estimator of Otmar Ertl ("New cardinality estimation algorithms for HyperLogLog sketches",
+/// 2017), which needs no bias tables.
 fn estimate(histogram: &[u32; REGISTER_MAX as usize + 1]) -> u64 {
     /// 1 / (2 ln 2)
     const ALPHA: f64 = 0.721_347_520_444_481_7;
@@ -328,8 +341,8 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     hash ^ hash >> R
 }
 
-/// Implements PFSELFTEST: checks that both encodings agree and that estimates are within bounds. Takes some
-/// milliseconds.
+/// Implements PFSELFTEST: checks that both encodings agree and that estimates are within bounds.
+/// Takes some milliseconds.
 pub fn self_test() -> bool {
     let mut sparse = empty();
     let mut dense = empty();
@@ -347,10 +360,15 @@ pub fn self_test() -> bool {
         let seen = number + 1;
         if seen.is_power_of_two() || seen == SELF_TEST_ELEMENTS {
             let counts = (count(&sparse), count(&dense), count_registers(&unpacked));
-            let (Ok(of_sparse), Ok(of_dense), of_unpacked) = counts else { return false };
+            let (Ok(of_sparse), Ok(of_dense), of_unpacked) = counts else {
+                return false;
+            };
             // About six standard errors, and a margin for small counts.
             let allowed = seen / 20 + 2;
-            if of_sparse != of_dense || of_dense != of_unpacked || of_unpacked.abs_diff(seen) > allowed {
+            if of_sparse != of_dense
+                || of_dense != of_unpacked
+                || of_unpacked.abs_diff(seen) > allowed
+            {
                 return false;
             }
         }

@@ -37,8 +37,8 @@ impl RegisterRun {
     }
 }
 
-/// Decodes the run at the start of `bytes` and returns it with its encoded length. A missing second byte reads as
-/// 0.
+/// Decodes the run at the start of `bytes` and returns it with its encoded length. A missing second
+/// byte reads as 0.
 #[inline]
 fn read(bytes: &[u8]) -> Option<(RegisterRun, usize)> {
     let first = *bytes.first()?;
@@ -46,9 +46,15 @@ fn read(bytes: &[u8]) -> Option<(RegisterRun, usize)> {
         0x00..0x40 => (RegisterRun::Zeros(usize::from(first) + 1), 1),
         0x40..0x80 => {
             let second = bytes.get(1).copied().unwrap_or(0);
-            (RegisterRun::Zeros((usize::from(first & 0x3F) << 8 | usize::from(second)) + 1), 2)
+            (
+                RegisterRun::Zeros((usize::from(first & 0x3F) << 8 | usize::from(second)) + 1),
+                2,
+            )
         }
-        _ => (RegisterRun::Value((first >> 2 & 0x1F) + 1, usize::from(first & 3) + 1), 1),
+        _ => (
+            RegisterRun::Value((first >> 2 & 0x1F) + 1, usize::from(first & 3) + 1),
+            1,
+        ),
     })
 }
 
@@ -69,8 +75,8 @@ pub(crate) fn push_zeros(bytes: &mut impl Extend<u8>, length: usize) {
 /// Visits every run with the index of its first register.
 ///
 /// # Errors
-/// [`CorruptHll`] if the runs do not cover all registers exactly. Some runs may have been visited, but none
-/// beyond the last register.
+/// [`CorruptHll`] if the runs do not cover all registers exactly. Some runs may have been visited,
+/// but none beyond the last register.
 pub fn walk(bytes: &[u8], mut visit: impl FnMut(RegisterRun, usize)) -> Result<(), CorruptHll> {
     let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
     let mut index = 0;
@@ -82,7 +88,11 @@ pub fn walk(bytes: &[u8], mut visit: impl FnMut(RegisterRun, usize)) -> Result<(
         index += run.length();
         rest = rest.get(taken..).unwrap_or_default();
     }
-    if index == REGISTERS { Ok(()) } else { Err(CorruptHll) }
+    if index == REGISTERS {
+        Ok(())
+    } else {
+        Err(CorruptHll)
+    }
 }
 
 /// Formats the runs as PFDEBUG DECODE does, up to the first invalid byte.
@@ -167,7 +177,9 @@ pub fn raise(
 /// Merges adjacent runs of equal value, starting at the run at `at`.
 fn merge_equal_runs(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_RUNS {
-        let Some((run, taken)) = bytes.get(at..).and_then(read) else { return };
+        let Some((run, taken)) = bytes.get(at..).and_then(read) else {
+            return;
+        };
         let next = bytes.get(at + taken..).and_then(read);
         match (run, next) {
             (RegisterRun::Value(value, length), Some((RegisterRun::Value(other, more), _)))

@@ -1,9 +1,9 @@
 //! HyperLogLogs against unpacked register arrays, and against corrupt bytes.
 
 use super::{
-    DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, cached_count, count, count_registers, empty, encoding,
-    get, invalidate, merge, murmur64a, raise, raise_dense, register_for, registers, self_test, set, sparse,
-    to_dense,
+    DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, cached_count, count, count_registers, empty,
+    encoding, get, invalidate, merge, murmur64a, raise, raise_dense, register_for, registers,
+    self_test, set, sparse, to_dense,
 };
 use larder_base::rng::Rng;
 
@@ -16,7 +16,10 @@ fn the_hash_matches_redis() {
     // A PFADD of "a" by redis-server 7.0 writes these runs.
     let mut bytes = empty();
     raise(&mut bytes, index, value, 3000).unwrap();
-    assert_eq!(sparse::decode(&bytes), format!("Z:{index} v:{value},1 Z:{}", REGISTERS - 1 - index));
+    assert_eq!(
+        sparse::decode(&bytes),
+        format!("Z:{index} v:{value},1 Z:{}", REGISTERS - 1 - index)
+    );
 }
 
 #[test]
@@ -44,7 +47,11 @@ fn sparse_registers_match_unpacked_ones() {
         let mut unpacked = [0u8; REGISTERS];
         for round in 0..4000 {
             // Mostly few registers and small values, so that runs become adjacent.
-            let index = if round % 3 == 0 { rng.below(REGISTERS as u64) } else { rng.below(200) } as usize;
+            let index = if round % 3 == 0 {
+                rng.below(REGISTERS as u64)
+            } else {
+                rng.below(200)
+            } as usize;
             let value = 1 + rng.below(if round % 500 == 499 { 33 } else { 4 }) as u8;
             let expected = unpacked[index] < value;
             assert_eq!(raise(&mut bytes, index, value, sparse_max), Ok(expected));
@@ -58,7 +65,10 @@ fn sparse_registers_match_unpacked_ones() {
         assert_eq!(count(&bytes), Ok(count_registers(&unpacked)));
         let mut dense = bytes.clone();
         to_dense(&mut dense).unwrap();
-        assert_eq!((dense.len(), encoding(&dense)), (DENSE_BYTES, Some(HllEncoding::Dense)));
+        assert_eq!(
+            (dense.len(), encoding(&dense)),
+            (DENSE_BYTES, Some(HllEncoding::Dense))
+        );
         assert_eq!(*registers(&dense).unwrap(), unpacked);
         assert_eq!(count(&dense), count(&bytes));
     }
@@ -68,7 +78,10 @@ fn sparse_registers_match_unpacked_ones() {
 fn estimates_are_within_bounds() {
     assert!(self_test());
     let mut bytes = empty();
-    assert_eq!((count(&bytes), cached_count(&bytes), bytes.len()), (Ok(0), Some(0), 18));
+    assert_eq!(
+        (count(&bytes), cached_count(&bytes), bytes.len()),
+        (Ok(0), Some(0), 18)
+    );
     invalidate(&mut bytes);
     assert_eq!(cached_count(&bytes), None);
 }

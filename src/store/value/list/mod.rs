@@ -1,8 +1,8 @@
 //! Lists: strings in insertion order, pushed and popped at both ends.
 //!
-//! A list is a single listpack within the limit of `list-max-listpack-size`, and a [`quicklist`] of such chunks
-//! beyond. It converts before it exceeds the limit, and back once it has shrunk to half of it, as in Redis 7.2 and
-//! later.
+//! A list is a single listpack within the limit of `list-max-listpack-size`, and a [`quicklist`] of
+//! such chunks beyond. It converts before it exceeds the limit, and back once it has shrunk to half
+//! of it, as in Redis 7.2 and later.
 //!
 //! An empty list is valid here; the caller removes the key.
 
@@ -40,11 +40,13 @@ pub enum ListRef<'a> {
     Chunks(&'a QuickList),
 }
 
-/// Chunks of these sizes would occupy allocator pages singly or in pairs, with a header of 128 bytes per page run.
-/// One eighth smaller, they share a run of seven pages, which saves 1 % for elements of 24 bytes.
+/// Chunks of these sizes would occupy allocator pages singly or in pairs, with a header of 128
+/// bytes per page run. One eighth smaller, they share a run of seven pages, which saves 1 % for
+/// elements of 24 bytes.
 const SINGLE_PAGE_BYTES: [usize; 3] = [4096, 8192, 16_384];
 
-/// Limits that `list-max-listpack-size` sets for a single listpack, and for each chunk of a quicklist.
+/// Limits that `list-max-listpack-size` sets for a single listpack, and for each chunk of a
+/// quicklist.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::value) struct ChunkLimit {
     bytes: usize,
@@ -62,13 +64,24 @@ impl ChunkLimit {
                 .min(CHUNK_BYTES_BY_LEVEL.len() - 1);
             Self::new(CHUNK_BYTES_BY_LEVEL[level], usize::MAX)
         } else {
-            Self::new(COUNTED_BYTES_MAX, usize::try_from(size).unwrap_or(usize::MAX).max(1))
+            Self::new(
+                COUNTED_BYTES_MAX,
+                usize::try_from(size).unwrap_or(usize::MAX).max(1),
+            )
         }
     }
 
     fn new(bytes: usize, count: usize) -> Self {
-        let chunk_bytes = if SINGLE_PAGE_BYTES.contains(&bytes) { bytes / 8 * 7 } else { bytes };
-        Self { bytes, chunk_bytes, count }
+        let chunk_bytes = if SINGLE_PAGE_BYTES.contains(&bytes) {
+            bytes / 8 * 7
+        } else {
+            bytes
+        };
+        Self {
+            bytes,
+            chunk_bytes,
+            count,
+        }
     }
 
     /// Whether a single listpack may hold this much.
@@ -76,14 +89,18 @@ impl ChunkLimit {
         bytes <= self.bytes && count <= self.count
     }
 
-    /// Whether a chunk may hold this much. A chunk with more than the usual `room` allocated may fill it up: the
-    /// first chunk was the whole list before the conversion.
+    /// Whether a chunk may hold this much. A chunk with more than the usual `room` allocated may
+    /// fill it up: the first chunk was the whole list before the conversion.
     fn allows_chunk(self, bytes: usize, count: usize, room: usize) -> bool {
         bytes <= self.chunk_bytes.max(room.min(self.bytes)) && count <= self.count
     }
 
     fn halved(self) -> Self {
-        Self { bytes: self.bytes / 2, chunk_bytes: self.chunk_bytes / 2, count: self.count / 2 }
+        Self {
+            bytes: self.bytes / 2,
+            chunk_bytes: self.chunk_bytes / 2,
+            count: self.count / 2,
+        }
     }
 }
 
@@ -98,8 +115,12 @@ impl List {
         Self::Packed(PackBuf::new())
     }
 
-    /// Creates a list from listpacks in order. The result is a single listpack if it fits the limit.
-    pub(crate) fn from_packs(packs: impl IntoIterator<Item = PackBuf>, thresholds: &Thresholds) -> Self {
+    /// Creates a list from listpacks in order. The result is a single listpack if it fits the
+    /// limit.
+    pub(crate) fn from_packs(
+        packs: impl IntoIterator<Item = PackBuf>,
+        thresholds: &Thresholds,
+    ) -> Self {
         let mut quicklist = QuickList::default();
         for pack in packs {
             quicklist.push_chunk(pack);
@@ -111,7 +132,11 @@ impl List {
 
     /// The quicklist, if the list has converted to one.
     pub fn chunks_mut(&mut self) -> Option<&mut QuickList> {
-        if let Self::Chunks(quicklist) = self { Some(quicklist) } else { None }
+        if let Self::Chunks(quicklist) = self {
+            Some(quicklist)
+        } else {
+            None
+        }
     }
 
     /// Converts the list to a quicklist, even if it is short, and edits it.
@@ -144,7 +169,8 @@ impl List {
         }
     }
 
-    /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it returns false.
+    /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it
+    /// returns false.
     #[inline]
     pub(crate) fn prefetch_ends(&self, step: usize) -> bool {
         match (self, step) {
@@ -170,8 +196,9 @@ impl List {
         thresholds: &Thresholds,
     ) {
         let limit = ChunkLimit::of(thresholds);
-        let (count, bytes) =
-            texts.clone().fold((0, 0), |(count, bytes), text| (count + 1, bytes + text.len()));
+        let (count, bytes) = texts.clone().fold((0, 0), |(count, bytes), text| {
+            (count + 1, bytes + text.len())
+        });
         self.split_if_needed(count, bytes, limit);
         match (self, end) {
             (Self::Packed(buf), ListEnd::Left) => {
@@ -194,7 +221,12 @@ impl List {
 
     /// Passes the element at one end to `emit` and removes it. Returns false if the list is empty.
     #[inline]
-    pub fn take(&mut self, end: ListEnd, thresholds: &Thresholds, emit: impl FnOnce(Element<'_>)) -> bool {
+    pub fn take(
+        &mut self,
+        end: ListEnd,
+        thresholds: &Thresholds,
+        emit: impl FnOnce(Element<'_>),
+    ) -> bool {
         let (taken, is_short) = match self {
             Self::Packed(buf) => (take_end(buf, end, emit), false),
             Self::Chunks(quicklist) => (quicklist.take(end, emit), quicklist.is_short()),
@@ -235,7 +267,8 @@ impl List {
         self.remove_range(0, start, thresholds);
     }
 
-    /// Replaces the element at `index`; negative indexes count from the tail. Returns false if it does not exist.
+    /// Replaces the element at `index`; negative indexes count from the tail. Returns false if it
+    /// does not exist.
     pub fn set(&mut self, index: i64, text: &[u8], thresholds: &Thresholds) -> bool {
         let limit = ChunkLimit::of(thresholds);
         self.split_if_needed(1, text.len(), limit);
@@ -253,8 +286,15 @@ impl List {
         found
     }
 
-    /// Inserts `text` to the left or right of the first element equal to `pivot`. Returns false if there is none.
-    pub fn insert(&mut self, pivot: &[u8], side: ListEnd, text: &[u8], thresholds: &Thresholds) -> bool {
+    /// Inserts `text` to the left or right of the first element equal to `pivot`. Returns false if
+    /// there is none.
+    pub fn insert(
+        &mut self,
+        pivot: &[u8],
+        side: ListEnd,
+        text: &[u8],
+        thresholds: &Thresholds,
+    ) -> bool {
         let limit = ChunkLimit::of(thresholds);
         self.split_if_needed(1, text.len(), limit);
         match self {
@@ -273,11 +313,20 @@ impl List {
         }
     }
 
-    /// Removes up to `count` elements equal to `text`, starting from one end. Returns how many were removed.
-    pub fn remove(&mut self, text: &[u8], from: ListEnd, count: usize, thresholds: &Thresholds) -> usize {
+    /// Removes up to `count` elements equal to `text`, starting from one end. Returns how many were
+    /// removed.
+    pub fn remove(
+        &mut self,
+        text: &[u8],
+        from: ListEnd,
+        count: usize,
+        thresholds: &Thresholds,
+    ) -> usize {
         let removed = match self {
             Self::Packed(buf) => remove_from(buf, Needle::of(text), from, count),
-            Self::Chunks(quicklist) => quicklist.remove(text, from, count, ChunkLimit::of(thresholds)),
+            Self::Chunks(quicklist) => {
+                quicklist.remove(text, from, count, ChunkLimit::of(thresholds))
+            }
         };
         self.repack_if_small(thresholds);
         removed
@@ -287,7 +336,10 @@ impl List {
     #[inline]
     fn split_if_needed(&mut self, count: usize, bytes: usize, limit: ChunkLimit) {
         if let Self::Packed(buf) = self
-            && !limit.allows(buf.bytes_len().saturating_add(bytes), buf.as_pack().len() + count)
+            && !limit.allows(
+                buf.bytes_len().saturating_add(bytes),
+                buf.as_pack().len() + count,
+            )
         {
             let mut quicklist = QuickList::default();
             quicklist.push_chunk(std::mem::take(buf));
@@ -347,14 +399,22 @@ fn remove_from(buf: &mut PackBuf, wanted: Needle<'_>, from: ListEnd, count: usiz
         let pack = buf.as_pack();
         let found = wanted.matches(pack.get(at));
         // Removing an element does not move the ones before it.
-        let before = if from == ListEnd::Right { pack.prev(at) } else { None };
+        let before = if from == ListEnd::Right {
+            pack.prev(at)
+        } else {
+            None
+        };
         let behind = if found {
             removed += 1;
             buf.remove(at, 1)
         } else {
             pack.next(at)
         };
-        next = if from == ListEnd::Right { before } else { behind };
+        next = if from == ListEnd::Right {
+            before
+        } else {
+            behind
+        };
     }
     removed
 }
@@ -407,8 +467,8 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Calls `visit` for up to `count` elements from index `start` on. An iterator takes twice as long per
-    /// element, which matters for long replies.
+    /// Calls `visit` for up to `count` elements from index `start` on. An iterator takes twice as
+    /// long per element, which matters for long replies.
     #[inline]
     pub fn visit(self, start: usize, count: usize, mut visit: impl FnMut(Element<'a>)) {
         match self {
@@ -470,7 +530,8 @@ impl Collection for List {
     }
 
     fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        encoding == PackedEncoding::List && Pack::from_untrusted(bytes).is_some_and(|pack| !pack.is_empty())
+        encoding == PackedEncoding::List
+            && Pack::from_untrusted(bytes).is_some_and(|pack| !pack.is_empty())
     }
 
     fn shrink(&mut self) {

@@ -9,7 +9,10 @@ use larder_base::rng::Rng;
 use std::collections::VecDeque;
 
 fn thresholds(list_max_listpack_size: i64) -> Thresholds {
-    Thresholds { list_max_listpack_size, ..Thresholds::default() }
+    Thresholds {
+        list_max_listpack_size,
+        ..Thresholds::default()
+    }
 }
 
 fn encoding(list: &List) -> &'static str {
@@ -25,7 +28,11 @@ fn any_text(rng: &mut Rng) -> Vec<u8> {
 }
 
 fn any_end(rng: &mut Rng) -> ListEnd {
-    if rng.below(2) == 0 { ListEnd::Left } else { ListEnd::Right }
+    if rng.below(2) == 0 {
+        ListEnd::Left
+    } else {
+        ListEnd::Right
+    }
 }
 
 #[track_caller]
@@ -34,25 +41,56 @@ fn compare(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut Rng) {
     if let ListRef::Chunks(quicklist) = reading {
         quicklist.validate();
     }
-    assert_eq!((reading.len(), reading.is_empty()), (model.len(), model.is_empty()));
-    assert!(reading.iter().map(Element::to_vec).eq(model.iter().cloned()));
-    assert!(reading.iter().rev().map(Element::to_vec).eq(model.iter().rev().cloned()));
+    assert_eq!(
+        (reading.len(), reading.is_empty()),
+        (model.len(), model.is_empty())
+    );
+    assert!(
+        reading
+            .iter()
+            .map(Element::to_vec)
+            .eq(model.iter().cloned())
+    );
+    assert!(
+        reading
+            .iter()
+            .rev()
+            .map(Element::to_vec)
+            .eq(model.iter().rev().cloned())
+    );
     let start = rng.below(model.len() as u64 + 2) as usize;
-    assert!(reading.iter_from(start).map(Element::to_vec).eq(model.iter().skip(start).cloned()));
+    assert!(
+        reading
+            .iter_from(start)
+            .map(Element::to_vec)
+            .eq(model.iter().skip(start).cloned())
+    );
     let count = rng.below(40) as usize;
     let mut visited = Vec::new();
     reading.visit(start, count, |element| visited.push(element.to_vec()));
     assert!(visited.iter().eq(model.iter().skip(start).take(count)));
     let index = rng.below(model.len() as u64 + 2) as i64;
-    assert_eq!(reading.get(index).map(Element::to_vec).as_ref(), model.get(index as usize));
-    let backwards = model.len().checked_sub(index as usize + 1).and_then(|index| model.get(index));
-    assert_eq!(reading.get(-1 - index).map(Element::to_vec).as_ref(), backwards);
+    assert_eq!(
+        reading.get(index).map(Element::to_vec).as_ref(),
+        model.get(index as usize)
+    );
+    let backwards = model
+        .len()
+        .checked_sub(index as usize + 1)
+        .and_then(|index| model.get(index));
+    assert_eq!(
+        reading.get(-1 - index).map(Element::to_vec).as_ref(),
+        backwards
+    );
     let mut both = (reading.iter(), model.iter());
     for _ in 0..model.len() + 1 {
         match any_end(rng) {
             ListEnd::Left => assert_eq!(both.0.next().map(Element::to_vec).as_ref(), both.1.next()),
             ListEnd::Right => {
-                assert_eq!(both.0.next_back().map(Element::to_vec).as_ref(), both.1.next_back())
+                assert_eq!(
+                    both.0.next_back().map(Element::to_vec).as_ref(),
+                    both.1.next_back()
+                )
             }
         }
     }
@@ -68,7 +106,11 @@ fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &
             let texts: Vec<Vec<u8>> = (0..=rng.below(4)).map(|_| any_text(rng)).collect();
             list.push(end, texts.iter().map(Vec::as_slice), limits);
             for text in texts {
-                if end == ListEnd::Left { model.push_front(text) } else { model.push_back(text) }
+                if end == ListEnd::Left {
+                    model.push_front(text)
+                } else {
+                    model.push_back(text)
+                }
             }
         }
         8 | 9 => {
@@ -89,7 +131,14 @@ fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &
             let mut taken = None;
             let found = list.take(end, limits, |element| taken = Some(element.to_vec()));
             assert_eq!(found, taken.is_some());
-            assert_eq!(taken, if end == ListEnd::Left { model.pop_front() } else { model.pop_back() });
+            assert_eq!(
+                taken,
+                if end == ListEnd::Left {
+                    model.pop_front()
+                } else {
+                    model.pop_back()
+                }
+            );
         }
         18 if rng.below(10) == 0 => {
             list.trim(index, count * 10, limits);
@@ -97,9 +146,18 @@ fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &
             model.drain(..index);
         }
         12..15 => {
-            let resolved = index as i64 - if rng.below(2) == 0 { model.len() as i64 } else { 0 };
+            let resolved = index as i64
+                - if rng.below(2) == 0 {
+                    model.len() as i64
+                } else {
+                    0
+                };
             let found = list.set(resolved, &text, limits);
-            let place = if resolved < 0 { resolved + model.len() as i64 } else { resolved };
+            let place = if resolved < 0 {
+                resolved + model.len() as i64
+            } else {
+                resolved
+            };
             assert_eq!(found, (place as usize) < model.len());
             if found {
                 model[place as usize] = text;
@@ -114,7 +172,9 @@ fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &
             }
         }
         _ => {
-            let mut matching: Vec<usize> = (0..model.len()).filter(|index| model[*index] == text).collect();
+            let mut matching: Vec<usize> = (0..model.len())
+                .filter(|index| model[*index] == text)
+                .collect();
             if end == ListEnd::Right {
                 matching.reverse();
             }
@@ -174,7 +234,12 @@ fn lists_convert_to_quicklists_and_back() {
     assert_eq!(encoding(&list), "quicklist");
     list.trim(1, 2, &limits);
     assert_eq!(encoding(&list), "listpack");
-    assert!(list.as_ref().iter().map(Element::to_vec).eq([b"b".to_vec(), b"c".to_vec()]));
+    assert!(
+        list.as_ref()
+            .iter()
+            .map(Element::to_vec)
+            .eq([b"b".to_vec(), b"c".to_vec()])
+    );
 }
 
 #[test]
@@ -191,7 +256,12 @@ fn oversized_elements_get_their_own_chunk() {
     assert!(list.set(1, &large, &limits));
     assert_eq!(list.as_ref().packs().count(), 4);
     assert!(list.set(1, b"c", &limits) && list.set(2, b"d", &limits));
-    assert!(list.as_ref().iter().map(Element::to_vec).eq([b"a", b"c", b"d", b"b"].map(|text| text.to_vec())));
+    assert!(
+        list.as_ref()
+            .iter()
+            .map(Element::to_vec)
+            .eq([b"a", b"c", b"d", b"b"].map(|text| text.to_vec()))
+    );
 }
 
 #[test]
@@ -205,13 +275,22 @@ fn the_memory_overhead_is_small() {
     let elements = 200_000 * 17;
     let held = list.heap_bytes();
     assert!(held < elements * 102 / 100, "{held} bytes for {elements}");
-    // The first chunk was the whole list before the conversion. The others are sized to share page runs.
-    let sizes: Vec<usize> = list.as_ref().packs().map(|pack| pack.bytes().len()).collect();
+    // The first chunk was the whole list before the conversion. The others are sized to share page
+    // runs.
+    let sizes: Vec<usize> = list
+        .as_ref()
+        .packs()
+        .map(|pack| pack.bytes().len())
+        .collect();
     assert!(sizes[0] > 8100 && sizes[0] <= 8192 && sizes[1..].iter().all(|size| *size <= 7168));
     while !list.is_empty() {
         list.pop(ListEnd::Left, 999, &limits);
     }
-    assert!(list.heap_bytes() < 100, "{} bytes for an empty list", list.heap_bytes());
+    assert!(
+        list.heap_bytes() < 100,
+        "{} bytes for an empty list",
+        list.heap_bytes()
+    );
 }
 
 /// A step of an edit with its own copy of the data.
@@ -237,8 +316,13 @@ impl OwnedStep {
 
 fn apply_edit(copy: &mut List, old_len: usize, steps: Vec<OwnedStep>) {
     copy.edit_chunks(|copy| {
-        assert!(copy.begin_edit(old_len + 1).is_none(), "an edit applies to a list of another length");
-        let mut applier = copy.begin_edit(old_len).expect("the copy has all earlier edits");
+        assert!(
+            copy.begin_edit(old_len + 1).is_none(),
+            "an edit applies to a list of another length"
+        );
+        let mut applier = copy
+            .begin_edit(old_len)
+            .expect("the copy has all earlier edits");
         for step in steps {
             match step {
                 OwnedStep::Skip(count) => assert!(applier.skip(count)),
@@ -266,7 +350,9 @@ fn a_copy_is_completed_by_bounded_edits() {
             for _ in 0..rng.below(4) {
                 step(&mut rng, &mut list, &mut model, &limits);
             }
-            let Some(chunks) = list.chunks_mut() else { continue };
+            let Some(chunks) = list.chunks_mut() else {
+                continue;
+            };
             let id = match chunks.tracker(Tracker::Copy) {
                 Some(id) => id,
                 None => {
@@ -276,21 +362,32 @@ fn a_copy_is_completed_by_bounded_edits() {
                 }
             };
             let mut steps = Vec::new();
-            let old_len =
-                chunks.take_edit(id, rng.below(3_000) as usize, |step| steps.push(OwnedStep::of(step)));
+            let old_len = chunks.take_edit(id, rng.below(3_000) as usize, |step| {
+                steps.push(OwnedStep::of(step))
+            });
             apply_edit(&mut copy, old_len.expect("the list is tracked"), steps);
             if chunks.changed_len(id) == Some(0) {
                 compared += 1;
-                assert!(copy.as_ref().iter().map(Element::to_vec).eq(model.iter().cloned()), "seed {seed}");
+                assert!(
+                    copy.as_ref()
+                        .iter()
+                        .map(Element::to_vec)
+                        .eq(model.iter().cloned()),
+                    "seed {seed}"
+                );
             } else {
                 behind += 1;
             }
         }
     }
-    assert!(compared > 1_000 && behind > 1_000, "{compared} compared, {behind} behind");
+    assert!(
+        compared > 1_000 && behind > 1_000,
+        "{compared} compared, {behind} behind"
+    );
 }
 
-/// A replica's list stays equal to that of its primary, however the elements are distributed over chunks.
+/// A replica's list stays equal to that of its primary, however the elements are distributed over
+/// chunks.
 #[test]
 fn a_copy_is_updated_by_edits() {
     let mut edits = 0;
@@ -306,7 +403,9 @@ fn a_copy_is_updated_by_edits() {
             for _ in 0..rng.below(4) {
                 step(&mut rng, &mut list, &mut model, &limits);
             }
-            let Some(chunks) = list.chunks_mut() else { continue };
+            let Some(chunks) = list.chunks_mut() else {
+                continue;
+            };
             let mut steps = Vec::new();
             let old_len = tracker.and_then(|tracker| {
                 chunks.take_edit(tracker, usize::MAX, |step| steps.push(OwnedStep::of(step)))
@@ -318,11 +417,27 @@ fn a_copy_is_updated_by_edits() {
             } else {
                 tracker = Some(chunks.track_changes(Tracker::Log));
                 copy = List::new();
-                copy.push(ListEnd::Right, model.iter().map(Vec::as_slice), &thresholds(2));
+                copy.push(
+                    ListEnd::Right,
+                    model.iter().map(Vec::as_slice),
+                    &thresholds(2),
+                );
             }
-            assert_eq!(tracker.and_then(|tracker| chunks.changed_len(tracker)), Some(0));
-            assert!(copy.as_ref().iter().map(Element::to_vec).eq(model.iter().cloned()), "seed {seed}");
+            assert_eq!(
+                tracker.and_then(|tracker| chunks.changed_len(tracker)),
+                Some(0)
+            );
+            assert!(
+                copy.as_ref()
+                    .iter()
+                    .map(Element::to_vec)
+                    .eq(model.iter().cloned()),
+                "seed {seed}"
+            );
         }
     }
-    assert!(edits > 1_000 && kept > edits, "{kept} ranges kept by {edits} edits");
+    assert!(
+        edits > 1_000 && kept > edits,
+        "{kept} ranges kept by {edits} edits"
+    );
 }

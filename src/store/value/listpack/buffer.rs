@@ -1,14 +1,15 @@
 //! An owned, editable listpack.
 //!
-//! Elements can be inserted and removed anywhere. Free space lies before and behind the pack, so a list used as a
-//! queue or stack does not move its elements. Capacities are size classes of the allocator.
+//! Elements can be inserted and removed anywhere. Free space lies before and behind the pack, so a
+//! list used as a queue or stack does not move its elements. Capacities are size classes of the
+//! allocator.
 //!
-//! Invariant: the pack is `bytes[start..]`, from the header to 0xFF, and the bytes before `start` are free. Or
-//! `bytes` is empty and stands for a pack without elements.
+//! Invariant: the pack is `bytes[start..]`, from the header to 0xFF, and the bytes before `start`
+//! are free. Or `bytes` is empty and stands for a pack without elements.
 
 use super::{
-    BACK_BYTES_MAX, COUNT_UNKNOWN, END, Element, HEADER_BYTES, INTEGER_TEXT_MAX, PACK_BYTES_MAX, Pack,
-    PackOffset, element_len, encode_back_len,
+    BACK_BYTES_MAX, COUNT_UNKNOWN, END, Element, HEADER_BYTES, INTEGER_TEXT_MAX, PACK_BYTES_MAX,
+    Pack, PackOffset, element_len, encode_back_len,
 };
 use crate::cpu;
 use crate::memory::size_class::size_class;
@@ -95,7 +96,13 @@ impl<'a> Encoded<'a> {
             }
         };
         let (back, back_len) = encode_back_len(front_len + len);
-        Self { front, front_len, content, back, back_len }
+        Self {
+            front,
+            front_len,
+            content,
+            back,
+            back_len,
+        }
     }
 
     fn integer(value: i64) -> Self {
@@ -121,7 +128,13 @@ impl<'a> Encoded<'a> {
             _ => wide(0xF4, 8),
         };
         let (back, back_len) = encode_back_len(front_len);
-        Self { front, front_len, content: b"", back, back_len }
+        Self {
+            front,
+            front_len,
+            content: b"",
+            back,
+            back_len,
+        }
     }
 
     #[inline]
@@ -129,7 +142,8 @@ impl<'a> Encoded<'a> {
         self.front_len + self.content.len() + self.back_len
     }
 
-    /// Appends the element. `front` and `back` have one byte each in most cases, which a push handles fastest.
+    /// Appends the element. `front` and `back` have one byte each in most cases, which a push
+    /// handles fastest.
     #[inline]
     fn append_to(&self, to: &mut Vec<u8>) {
         let front = &self.front[..self.front_len];
@@ -190,12 +204,19 @@ pub fn encoded_len(element: Element<'_>) -> usize {
 impl PackBuf {
     /// Creates an empty pack without allocating.
     pub fn new() -> Self {
-        Self { bytes: Vec::new(), start: 0 }
+        Self {
+            bytes: Vec::new(),
+            start: 0,
+        }
     }
 
     /// Wraps `bytes` without validation. Fewer bytes than a header make an empty pack.
     pub(crate) fn from_vec(bytes: Vec<u8>) -> Self {
-        if bytes.len() <= HEADER_BYTES { Self::new() } else { Self { bytes, start: 0 } }
+        if bytes.len() <= HEADER_BYTES {
+            Self::new()
+        } else {
+            Self { bytes, start: 0 }
+        }
     }
 
     pub(crate) fn from_pack(pack: Pack<'_>) -> Self {
@@ -225,7 +246,11 @@ impl PackBuf {
     /// Length of the encoded pack in bytes.
     #[inline]
     pub(crate) fn bytes_len(&self) -> usize {
-        if self.bytes.is_empty() { EMPTY.len() } else { self.bytes.len() - self.start as usize }
+        if self.bytes.is_empty() {
+            EMPTY.len()
+        } else {
+            self.bytes.len() - self.start as usize
+        }
     }
 
     /// Heap memory of the pack, rounded up to its size class.
@@ -257,7 +282,9 @@ impl PackBuf {
 
     /// Whether an element of `len` bytes fits within [`PACK_BYTES_MAX`].
     pub fn has_room(&self, len: usize) -> bool {
-        self.bytes_len().saturating_add(len).saturating_add(FRONT_BYTES_MAX + BACK_BYTES_MAX)
+        self.bytes_len()
+            .saturating_add(len)
+            .saturating_add(FRONT_BYTES_MAX + BACK_BYTES_MAX)
             <= PACK_BYTES_MAX
     }
 
@@ -280,7 +307,10 @@ impl PackBuf {
     /// Appends all elements that `add` passes to the appender.
     #[inline]
     pub(crate) fn push_back_all(&mut self, add: impl FnOnce(&mut Appender<'_>)) {
-        let mut appender = Appender { buf: self, added: 0 };
+        let mut appender = Appender {
+            buf: self,
+            added: 0,
+        };
         add(&mut appender);
         let added = appender.added;
         self.update_header(added);
@@ -345,14 +375,19 @@ impl PackBuf {
     pub(crate) fn take_front(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
         let pack = self.as_pack();
         let Some(at) = pack.first() else { return false };
-        let elements = pack.bytes().get(HEADER_BYTES..pack.end()).unwrap_or_default();
-        let Some(removed) = element_len(elements).filter(|removed| *removed <= elements.len()) else {
+        let elements = pack
+            .bytes()
+            .get(HEADER_BYTES..pack.end())
+            .unwrap_or_default();
+        let Some(removed) = element_len(elements).filter(|removed| *removed <= elements.len())
+        else {
             return false;
         };
         emit(pack.get(at));
         // Only the header moves, because the space before a pack may be free.
         let start = self.start as usize;
-        self.bytes.copy_within(start..start + HEADER_BYTES, start + removed);
+        self.bytes
+            .copy_within(start..start + HEADER_BYTES, start + removed);
         self.start += removed as u32;
         self.update_header(-1);
         self.shrink_if_sparse();
@@ -365,7 +400,11 @@ impl PackBuf {
     }
 
     /// Inserts an element before the one at `at`. Returns the offset of the new element.
-    pub(crate) fn insert_before_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
+    pub(crate) fn insert_before_element(
+        &mut self,
+        at: PackOffset,
+        element: Element<'_>,
+    ) -> PackOffset {
         let offset = at.offset().clamp(HEADER_BYTES, self.as_pack().end());
         self.splice(offset, 0, &Encoded::of(element));
         self.update_header(1);
@@ -396,7 +435,11 @@ impl PackBuf {
 
     /// Replaces the element at `at`. Returns the offset of the new element.
     fn replace_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
-        let rest = self.as_pack().bytes().get(at.offset()..).unwrap_or_default();
+        let rest = self
+            .as_pack()
+            .bytes()
+            .get(at.offset()..)
+            .unwrap_or_default();
         let Some(removed) = element_len(rest) else {
             return at;
         };
@@ -414,8 +457,8 @@ impl PackBuf {
         at
     }
 
-    /// Removes up to `count` elements, starting at `at`. Returns the offset of the element behind them, if there
-    /// is one.
+    /// Removes up to `count` elements, starting at `at`. Returns the offset of the element behind
+    /// them, if there is one.
     pub fn remove(&mut self, at: PackOffset, count: usize) -> Option<PackOffset> {
         let pack = self.as_pack();
         let end = pack.end();
@@ -447,14 +490,23 @@ impl PackBuf {
             to += len;
             count += 1;
         }
-        behind.append_bytes(self.as_pack().bytes().get(at.offset()..to.min(end)).unwrap_or_default(), count);
+        behind.append_bytes(
+            self.as_pack()
+                .bytes()
+                .get(at.offset()..to.min(end))
+                .unwrap_or_default(),
+            count,
+        );
         self.remove_bytes(at.offset(), to.min(end), count);
         behind
     }
 
     /// Appends all elements of another pack.
     pub fn append(&mut self, other: Pack<'_>) {
-        let elements = other.bytes().get(HEADER_BYTES..other.end()).unwrap_or_default();
+        let elements = other
+            .bytes()
+            .get(HEADER_BYTES..other.end())
+            .unwrap_or_default();
         self.append_bytes(elements, other.len());
     }
 
@@ -487,8 +539,8 @@ impl PackBuf {
         }
     }
 
-    /// Replaces `removed` bytes by a gap of `added` bytes. Moves the shorter side of the pack if that side has
-    /// room.
+    /// Replaces `removed` bytes by a gap of `added` bytes. Moves the shorter side of the pack if
+    /// that side has room.
     fn open_gap(&mut self, at: usize, removed: usize, added: usize) -> Option<&mut [u8]> {
         self.materialize(added);
         let start = self.start as usize;
@@ -502,7 +554,8 @@ impl PackBuf {
                 self.start += less as u32;
             } else {
                 let end = self.bytes.len();
-                self.bytes.copy_within(start + at + removed..end, start + at + added);
+                self.bytes
+                    .copy_within(start + at + removed..end, start + at + added);
                 self.bytes.truncate(end - less);
             }
         } else {
@@ -511,13 +564,18 @@ impl PackBuf {
             if start >= more && (head_is_shorter || room_behind < more) {
                 self.bytes.copy_within(start..start + at, start - more);
                 self.start -= more as u32;
-            } else if room_behind >= more && !(head_is_shorter && Self::keeps_room_in_front(at, len)) {
+            } else if room_behind >= more
+                && !(head_is_shorter && Self::keeps_room_in_front(at, len))
+            {
                 self.open_gap_behind(at + removed, more);
             } else if start + room_behind >= more {
                 self.shift(head_is_shorter && Self::keeps_room_in_front(at, len));
                 return self.open_gap(at, removed, added);
             } else {
-                self.grow(len + more, head_is_shorter && Self::keeps_room_in_front(at, len));
+                self.grow(
+                    len + more,
+                    head_is_shorter && Self::keeps_room_in_front(at, len),
+                );
                 return self.open_gap(at, removed, added);
             }
         }
@@ -576,7 +634,8 @@ impl PackBuf {
             if self.start > 0 {
                 self.shift(false);
             }
-            self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
+            self.bytes
+                .reserve_exact(capacity.saturating_sub(self.bytes.len()));
         }
     }
 
@@ -602,12 +661,16 @@ impl PackBuf {
     fn update_header(&mut self, change: isize) {
         let total = (self.bytes_len() as u32).to_le_bytes();
         let header = self.bytes.get_mut(self.start as usize..);
-        let Some(header) = header.and_then(<[u8]>::first_chunk_mut::<HEADER_BYTES>) else { return };
+        let Some(header) = header.and_then(<[u8]>::first_chunk_mut::<HEADER_BYTES>) else {
+            return;
+        };
         let [total_place @ .., low, high] = header;
         *total_place = total;
         let count = u16::from_le_bytes([*low, *high]);
         if count != COUNT_UNKNOWN {
-            let count = usize::from(count).saturating_add_signed(change).min(usize::from(COUNT_UNKNOWN));
+            let count = usize::from(count)
+                .saturating_add_signed(change)
+                .min(usize::from(COUNT_UNKNOWN));
             [*low, *high] = (count as u16).to_le_bytes();
         }
     }

@@ -1,12 +1,14 @@
 //! Listpacks: many short strings and integers in one byte string, in Redis's format byte for byte.
 //!
-//! [`Pack`] reads borrowed bytes; [`PackBuf`] owns and edits them. A pack is a header, the elements, and a final
-//! 0xFF. The header holds the total bytes (u32) and the number of elements (u16), both little-endian. An element
-//! is its encoding, its content, and the length of both in a form that can be read backwards.
+//! [`Pack`] reads borrowed bytes; [`PackBuf`] owns and edits them. A pack is a header, the
+//! elements, and a final 0xFF. The header holds the total bytes (u32) and the number of elements
+//! (u16), both little-endian. An element is its encoding, its content, and the length of both in a
+//! form that can be read backwards.
 //!
 //! Iteration never allocates. No input can cause a panic: iteration over invalid bytes ends early.
 //!
-//! A pack must stay within [`PACK_BYTES_MAX`]; callers check [`PackBuf::has_room`] where it could grow beyond.
+//! A pack must stay within [`PACK_BYTES_MAX`]; callers check [`PackBuf::has_room`] where it could
+//! grow beyond.
 
 mod buffer;
 
@@ -106,7 +108,10 @@ impl From<i64> for Element<'_> {
 }
 
 fn integer_text_len(value: i64) -> usize {
-    let digits = value.unsigned_abs().checked_ilog10().map_or(1, |log| log as usize + 1);
+    let digits = value
+        .unsigned_abs()
+        .checked_ilog10()
+        .map_or(1, |log| log as usize + 1);
     digits + usize::from(value < 0)
 }
 
@@ -121,7 +126,11 @@ impl<'a> Needle<'a> {
     /// Prepares `text` for comparisons.
     #[inline]
     pub fn of(text: &'a [u8]) -> Self {
-        let number = if text.len() <= INTEGER_TEXT_MAX { parse_i64(text) } else { None };
+        let number = if text.len() <= INTEGER_TEXT_MAX {
+            parse_i64(text)
+        } else {
+            None
+        };
         Self { text, number }
     }
 
@@ -166,7 +175,10 @@ impl<'a> Pack<'a> {
     pub(crate) fn from_untrusted(bytes: &'a [u8]) -> Option<Self> {
         let total = u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?);
         let count = u16::from_le_bytes(bytes.get(4..HEADER_BYTES)?.try_into().ok()?);
-        if total as usize != bytes.len() || bytes.len() > PACK_BYTES_MAX || bytes.len() <= HEADER_BYTES {
+        if total as usize != bytes.len()
+            || bytes.len() > PACK_BYTES_MAX
+            || bytes.len() <= HEADER_BYTES
+        {
             return None;
         }
         let mut at = HEADER_BYTES;
@@ -256,7 +268,10 @@ impl<'a> Pack<'a> {
     /// The element at `at`; an empty string if the offset is invalid.
     #[inline]
     pub fn get(self, at: PackOffset) -> Element<'a> {
-        self.0.get(at.offset()..).and_then(read).map_or(Element::Bytes(b""), |(element, _)| element)
+        self.0
+            .get(at.offset()..)
+            .and_then(read)
+            .map_or(Element::Bytes(b""), |(element, _)| element)
     }
 
     /// Offset of the element at `index`; negative indexes count from the end, -1 being the last.
@@ -279,13 +294,21 @@ impl<'a> Pack<'a> {
     /// All elements, from either end.
     #[inline]
     pub fn iter(self) -> PackIter<'a> {
-        PackIter { bytes: self.0, front: HEADER_BYTES, back: self.end() }
+        PackIter {
+            bytes: self.0,
+            front: HEADER_BYTES,
+            back: self.end(),
+        }
     }
 
     /// The elements from `at` on, from either end.
     #[inline]
     pub fn iter_from(self, at: PackOffset) -> PackIter<'a> {
-        PackIter { bytes: self.0, front: at.offset(), back: self.end() }
+        PackIter {
+            bytes: self.0,
+            front: at.offset(),
+            back: self.end(),
+        }
     }
 
     /// Calls `visit` for up to `count` elements, starting at `at`. Returns how many there were.
@@ -293,15 +316,17 @@ impl<'a> Pack<'a> {
     pub fn visit(self, at: PackOffset, count: usize, mut visit: impl FnMut(Element<'a>)) -> usize {
         let mut rest = self.0.get(at.offset()..self.end()).unwrap_or_default();
         for visited in 0..count {
-            let Some((element, front)) = read(rest) else { return visited };
+            let Some((element, front)) = read(rest) else {
+                return visited;
+            };
             rest = rest.get(front + back_len(front)..).unwrap_or_default();
             visit(element);
         }
         count
     }
 
-    /// Finds the first element from `from` on whose text equals `wanted`. Skips `skip` elements after each
-    /// comparison, for example to compare only the fields of a hash.
+    /// Finds the first element from `from` on whose text equals `wanted`. Skips `skip` elements
+    /// after each comparison, for example to compare only the fields of a hash.
     #[inline]
     pub fn find(self, from: PackOffset, wanted: &[u8], skip: usize) -> Option<PackOffset> {
         let wanted = Needle::of(wanted);
@@ -419,8 +444,8 @@ fn element_len(bytes: &[u8]) -> Option<usize> {
     Some(front + back_len(front))
 }
 
-/// Length of the backward length of an element with `front` bytes. The limits are Redis's; two of them are one
-/// less than the encoding allows.
+/// Length of the backward length of an element with `front` bytes. The limits are Redis's; two of
+/// them are one less than the encoding allows.
 #[inline]
 fn back_len(front: usize) -> usize {
     match front {
@@ -432,7 +457,8 @@ fn back_len(front: usize) -> usize {
     }
 }
 
-/// Encodes the backward length: seven bits per byte, highest first. All bytes but the first have the top bit set.
+/// Encodes the backward length: seven bits per byte, highest first. All bytes but the first have
+/// the top bit set.
 #[inline]
 fn encode_back_len(front: usize) -> ([u8; BACK_BYTES_MAX], usize) {
     let len = back_len(front);
@@ -444,7 +470,8 @@ fn encode_back_len(front: usize) -> ([u8; BACK_BYTES_MAX], usize) {
     (back, len)
 }
 
-/// Decodes the backward length at the end of `bytes`. Returns it and the number of bytes it takes itself.
+/// Decodes the backward length at the end of `bytes`. Returns it and the number of bytes it takes
+/// itself.
 #[inline]
 fn read_back(bytes: &[u8]) -> Option<(usize, usize)> {
     let mut front = 0;

@@ -20,7 +20,9 @@ fn packed(elements: &[&[u8]]) -> PackBuf {
 fn any_element(rng: &mut Rng) -> Vec<u8> {
     match rng.below(8) {
         0 => (rng.next_u64() as i64).to_string().into_bytes(),
-        1 => (rng.next_u64() as i32 >> rng.below(32)).to_string().into_bytes(),
+        1 => (rng.next_u64() as i32 >> rng.below(32))
+            .to_string()
+            .into_bytes(),
         2 => rng.below(200).to_string().into_bytes(),
         3 => vec![b'x'; rng.below(5000) as usize],
         4 => vec![0xFF; rng.below(130) as usize],
@@ -32,22 +34,44 @@ fn any_element(rng: &mut Rng) -> Vec<u8> {
 #[track_caller]
 fn compare(buf: &PackBuf, model: &[Vec<u8>]) {
     let pack = buf.as_pack();
-    assert!(Pack::from_untrusted(pack.bytes()).is_some(), "{:?}", pack.bytes());
+    assert!(
+        Pack::from_untrusted(pack.bytes()).is_some(),
+        "{:?}",
+        pack.bytes()
+    );
     assert_eq!(texts(pack), model);
-    assert_eq!((pack.len(), pack.is_empty()), (model.len(), model.is_empty()));
+    assert_eq!(
+        (pack.len(), pack.is_empty()),
+        (model.len(), model.is_empty())
+    );
     let backwards: Vec<_> = pack.iter().rev().map(Element::to_vec).collect();
     assert!(backwards.iter().eq(model.iter().rev()));
     if let Some(at) = pack.seek(model.len() as i64 / 2) {
         let mut visited = Vec::new();
-        assert_eq!(pack.visit(at, 3, |element| visited.push(element.to_vec())), visited.len());
-        assert!(visited.iter().eq(model.iter().skip(model.len() / 2).take(3)));
+        assert_eq!(
+            pack.visit(at, 3, |element| visited.push(element.to_vec())),
+            visited.len()
+        );
+        assert!(
+            visited
+                .iter()
+                .eq(model.iter().skip(model.len() / 2).take(3))
+        );
     }
     assert_eq!(buf.bytes_len(), pack.bytes().len());
     let most = (size_class(buf.bytes_len()) * 2).max(2048);
-    assert!(buf.capacity_bytes() <= most, "{} for {}", buf.capacity_bytes(), buf.bytes_len());
+    assert!(
+        buf.capacity_bytes() <= most,
+        "{} for {}",
+        buf.capacity_bytes(),
+        buf.bytes_len()
+    );
     for (index, text) in model.iter().enumerate() {
         for index in [index as i64, index as i64 - model.len() as i64] {
-            assert_eq!(pack.seek(index).map(|at| pack.get(at).to_vec()).as_ref(), Some(text));
+            assert_eq!(
+                pack.seek(index).map(|at| pack.get(at).to_vec()).as_ref(),
+                Some(text)
+            );
         }
     }
     assert_eq!(pack.seek(model.len() as i64), None);
@@ -67,7 +91,11 @@ fn packs_match_lists_of_strings() {
             }
         }
         compare(&buf, &model);
-        assert_eq!(texts(Pack::from_trusted(&buf.clone().into_vec())), model, "seed {seed}");
+        assert_eq!(
+            texts(Pack::from_trusted(&buf.clone().into_vec())),
+            model,
+            "seed {seed}"
+        );
     }
 }
 
@@ -102,7 +130,10 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
             let count = rng.below(4) as usize;
             let next = buf.remove(at, count);
             model.drain(index..(index + count).min(model.len()));
-            assert_eq!(next.map(|at| buf.as_pack().get(at).to_vec()), model.get(index).cloned());
+            assert_eq!(
+                next.map(|at| buf.as_pack().get(at).to_vec()),
+                model.get(index).cloned()
+            );
         }
         (9, Some(at)) => {
             let behind = buf.split_off(at);
@@ -119,13 +150,26 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
         }
         (11, _) => {
             let mut taken = None;
-            assert_eq!(buf.take_back(|element| taken = Some(element.to_vec())), !model.is_empty());
+            assert_eq!(
+                buf.take_back(|element| taken = Some(element.to_vec())),
+                !model.is_empty()
+            );
             assert_eq!(taken, model.pop());
         }
         (12, _) => {
             let mut taken = None;
-            assert_eq!(buf.take_front(|element| taken = Some(element.to_vec())), !model.is_empty());
-            assert_eq!(taken, if model.is_empty() { None } else { Some(model.remove(0)) });
+            assert_eq!(
+                buf.take_front(|element| taken = Some(element.to_vec())),
+                !model.is_empty()
+            );
+            assert_eq!(
+                taken,
+                if model.is_empty() {
+                    None
+                } else {
+                    Some(model.remove(0))
+                }
+            );
         }
         (13, _) => {
             let elements: Vec<Vec<u8>> = (0..rng.below(6)).map(|_| any_element(rng)).collect();
@@ -150,7 +194,9 @@ fn search(rng: &mut Rng, pack: Pack<'_>, model: &[Vec<u8>]) {
         _ => model[rng.below(model.len() as u64) as usize].clone(),
     };
     let found = pack.find(first, &wanted, skip);
-    let expected = (0..model.len()).step_by(skip + 1).find(|index| model[*index] == wanted);
+    let expected = (0..model.len())
+        .step_by(skip + 1)
+        .find(|index| model[*index] == wanted);
     assert_eq!(found, expected.and_then(|index| pack.seek(index as i64)));
 }
 
@@ -182,8 +228,11 @@ fn bytes_match_redis() {
         b"hello",
     ];
     let names: Vec<[u8; 1]> = (b'a'..=b'v').map(|name| [name]).collect();
-    let elements: Vec<&[u8]> =
-        names.iter().zip(values).flat_map(|(name, value)| [name.as_slice(), value]).collect();
+    let elements: Vec<&[u8]> = names
+        .iter()
+        .zip(values)
+        .flat_map(|(name, value)| [name.as_slice(), value])
+        .collect();
     let expected: &[u8] = b"\xb5\x00\x00\x00,\x00\x81a\x02\x00\x01\x81b\x02\x7f\x01\x81c\x02\xc0\x80\x02\
         \x81d\x02\xdf\xff\x02\x81e\x02\xcf\xff\x02\x81f\x02\xf1\x00\x10\x03\x81g\x02\xd0\x00\x02\
         \x81h\x02\xf1\xff\xef\x03\x81i\x02\xf1\xff\x7f\x03\x81j\x02\xf2\x00\x80\x00\x04\
@@ -211,7 +260,11 @@ fn long_strings_match_redis() {
     assert_eq!(packed(&[&x, &y, &z]).as_pack().bytes(), expected);
     // The backward length takes three bytes, although 14 bits would fit into two.
     let long = packed(&[&[b'x'; 16_378]]);
-    assert!(long.as_pack().bytes().starts_with(b"\x09\x40\x00\x00\x01\x00\xf0\xfa\x3f\x00\x00xx"));
+    assert!(
+        long.as_pack()
+            .bytes()
+            .starts_with(b"\x09\x40\x00\x00\x01\x00\xf0\xfa\x3f\x00\x00xx")
+    );
     assert!(long.as_pack().bytes().ends_with(b"xx\x00\xff\xff\xff"));
     assert_eq!(PackBuf::new().into_vec(), b"\x07\x00\x00\x00\x00\x00\xff");
 }
@@ -227,18 +280,31 @@ fn invalid_packs_are_rejected_and_never_panic() {
             let at = rng.below(160) as usize;
             bytes[at] = rng.next_u64() as u8;
         }
-        bytes.truncate(if rng.below(4) == 0 { rng.below(200) as usize } else { bytes.len() });
+        bytes.truncate(if rng.below(4) == 0 {
+            rng.below(200) as usize
+        } else {
+            bytes.len()
+        });
         if let Some(pack) = Pack::from_untrusted(&bytes) {
             assert_eq!(pack.iter().count(), pack.iter().rev().count());
         }
         let pack = Pack::from_trusted(&bytes);
-        let _ = (pack.len(), pack.iter().rev().count(), pack.seek(2), pack.seek(-2), pack.last());
+        let _ = (
+            pack.len(),
+            pack.iter().rev().count(),
+            pack.seek(2),
+            pack.seek(-2),
+            pack.last(),
+        );
         let _ = pack.first().and_then(|at| pack.find(at, b"nowhere", 1));
         let mut buf = PackBuf::from_vec(bytes);
         buf.push_back(b"z");
         buf.push_front(b"a");
         buf.remove(PackOffset::of(HEADER_BYTES + rng.below(200) as usize), 2);
-        buf.replace(PackOffset::of(HEADER_BYTES + rng.below(200) as usize), b"replaced");
+        buf.replace(
+            PackOffset::of(HEADER_BYTES + rng.below(200) as usize),
+            b"replaced",
+        );
         let _ = buf.split_off(PackOffset::of(rng.below(300) as usize));
     }
 }
@@ -249,12 +315,21 @@ fn counts_beyond_the_header_limit_are_exact() {
     for value in 0..65_534 {
         buf.push_back_int(value % 100);
     }
-    assert_eq!((buf.as_pack().count(), buf.as_pack().len()), (65_534, 65_534));
+    assert_eq!(
+        (buf.as_pack().count(), buf.as_pack().len()),
+        (65_534, 65_534)
+    );
     buf.push_back(b"one more");
     buf.push_back(b"and one");
-    assert_eq!((buf.as_pack().count(), buf.as_pack().len()), (u16::MAX, 65_536));
+    assert_eq!(
+        (buf.as_pack().count(), buf.as_pack().len()),
+        (u16::MAX, 65_536)
+    );
     assert!(Pack::from_untrusted(buf.as_pack().bytes()).is_some());
-    let last = buf.as_pack().seek(65_535).map(|at| buf.as_pack().get(at).to_vec());
+    let last = buf
+        .as_pack()
+        .seek(65_535)
+        .map(|at| buf.as_pack().get(at).to_vec());
     assert_eq!(last.as_deref(), Some(b"and one".as_slice()));
     assert_eq!(buf.as_pack().seek(65_536), None);
 }
@@ -271,13 +346,20 @@ fn a_queue_keeps_its_capacity() {
                 buf.push_front(b"element")
             }
             if round >= 100 {
-                let at = if forwards { buf.as_pack().first() } else { buf.as_pack().last() };
+                let at = if forwards {
+                    buf.as_pack().first()
+                } else {
+                    buf.as_pack().last()
+                };
                 at.and_then(|at| buf.remove(at, 1));
             }
             capacity = capacity.max(buf.capacity_bytes());
         }
         assert_eq!(buf.as_pack().len(), 100);
-        assert!(capacity <= size_class(HEADER_BYTES + 1 + 101 * 9), "{capacity}");
+        assert!(
+            capacity <= size_class(HEADER_BYTES + 1 + 101 * 9),
+            "{capacity}"
+        );
     }
 }
 
@@ -286,10 +368,20 @@ fn elements_compare_as_texts() {
     let number = Element::Int(-12);
     assert!(number.eq_bytes(b"-12") && !number.eq_bytes(b"-012") && !number.eq_bytes(b"12"));
     for value in [0, 9, 10, -1, -10, 99, 100, i64::MAX, i64::MIN] {
-        assert_eq!(Element::Int(value).len(), value.to_string().len(), "{value}");
+        assert_eq!(
+            Element::Int(value).len(),
+            value.to_string().len(),
+            "{value}"
+        );
     }
     assert_eq!(Element::Bytes(b"1.5").as_f64(), Some(1.5));
-    assert_eq!((Element::Bytes(b"17").as_int(), Element::Bytes(b"017").as_int()), (Some(17), None));
+    assert_eq!(
+        (
+            Element::Bytes(b"17").as_int(),
+            Element::Bytes(b"017").as_int()
+        ),
+        (Some(17), None)
+    );
     assert!(Element::Bytes(b"").is_empty() && !Element::Int(0).is_empty());
 }
 

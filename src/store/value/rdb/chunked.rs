@@ -1,10 +1,11 @@
-//! Large collections in parts, for slot migration. Short parts keep the time under the shard's lock short.
+//! Large collections in parts, for slot migration. Short parts keep the time under the shard's lock
+//! short.
 //!
-//! A part is the RDB body of a small collection of the same type. Streams have a format of their own
-//! ([`stream_delta`]), and lists arrive mostly as edits between their parts ([`list_delta`]).
+//! A part is the RDB body of a small collection of the same type. Streams have a format of their
+//! own ([`stream_delta`]), and lists arrive mostly as edits between their parts ([`list_delta`]).
 //!
-//! If the collection does not change, its parts hold each element once. If it does, they hold the elements that
-//! stayed, and [`delta`](super::delta) sends the rest.
+//! If the collection does not change, its parts hold each element once. If it does, they hold the
+//! elements that stayed, and [`delta`](super::delta) sends the rest.
 
 use super::write::{FieldLayout, put_element, put_length};
 use super::{Dialect, MalformedValue, decode, kind};
@@ -25,15 +26,18 @@ pub(crate) const PART_ELEMENTS: usize = 1_000;
 /// A list that changes while it is sent may take this many times its usual number of parts.
 const LIST_PARTS_FACTOR: usize = 2;
 /// Limits for one part of a stream.
-pub(super) const BOUNDS: PartBounds = PartBounds { bytes: PART_BYTES, elements: PART_ELEMENTS };
+pub(super) const BOUNDS: PartBounds = PartBounds {
+    bytes: PART_BYTES,
+    elements: PART_ELEMENTS,
+};
 
 /// Start of a part.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PartStart {
     /// SCAN cursor of a hash table.
     Element(u64),
-    /// In a list: how many more parts may follow. The limit ends the first pass over a list that changes all the
-    /// time; the rest is sent as changes.
+    /// In a list: how many more parts may follow. The limit ends the first pass over a list that
+    /// changes all the time; the rest is sent as changes.
     Chunks(usize),
     /// After this score and member.
     After(f64, Box<[u8]>),
@@ -46,12 +50,17 @@ pub fn needs_parts(value: &Value) -> bool {
     is_able && value.heap_bytes() > LARGE_BYTES
 }
 
-/// Encodes the part that begins at `from`, or the first part for `None`, as type byte and body. Returns the start
-/// of the next part, or `None` after the last.
+/// Encodes the part that begins at `from`, or the first part for `None`, as type byte and body.
+/// Returns the start of the next part, or `None` after the last.
 ///
-/// Call it only if [`needs_parts`]. The last part of a set or hash may be empty, without any bytes. So are all
-/// parts of a list after the first: the caller must send a [delta](super::delta) before each of them.
-pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>) -> Option<PartStart> {
+/// Call it only if [`needs_parts`]. The last part of a set or hash may be empty, without any bytes.
+/// So are all parts of a list after the first: the caller must send a [delta](super::delta) before
+/// each of them.
+pub fn encode_part(
+    value: &mut Value,
+    from: Option<PartStart>,
+    out: &mut Vec<u8>,
+) -> Option<PartStart> {
     if let Value::Stream(stream) = value {
         let from = if let Some(PartStart::Stream(from)) = from {
             from
@@ -75,11 +84,20 @@ pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>
     if let ValueRef::SortedSet(set) = value.as_ref() {
         return encode_members(set, from, out);
     }
-    let from = if let Some(PartStart::Element(from)) = from { from } else { 0 };
+    let from = if let Some(PartStart::Element(from)) = from {
+        from
+    } else {
+        0
+    };
     encode_elements(value, Dialect::Internal, from, out).map(PartStart::Element)
 }
 
-pub(super) fn encode_elements(value: &Value, dialect: Dialect, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+pub(super) fn encode_elements(
+    value: &Value,
+    dialect: Dialect,
+    from: u64,
+    out: &mut Vec<u8>,
+) -> Option<u64> {
     let mut head = Vec::new();
     let mut body = Vec::new();
     let (count, next) = match value.as_ref() {
@@ -102,7 +120,9 @@ pub(super) fn encode_elements(value: &Value, dialect: Dialect, from: u64, out: &
             layout.put_head(&mut head);
             encode_fields(value, hash, dialect, from, &mut body)
         }
-        ValueRef::Str(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => return None,
+        ValueRef::Str(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => {
+            return None;
+        }
     };
     if count == 0 {
         return next;
@@ -119,14 +139,19 @@ pub(super) fn encode_members(
     from: Option<PartStart>,
     out: &mut Vec<u8>,
 ) -> Option<PartStart> {
-    let rank =
-        if let Some(PartStart::After(score, member)) = &from { set.count_until(*score, member) } else { 0 };
+    let rank = if let Some(PartStart::After(score, member)) = &from {
+        set.count_until(*score, member)
+    } else {
+        0
+    };
     let mut members = set.range(rank, PART_ELEMENTS, false);
     let mut body = Vec::new();
     let mut count = 0;
     let mut last = None;
     while body.len() < PART_BYTES {
-        let Some((member, score)) = members.next() else { break };
+        let Some((member, score)) = members.next() else {
+            break;
+        };
         put_element(&mut body, member);
         body.extend_from_slice(&score.to_le_bytes());
         last = Some((score, member));
@@ -152,10 +177,14 @@ fn encode_fields(
     let fields = hash.len(0);
     let layout = FieldLayout::of(hash, dialect);
     loop {
-        at = hash.scan_fields(at, elements_per_step(value, fields), |name, value, expires_at_ms| {
-            layout.put_field(dialect, body, name, value, expires_at_ms);
-            count += 1;
-        });
+        at = hash.scan_fields(
+            at,
+            elements_per_step(value, fields),
+            |name, value, expires_at_ms| {
+                layout.put_field(dialect, body, name, value, expires_at_ms);
+                count += 1;
+            },
+        );
         if at == 0 || is_full(count, body) {
             return (count, (at != 0).then_some(at));
         }
@@ -172,8 +201,8 @@ fn is_full(count: u64, body: &[u8]) -> bool {
     count >= PART_ELEMENTS as u64 || body.len() >= PART_BYTES
 }
 
-/// Appends a part to the elements received so far, with `clock_offset_ms` added to its times. Returns `None` if the
-/// part is invalid or of another type.
+/// Appends a part to the elements received so far, with `clock_offset_ms` added to its times.
+/// Returns `None` if the part is invalid or of another type.
 pub fn append_part(
     whole: Option<Value>,
     part: &[u8],
@@ -184,18 +213,24 @@ pub fn append_part(
         None => whole,
         Some(&kind::STREAM_PART) => {
             let mut whole = whole.unwrap_or_else(|| Box::<Stream>::default().into_value());
-            apply_delta(&mut whole, part, clock_offset_ms).is_ok_and(|fits| fits).then_some(whole)
+            apply_delta(&mut whole, part, clock_offset_ms)
+                .is_ok_and(|fits| fits)
+                .then_some(whole)
         }
         Some(_) => {
-            let part = decode(part, thresholds).ok()?.with_clock_offset(clock_offset_ms);
-            let Some(mut whole) = whole else { return Some(part) };
+            let part = decode(part, thresholds)
+                .ok()?
+                .with_clock_offset(clock_offset_ms);
+            let Some(mut whole) = whole else {
+                return Some(part);
+            };
             merge(&mut whole, part, thresholds).then_some(whole)
         }
     }
 }
 
-/// Applies a delta to the copy of a list or stream. Returns false if it does not match the copy, which may then be
-/// incomplete.
+/// Applies a delta to the copy of a list or stream. Returns false if it does not match the copy,
+/// which may then be incomplete.
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a delta for this type.
@@ -223,7 +258,9 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
         }
         (Value::SortedSet(whole), Value::SortedSet(part)) => {
             for (member, score) in part.as_ref().iter() {
-                member.with_bytes(|member| whole.add(member, score, AddOptions::default(), thresholds));
+                member.with_bytes(|member| {
+                    whole.add(member, score, AddOptions::default(), thresholds)
+                });
             }
         }
         (Value::Hash(whole), Value::Hash(part)) => {
@@ -261,18 +298,39 @@ mod tests {
         let mut long = Hash::new();
         for number in 0..20_000_u64 {
             let name = format!("element:{number}");
-            list.push(ListEnd::Right, std::iter::once(name.as_bytes()), &thresholds);
+            list.push(
+                ListEnd::Right,
+                std::iter::once(name.as_bytes()),
+                &thresholds,
+            );
             set.add(name.as_bytes(), &thresholds);
-            hash.set(name.as_bytes(), &number.to_le_bytes(), FieldExpiryUpdate::Clear, &thresholds, 0);
+            hash.set(
+                name.as_bytes(),
+                &number.to_le_bytes(),
+                FieldExpiryUpdate::Clear,
+                &thresholds,
+                0,
+            );
             let expiry = if number % 3 == 0 {
                 FieldExpiryUpdate::At(5_000 + number)
             } else {
                 FieldExpiryUpdate::Clear
             };
             with_ttl.set(name.as_bytes(), b"v", expiry, &thresholds, 0);
-            sorted.add(name.as_bytes(), (number % 700) as f64, AddOptions::default(), &thresholds);
+            sorted.add(
+                name.as_bytes(),
+                (number % 700) as f64,
+                AddOptions::default(),
+                &thresholds,
+            );
             if number < 40 {
-                long.set(name.as_bytes(), &vec![b'x'; 50_000], FieldExpiryUpdate::Clear, &thresholds, 0);
+                long.set(
+                    name.as_bytes(),
+                    &vec![b'x'; 50_000],
+                    FieldExpiryUpdate::Clear,
+                    &thresholds,
+                    0,
+                );
             }
         }
         vec![
@@ -305,9 +363,9 @@ mod tests {
                     push(&[&member, &score]);
                 }
             }
-            Value::Hash(hash) => {
-                hash.as_ref().for_each_field(|name, value, expiry| push(&[&name, &value, &expiry]))
-            }
+            Value::Hash(hash) => hash
+                .as_ref()
+                .for_each_field(|name, value, expiry| push(&[&name, &value, &expiry])),
             _ => {}
         }
         if !matches!(value, Value::List(_) | Value::SortedSet(_)) {
@@ -347,7 +405,10 @@ mod tests {
             assert_eq!(content(&whole), content(&value), "{name}");
             let mut again = Vec::new();
             encode(whole.as_ref(), Dialect::Internal, &mut again);
-            assert_eq!(content(&decode(&again, &Thresholds::default()).expect("a body")), content(&value));
+            assert_eq!(
+                content(&decode(&again, &Thresholds::default()).expect("a body")),
+                content(&value)
+            );
         }
     }
 
@@ -359,12 +420,17 @@ mod tests {
             encode_part(&mut value, None, &mut part);
             part
         });
-        let [list, set, hash]: [_; 3] = parts.take(3).collect::<Vec<_>>().try_into().expect("collections");
+        let [list, set, hash]: [_; 3] = parts
+            .take(3)
+            .collect::<Vec<_>>()
+            .try_into()
+            .expect("collections");
         let join = |whole, part: &[u8]| append_part(whole, part, &Thresholds::default(), 0);
         for (one, other) in [(&list, &set), (&set, &list), (&set, &hash)] {
             let whole = join(None, one).expect("a part");
             assert!(
-                join(Some(whole.clone()), other).is_none() && join(Some(whole), b"\xFFgarbage").is_none()
+                join(Some(whole.clone()), other).is_none()
+                    && join(Some(whole), b"\xFFgarbage").is_none()
             );
         }
     }

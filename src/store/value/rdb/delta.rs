@@ -1,5 +1,5 @@
-//! Changes of a collection since another node received it: names of removed elements, and a small collection of
-//! the same type with the present ones. Lists and streams have formats of their own.
+//! Changes of a collection since another node received it: names of removed elements, and a small
+//! collection of the same type with the present ones. Lists and streams have formats of their own.
 //!
 //! ```text
 //! delta   number of names · names · type byte and body, if any element is present
@@ -47,7 +47,10 @@ impl PartSize {
     }
 
     pub(crate) fn plus(self, other: Self) -> Self {
-        Self { elements: self.elements + other.elements, bytes: self.bytes + other.bytes }
+        Self {
+            elements: self.elements + other.elements,
+            bytes: self.bytes + other.bytes,
+        }
     }
 }
 
@@ -62,8 +65,8 @@ fn unpacked_thresholds() -> Thresholds {
     }
 }
 
-/// Encodes the next changes of a tracked collection, up to the size of a part. A list's changes for the
-/// replication log are never split. Encodes nothing for strings.
+/// Encodes the next changes of a tracked collection, up to the size of a part. A list's changes for
+/// the replication log are never split. Encodes nothing for strings.
 pub fn encode_delta(value: &mut Value, tracker: TrackerId, out: &mut Vec<u8>) {
     match value {
         Value::List(list) => list_delta::encode_edit(list, tracker, out),
@@ -82,7 +85,9 @@ fn encode_elements(value: &mut Value, tracker: TrackerId, mut present: Value, ou
     let mut taken = PartSize::default();
     let thresholds = unpacked_thresholds();
     while !taken.is_full() {
-        let Some(name) = value.dirty_elements().and_then(|dirty| dirty.take(tracker)) else { break };
+        let Some(name) = value.dirty_elements().and_then(|dirty| dirty.take(tracker)) else {
+            break;
+        };
         let length = copy_element(value, &name, &mut present, &thresholds);
         if length.is_none() {
             removed_count += 1;
@@ -98,9 +103,14 @@ fn encode_elements(value: &mut Value, tracker: TrackerId, mut present: Value, ou
     }
 }
 
-/// Copies an element to a collection of the same type. Returns the length of its value or score, or `None` if it
-/// does not exist.
-fn copy_element(from: &Value, name: &[u8], to: &mut Value, thresholds: &Thresholds) -> Option<usize> {
+/// Copies an element to a collection of the same type. Returns the length of its value or score, or
+/// `None` if it does not exist.
+fn copy_element(
+    from: &Value,
+    name: &[u8],
+    to: &mut Value,
+    thresholds: &Thresholds,
+) -> Option<usize> {
     match (from.as_ref(), to) {
         (ValueRef::Set(from), Value::Set(to)) if from.contains(name) => {
             to.add(name, thresholds);
@@ -132,22 +142,29 @@ impl<'a> CollectionDelta<'a> {
             return Ok(Self::Chunked(bytes));
         }
         let mut reader = RdbReader::new(bytes);
-        let removed = (0..reader.count()?).map(|_| Ok(reader.string()?.into())).collect::<Result<_, _>>()?;
-        let present =
-            if reader.is_empty() { None } else { Some(decode(reader.rest(), &unpacked_thresholds())?) };
+        let removed = (0..reader.count()?)
+            .map(|_| Ok(reader.string()?.into()))
+            .collect::<Result<_, _>>()?;
+        let present = if reader.is_empty() {
+            None
+        } else {
+            Some(decode(reader.rest(), &unpacked_thresholds())?)
+        };
         Ok(Self::Elements { removed, present })
     }
 
-    /// Applies the changes to `whole`, with `clock_offset_ms` added to their times. Returns false if the delta does not
-    /// match the collection. The collection is then inconsistent: discard it.
+    /// Applies the changes to `whole`, with `clock_offset_ms` added to their times. Returns false
+    /// if the delta does not match the collection. The collection is then inconsistent: discard it.
     ///
     /// # Errors
-    /// [`MalformedValue`] if the delta is invalid or of another type. The collection may be changed partly.
+    /// [`MalformedValue`] if the delta is invalid or of another type. The collection may be changed
+    /// partly.
     pub fn apply(self, whole: &mut Value, clock_offset_ms: i64) -> Result<bool, MalformedValue> {
         let (removed, present) = match self {
-            Self::Elements { removed, present } => {
-                (removed, present.map(|present| present.with_clock_offset(clock_offset_ms)))
-            }
+            Self::Elements { removed, present } => (
+                removed,
+                present.map(|present| present.with_clock_offset(clock_offset_ms)),
+            ),
             Self::Chunked(bytes) => return apply_delta(whole, bytes, clock_offset_ms),
         };
         for name in &removed {
@@ -159,6 +176,10 @@ impl<'a> CollectionDelta<'a> {
             };
         }
         let is_merged = present.is_none_or(|present| merge(whole, present, &Thresholds::default()));
-        if is_merged { Ok(true) } else { Err(MalformedValue) }
+        if is_merged {
+            Ok(true)
+        } else {
+            Err(MalformedValue)
+        }
     }
 }

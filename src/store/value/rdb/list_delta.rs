@@ -8,8 +8,8 @@
 //!   2 add    listpack
 //! ```
 //!
-//! The first part of a list has its first chunk, and edits bring the others. The further parts are empty, and only say
-//! when the target stores the list.
+//! The first part of a list has its first chunk, and edits bring the others. The further parts are
+//! empty, and only say when the target stores the list.
 
 use super::chunked::PART_BYTES;
 use super::read::{MalformedValue, RdbReader, pack};
@@ -43,7 +43,9 @@ fn put_step(step: EditStep<'_>, out: &mut Vec<u8>) {
 
 /// Encodes the first part of a list that [`Tracker::Copy`] tracks.
 pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
-    let Some(first) = list.chunks_mut().and_then(|chunks| chunks.begin_copy()) else { return };
+    let Some(first) = list.chunks_mut().and_then(|chunks| chunks.begin_copy()) else {
+        return;
+    };
     out.push(kind::LIST_QUICKLIST_2);
     put_length(out, 1);
     put_length(out, container::PACKED);
@@ -52,17 +54,27 @@ pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
 
 /// Whether the copy of [`Tracker::Copy`] needs further edits.
 pub(super) fn is_copy_behind(list: &mut List) -> bool {
-    let changed = list.chunks_mut().and_then(|chunks| chunks.changed_len(chunks.tracker(Tracker::Copy)?));
+    let changed = list
+        .chunks_mut()
+        .and_then(|chunks| chunks.changed_len(chunks.tracker(Tracker::Copy)?));
     changed.is_some_and(|changed| changed > 0)
 }
 
 /// Encodes the next edit for a tracker, unless that does not track the list.
 pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
-    let Some(chunks) = list.chunks_mut() else { return };
+    let Some(chunks) = list.chunks_mut() else {
+        return;
+    };
     // Clients read the copy of a replica, so an edit of the log must leave out no chunk.
-    let bytes = if chunks.tracker(Tracker::Log) == Some(id) { usize::MAX } else { PART_BYTES };
+    let bytes = if chunks.tracker(Tracker::Log) == Some(id) {
+        usize::MAX
+    } else {
+        PART_BYTES
+    };
     let mut steps = Vec::new();
-    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, &mut steps)) else { return };
+    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, &mut steps)) else {
+        return;
+    };
     out.push(kind::LIST_EDIT);
     put_length(out, old_len as u64);
     out.extend_from_slice(&steps);
@@ -78,7 +90,9 @@ pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValu
     reader.byte()?;
     let old_len = reader.length()?;
     list.edit_chunks(|chunks| {
-        let Some(mut applier) = chunks.begin_edit(old_len) else { return Ok(false) };
+        let Some(mut applier) = chunks.begin_edit(old_len) else {
+            return Ok(false);
+        };
         while !reader.is_empty() {
             if !apply_step(&mut applier, &mut reader)? {
                 return Ok(false);
@@ -90,7 +104,10 @@ pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValu
 }
 
 /// Applies the next step. Returns false if the copy is too short for it.
-fn apply_step(applier: &mut EditApplier<'_>, reader: &mut RdbReader<'_>) -> Result<bool, MalformedValue> {
+fn apply_step(
+    applier: &mut EditApplier<'_>,
+    reader: &mut RdbReader<'_>,
+) -> Result<bool, MalformedValue> {
     match reader.byte()? {
         SKIP => Ok(applier.skip(reader.length()?)),
         KEEP => Ok(applier.keep(reader.length()?)),

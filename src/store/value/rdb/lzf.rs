@@ -1,8 +1,8 @@
 //! LZF, by which RDB files compress their strings. Its only established crate is deprecated.
 //!
-//! A control byte below 32 is followed by that many literal bytes plus one. Any other control byte begins a back
-//! reference. It holds a length of three bits, extended by a byte if all are set, and a distance of thirteen bits.
-//! The reference copies two bytes more than its length.
+//! A control byte below 32 is followed by that many literal bytes plus one. Any other control byte
+//! begins a back reference. It holds a length of three bits, extended by a byte if all are set, and
+//! a distance of thirteen bits. The reference copies two bytes more than its length.
 
 use std::cell::RefCell;
 
@@ -15,11 +15,13 @@ const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
 const MATCH_MIN: usize = 3;
 const MATCH_MAX: usize = 2 + 7 + 255;
-/// After this many bytes without a match, the search takes longer steps. So random data costs little.
+/// After this many bytes without a match, the search takes longer steps. So random data costs
+/// little.
 const MISSES_PER_STEP: usize = 64;
 
 thread_local! {
-    /// The last position of each hash of three bytes. It is cleared only as far as a block needs it.
+    /// The last position of each hash of three bytes. It is cleared only as far as a block needs
+    /// it.
     static POSITIONS: RefCell<Vec<u16>> = RefCell::default();
 }
 
@@ -131,9 +133,15 @@ mod tests {
     #[test]
     fn compressed_bytes_are_restored() {
         assert_eq!(decompress(b"\x00a", 1).as_deref(), Some(&b"a"[..]));
-        assert_eq!(decompress(b"\x02abc\x20\x02", 6).as_deref(), Some(&b"abcabc"[..]));
+        assert_eq!(
+            decompress(b"\x02abc\x20\x02", 6).as_deref(),
+            Some(&b"abcabc"[..])
+        );
         // A single byte, repeated by an overlapping reference.
-        assert_eq!(decompress(b"\x00a\xe0\x5b\x00", 101).as_deref(), Some(&[b'a'; 101][..]));
+        assert_eq!(
+            decompress(b"\x00a\xe0\x5b\x00", 101).as_deref(),
+            Some(&[b'a'; 101][..])
+        );
         let broken: [(&[u8], usize); 8] = [
             (b"\x02ab", 3),
             (b"\x00a\x20", 4),

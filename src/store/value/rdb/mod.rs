@@ -1,4 +1,5 @@
-//! Values in Redis's RDB format: a type byte and a body. Used by DUMP, RESTORE, snapshots and slot migration.
+//! Values in Redis's RDB format: a type byte and a body. Used by DUMP, RESTORE, snapshots and slot
+//! migration.
 //!
 //! ```text
 //! write         encodes values for Redis 7.0 and later, for Valkey, or for other nodes
@@ -13,8 +14,9 @@
 //! stream_delta  parts and changes of streams
 //! ```
 //!
-//! Input is untrusted. Every length and packed encoding is validated, and nothing panics. A length allocates no
-//! memory before its bytes are present. [`DECOMPRESSED_MAX_BYTES`] limits decompression.
+//! Input is untrusted. Every length and packed encoding is validated, and nothing panics. A length
+//! allocates no memory before its bytes are present. [`DECOMPRESSED_MAX_BYTES`] limits
+//! decompression.
 
 mod chunked;
 mod delta;
@@ -78,7 +80,8 @@ pub mod kind {
     pub(crate) const SET_LISTPACK: u8 = 20;
     /// Streams of Redis 7.2: consumers have both a seen and an active time.
     pub const STREAM_LISTPACKS_3: u8 = 21;
-    /// Fields and values with TTLs, as Valkey 9 writes them. Release candidates of Redis 7.4 used this number, too.
+    /// Fields and values with TTLs, as Valkey 9 writes them. Release candidates of Redis 7.4 used
+    /// this number, too.
     pub const VALKEY_HASH: u8 = 22;
     /// Fields and values with TTLs.
     pub const HASH_METADATA: u8 = 24;
@@ -90,8 +93,8 @@ pub mod kind {
     pub const STREAM_LISTPACKS_5: u8 = 27;
     /// Arrays of Redis 8.8, which Larder lacks.
     pub const ARRAY: u8 = 28;
-    /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie above the types
-    /// and below the opcodes of Redis.
+    /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie
+    /// above the types and below the opcodes of Redis.
     pub(crate) const STREAM_PART: u8 = 200;
     /// Changes of a list, sent between nodes only.
     pub(crate) const LIST_EDIT: u8 = 201;

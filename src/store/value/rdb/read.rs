@@ -39,18 +39,35 @@ pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedV
 ///
 /// # Errors
 /// As for [`decode`].
-pub fn decode_body(kind: u8, body: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
+pub fn decode_body(
+    kind: u8,
+    body: &[u8],
+    thresholds: &Thresholds,
+) -> Result<Value, MalformedValue> {
     // A file may have a collection of any size. The length of its body still bounds the expansion.
-    read_body(kind, RdbReader { decompressed_left: usize::MAX, ..RdbReader::new(body) }, thresholds)
+    read_body(
+        kind,
+        RdbReader {
+            decompressed_left: usize::MAX,
+            ..RdbReader::new(body)
+        },
+        thresholds,
+    )
 }
 
-fn read_body(kind: u8, mut reader: RdbReader<'_>, thresholds: &Thresholds) -> Result<Value, MalformedValue> {
+fn read_body(
+    kind: u8,
+    mut reader: RdbReader<'_>,
+    thresholds: &Thresholds,
+) -> Result<Value, MalformedValue> {
     let value = match kind {
         kind::STRING => Value::Str(reader.string()?.into_owned().into()),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             list(&mut reader, kind, thresholds)?.into_value()
         }
-        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => set(&mut reader, kind, thresholds)?.into_value(),
+        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => {
+            set(&mut reader, kind, thresholds)?.into_value()
+        }
         kind::ZSET | kind::ZSET_2 | kind::ZSET_ZIPLIST | kind::ZSET_LISTPACK => {
             sorted_set(&mut reader, kind, thresholds)?.into_value()
         }
@@ -68,7 +85,11 @@ fn read_body(kind: u8, mut reader: RdbReader<'_>, thresholds: &Thresholds) -> Re
         | kind::STREAM_LISTPACKS_5 => Box::new(streams::decode(&mut reader, kind)?).into_value(),
         _ => return Err(MalformedValue),
     };
-    if reader.is_empty() { Ok(value) } else { Err(MalformedValue) }
+    if reader.is_empty() {
+        Ok(value)
+    } else {
+        Err(MalformedValue)
+    }
 }
 
 /// Removes an encoded string from the front of `bytes` and returns it decoded.
@@ -89,7 +110,8 @@ enum Length {
     Encoded(u8),
 }
 
-/// Reads from the front of a byte slice. Each method fails if the bytes are invalid or end too early.
+/// Reads from the front of a byte slice. Each method fails if the bytes are invalid or end too
+/// early.
 pub struct RdbReader<'a> {
     rest: &'a [u8],
     decompressed_left: usize,
@@ -168,10 +190,15 @@ impl<'a> RdbReader<'a> {
         usize::try_from(self.number()?).map_err(|_| MalformedValue)
     }
 
-    /// Reads a number of elements. Each needs at least one byte, which bounds allocations by the input's length.
+    /// Reads a number of elements. Each needs at least one byte, which bounds allocations by the
+    /// input's length.
     pub(super) fn count(&mut self) -> Result<usize, MalformedValue> {
         let count = self.length()?;
-        if count > self.rest.len() { Err(MalformedValue) } else { Ok(count) }
+        if count > self.rest.len() {
+            Err(MalformedValue)
+        } else {
+            Ok(count)
+        }
     }
 
     /// Reads eight little-endian bytes: a time in Unix ms.
@@ -191,7 +218,10 @@ impl<'a> RdbReader<'a> {
             Length::Encoded(string::LZF) => {
                 let compressed = self.length()?;
                 let length = self.length()?;
-                self.decompressed_left = self.decompressed_left.checked_sub(length).ok_or(MalformedValue)?;
+                self.decompressed_left = self
+                    .decompressed_left
+                    .checked_sub(length)
+                    .ok_or(MalformedValue)?;
                 Cow::Owned(lzf::decompress(self.take(compressed)?, length).ok_or(MalformedValue)?)
             }
             Length::Encoded(_) => return Err(MalformedValue),
@@ -208,7 +238,9 @@ impl<'a> RdbReader<'a> {
             Length::Encoded(string::LZF) => {
                 let compressed = self.length()?;
                 // The decoder refuses a length that the present bytes cannot have.
-                let length = self.length()?.min(compressed.min(self.rest.len()) * lzf::EXPANSION_MAX);
+                let length = self
+                    .length()?
+                    .min(compressed.min(self.rest.len()) * lzf::EXPANSION_MAX);
                 self.skipped_decompressed_bytes += length;
                 compressed
             }
@@ -229,7 +261,11 @@ impl<'a> RdbReader<'a> {
                 length => parse_f64(self.take(usize::from(length))?).ok_or(MalformedValue)?,
             }
         };
-        if score.is_nan() { Err(MalformedValue) } else { Ok(score) }
+        if score.is_nan() {
+            Err(MalformedValue)
+        } else {
+            Ok(score)
+        }
     }
 }
 
@@ -238,15 +274,31 @@ pub(super) fn pack(bytes: &[u8]) -> Result<Pack<'_>, MalformedValue> {
 }
 
 fn non_empty<T: Collection>(value: T) -> Result<T, MalformedValue> {
-    if value.is_empty() { Err(MalformedValue) } else { Ok(value) }
+    if value.is_empty() {
+        Err(MalformedValue)
+    } else {
+        Ok(value)
+    }
 }
 
-fn list(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<List, MalformedValue> {
+fn list(
+    reader: &mut RdbReader<'_>,
+    kind: u8,
+    thresholds: &Thresholds,
+) -> Result<List, MalformedValue> {
     let mut packs = Vec::new();
-    let nodes = if kind == kind::LIST_ZIPLIST { 1 } else { reader.count()? };
+    let nodes = if kind == kind::LIST_ZIPLIST {
+        1
+    } else {
+        reader.count()?
+    };
     let mut single = List::new();
     for _ in 0..nodes {
-        let format = if kind == kind::LIST_QUICKLIST_2 { reader.number()? } else { container::PACKED };
+        let format = if kind == kind::LIST_QUICKLIST_2 {
+            reader.number()?
+        } else {
+            container::PACKED
+        };
         let bytes = reader.string()?;
         match (kind, format) {
             (kind::LIST, _) => single.push(ListEnd::Right, std::iter::once(&*bytes), thresholds),
@@ -272,10 +324,18 @@ fn list(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
             }
         }
     }
-    non_empty(if kind == kind::LIST { single } else { List::from_packs(packs, thresholds) })
+    non_empty(if kind == kind::LIST {
+        single
+    } else {
+        List::from_packs(packs, thresholds)
+    })
 }
 
-fn set(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<Set, MalformedValue> {
+fn set(
+    reader: &mut RdbReader<'_>,
+    kind: u8,
+    thresholds: &Thresholds,
+) -> Result<Set, MalformedValue> {
     let mut set = Set::new();
     if kind == kind::SET {
         let count = reader.count()?;
@@ -287,7 +347,11 @@ fn set(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<
         return non_empty(set);
     }
     let bytes = reader.string()?;
-    let encoding = if kind == kind::SET_INTSET { PackedEncoding::Intset } else { PackedEncoding::Set };
+    let encoding = if kind == kind::SET_INTSET {
+        PackedEncoding::Intset
+    } else {
+        PackedEncoding::Set
+    };
     if !Set::check(encoding, &bytes) {
         return Err(MalformedValue);
     }
@@ -321,7 +385,10 @@ fn sorted_set(
     } else {
         let bytes = reader.string()?;
         let mut add = |member: Element<'_>, score: Element<'_>| {
-            let score = score.as_f64().filter(|score| !score.is_nan()).ok_or(MalformedValue)?;
+            let score = score
+                .as_f64()
+                .filter(|score| !score.is_nan())
+                .ok_or(MalformedValue)?;
             members.push((member.with_bytes(|bytes| SmallBytes::from(bytes)), score));
             Ok(())
         };
@@ -364,18 +431,37 @@ fn add_field(
         _ => return Err(MalformedValue),
     };
     // At time 0 no field has expired.
-    if hash.set(name, value, expiry, thresholds, 0) { Ok(()) } else { Err(MalformedValue) }
+    if hash.set(name, value, expiry, thresholds, 0) {
+        Ok(())
+    } else {
+        Err(MalformedValue)
+    }
 }
 
-fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<Hash, MalformedValue> {
+fn hash(
+    reader: &mut RdbReader<'_>,
+    kind: u8,
+    thresholds: &Thresholds,
+) -> Result<Hash, MalformedValue> {
     let mut hash = Hash::new();
     if matches!(kind, kind::HASH | kind::HASH_METADATA | kind::VALKEY_HASH) {
-        let first_ms = if kind == kind::HASH_METADATA { reader.ms()? } else { 0 };
+        let first_ms = if kind == kind::HASH_METADATA {
+            reader.ms()?
+        } else {
+            0
+        };
         let count = reader.count()?;
         for _ in 0..count {
-            let ttl = if kind == kind::HASH_METADATA { reader.number()? } else { 0 };
-            let expires_at_ms =
-                if ttl == 0 { 0 } else { first_ms.checked_add(ttl - 1).ok_or(MalformedValue)? };
+            let ttl = if kind == kind::HASH_METADATA {
+                reader.number()?
+            } else {
+                0
+            };
+            let expires_at_ms = if ttl == 0 {
+                0
+            } else {
+                first_ms.checked_add(ttl - 1).ok_or(MalformedValue)?
+            };
             let name = reader.string()?;
             let value = reader.string()?;
             let expires_at_ms = match kind {
@@ -398,10 +484,15 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
     };
     match kind {
         kind::HASH_ZIPMAP => {
-            for_pairs(ziplist::zipmap(&bytes)?.into_iter(), &mut |name, value| add(name, value, 0))?;
+            for_pairs(ziplist::zipmap(&bytes)?.into_iter(), &mut |name, value| {
+                add(name, value, 0)
+            })?;
         }
         kind::HASH_ZIPLIST => {
-            for_pairs(ziplist::elements(&bytes)?.into_iter(), &mut |name, value| add(name, value, 0))?;
+            for_pairs(
+                ziplist::elements(&bytes)?.into_iter(),
+                &mut |name, value| add(name, value, 0),
+            )?;
         }
         kind::HASH_LISTPACK => {
             for_pairs(pack(&bytes)?.iter(), &mut |name, value| add(name, value, 0))?;
@@ -410,8 +501,15 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
             let mut elements = pack(&bytes)?.iter();
             while let Some(name) = elements.next() {
                 let value = elements.next().ok_or(MalformedValue)?;
-                let expiry = elements.next().and_then(Element::as_int).ok_or(MalformedValue)?;
-                add(name, value, u64::try_from(expiry).map_err(|_| MalformedValue)?)?;
+                let expiry = elements
+                    .next()
+                    .and_then(Element::as_int)
+                    .ok_or(MalformedValue)?;
+                add(
+                    name,
+                    value,
+                    u64::try_from(expiry).map_err(|_| MalformedValue)?,
+                )?;
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Large collections as one RDB value, encoded in several steps. Short steps keep the time under the shard's lock
-//! short. The collection must not change between the first step and the last.
+//! Large collections as one RDB value, encoded in several steps. Short steps keep the time under
+//! the shard's lock short. The collection must not change between the first step and the last.
 
 use super::chunked::{PART_BYTES, PartStart, encode_elements, encode_members};
 use super::read::RdbReader;
@@ -19,8 +19,9 @@ pub enum StepStart {
     Part(PartStart),
 }
 
-/// Appends the next bytes of a value; the first step, `None`, begins with the type byte. Returns the
-/// start of the next step, or `None` after the last. Call it only for values that [need parts](super::needs_parts).
+/// Appends the next bytes of a value; the first step, `None`, begins with the type byte. Returns
+/// the start of the next step, or `None` after the last. Call it only for values that
+/// [need parts](super::needs_parts).
 pub fn encode_step(
     value: &Value,
     dialect: Dialect,
@@ -34,18 +35,25 @@ pub fn encode_step(
     };
     let is_first = start.is_none();
     let mut part = Vec::new();
-    let cursor = if let Some(PartStart::Element(cursor)) = start { cursor } else { 0 };
+    let cursor = if let Some(PartStart::Element(cursor)) = start {
+        cursor
+    } else {
+        0
+    };
     let (elements, next) = match value.as_ref() {
-        ValueRef::Set(set) => {
-            (set.len(), encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element))
-        }
+        ValueRef::Set(set) => (
+            set.len(),
+            encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element),
+        ),
         // At time 0 no field has expired.
-        ValueRef::Hash(hash) => {
-            (hash.len(0), encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element))
-        }
+        ValueRef::Hash(hash) => (
+            hash.len(0),
+            encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element),
+        ),
         ValueRef::SortedSet(set) => (set.len(), encode_members(set, start, &mut part)),
         ValueRef::Stream(stream) => {
-            return streams::encode_from(stream, dialect, node, NODES_BYTES, out).map(StepStart::Node);
+            return streams::encode_from(stream, dialect, node, NODES_BYTES, out)
+                .map(StepStart::Node);
         }
         ValueRef::List(_) => return encode_nodes(value, dialect, node, out).map(StepStart::Node),
         string @ ValueRef::Str(_) => {
@@ -53,8 +61,13 @@ pub fn encode_step(
             return None;
         }
     };
-    // A part is a small value: the same head as the whole one, its own number of elements, and the elements.
-    let head_bytes = if part.first() == Some(&kind::HASH_METADATA) { 1 + size_of::<u64>() } else { 1 };
+    // A part is a small value: the same head as the whole one, its own number of elements, and the
+    // elements.
+    let head_bytes = if part.first() == Some(&kind::HASH_METADATA) {
+        1 + size_of::<u64>()
+    } else {
+        1
+    };
     let mut reader = RdbReader::new(&part);
     if let (Ok(head), Ok(_)) = (reader.take(head_bytes), reader.number()) {
         if is_first {
@@ -68,7 +81,9 @@ pub fn encode_step(
 
 /// Encodes nodes of a list from the number `from` on. Returns the number of the next one.
 fn encode_nodes(value: &Value, dialect: Dialect, from: usize, out: &mut Vec<u8>) -> Option<usize> {
-    let ValueRef::List(list) = value.as_ref() else { return None };
+    let ValueRef::List(list) = value.as_ref() else {
+        return None;
+    };
     let mut plain_bytes = 0;
     if from == 0 {
         out.push(kind::LIST_QUICKLIST_2);

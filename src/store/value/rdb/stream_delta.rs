@@ -1,5 +1,5 @@
-//! Large streams in parts, and their later changes. Both use the same format: items that replace those of the
-//! copy.
+//! Large streams in parts, and their later changes. Both use the same format: items that replace
+//! those of the copy.
 //!
 //! ```text
 //! part                 STREAM_PART · last ID, greatest deleted ID (two numbers each) · entries added · items
@@ -13,11 +13,11 @@
 //!   7 pending removed  ID
 //! ```
 //!
-//! Consumers and pending entries belong to the last group before them in the same part. The consumer's index
-//! counts the consumers in the part since that group.
+//! Consumers and pending entries belong to the last group before them in the same part. The
+//! consumer's index counts the consumers in the part since that group.
 //!
-//! Input is untrusted. It is validated, nothing panics, and a length allocates no memory before its bytes are
-//! present.
+//! Input is untrusted. It is validated, nothing panics, and a length allocates no memory before its
+//! bytes are present.
 
 use super::kind;
 use super::read::{MalformedValue, RdbReader, pack};
@@ -26,7 +26,8 @@ use super::write::{put_length, put_string};
 use crate::value::dirty_elements::TrackerId;
 use crate::value::listpack::PackBuf;
 use crate::value::stream::{
-    Consumer, ConsumerGroup, ConsumerId, DirtyItem, Nack, Stream, StreamEntries, StreamId, StreamMeta,
+    Consumer, ConsumerGroup, ConsumerId, DirtyItem, Nack, Stream, StreamEntries, StreamId,
+    StreamMeta,
 };
 
 const NODE: u8 = 0;
@@ -38,7 +39,8 @@ const CONSUMER_REMOVED: u8 = 5;
 const PENDING: u8 = 6;
 const PENDING_REMOVED: u8 = 7;
 
-/// Start of a part. It refers to names and IDs, because groups and consumers may change between parts.
+/// Start of a part. It refers to names and IDs, because groups and consumers may change between
+/// parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamPartStart {
     /// The first node with this master ID or a greater one.
@@ -65,7 +67,8 @@ pub(crate) struct PartBounds {
     pub elements: usize,
 }
 
-/// Encodes the part that begins at `from`. Returns the start of the next part, or `None` after the last.
+/// Encodes the part that begins at `from`. Returns the start of the next part, or `None` after the
+/// last.
 pub(crate) fn encode(
     stream: &Stream,
     from: StreamPartStart,
@@ -82,25 +85,32 @@ pub(crate) fn encode(
             StreamPartStart::Node(from) => {
                 let nodes = stream.entries().nodes_from(from);
                 let next = items.fill(nodes, |items, (master, node)| items.put_node(*master, node));
-                Some(next.map_or(StreamPartStart::Group(Box::default()), |(master, _)| {
-                    StreamPartStart::Node(master)
-                }))
+                Some(
+                    next.map_or(StreamPartStart::Group(Box::default()), |(master, _)| {
+                        StreamPartStart::Node(master)
+                    }),
+                )
             }
-            StreamPartStart::Group(from) => stream.groups_from(&from).next().map(|(name, group)| {
-                items.enter_group(name, group);
-                items.elements += 1;
-                StreamPartStart::Consumer(name.into(), Box::default())
-            }),
+            StreamPartStart::Group(from) => {
+                stream.groups_from(&from).next().map(|(name, group)| {
+                    items.enter_group(name, group);
+                    items.elements += 1;
+                    StreamPartStart::Consumer(name.into(), Box::default())
+                })
+            }
             StreamPartStart::Consumer(name, from) => Some(match stream.group(&name) {
                 None => StreamPartStart::Group(name),
                 Some(group) => {
                     items.enter_group(&name, group);
                     let consumers = group.consumers_from(&from);
-                    let next =
-                        items.fill(consumers, |items, (id, consumer)| items.put_consumer(*id, consumer));
+                    let next = items.fill(consumers, |items, (id, consumer)| {
+                        items.put_consumer(*id, consumer)
+                    });
                     match next {
                         None => StreamPartStart::Pending(name, StreamId::MIN),
-                        Some((_, consumer)) => StreamPartStart::Consumer(name, consumer.name().into()),
+                        Some((_, consumer)) => {
+                            StreamPartStart::Consumer(name, consumer.name().into())
+                        }
                     }
                 }
             }),
@@ -109,7 +119,9 @@ pub(crate) fn encode(
                 Some(group) => {
                     items.enter_group(&name, group);
                     let pending = group.pending_from(from);
-                    let next = items.fill(pending, |items, (id, nack)| items.put_pending(group, *id, nack));
+                    let next = items.fill(pending, |items, (id, nack)| {
+                        items.put_pending(group, *id, nack)
+                    });
                     match next {
                         // The least name greater than this one.
                         None => StreamPartStart::Group([&*name, &[0]].concat().into()),
@@ -123,7 +135,12 @@ pub(crate) fn encode(
 }
 
 /// Encodes the next changes of a tracked stream, up to `bounds`.
-pub(crate) fn encode_delta(stream: &mut Stream, tracker: TrackerId, bounds: PartBounds, out: &mut Vec<u8>) {
+pub(crate) fn encode_delta(
+    stream: &mut Stream,
+    tracker: TrackerId,
+    bounds: PartBounds,
+    out: &mut Vec<u8>,
+) {
     let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, out);
     while !items.is_full()
         && let Some(dirty) = stream.take_dirty(tracker)
@@ -166,15 +183,26 @@ impl<'o> StreamPartWriter<'o> {
         put_id(meta.last_id, out);
         put_id(meta.max_deleted_id, out);
         put_length(out, meta.entries_added);
-        Self { bounds, elements: 0, out, group: None, consumers: Vec::new() }
+        Self {
+            bounds,
+            elements: 0,
+            out,
+            group: None,
+            consumers: Vec::new(),
+        }
     }
 
     fn is_full(&self) -> bool {
-        self.elements > 0 && (self.elements >= self.bounds.elements || self.out.len() >= self.bounds.bytes)
+        self.elements > 0
+            && (self.elements >= self.bounds.elements || self.out.len() >= self.bounds.bytes)
     }
 
     /// Writes items until the part is full. Returns the first one that was not written.
-    fn fill<T>(&mut self, mut things: impl Iterator<Item = T>, put: impl Fn(&mut Self, &T)) -> Option<T> {
+    fn fill<T>(
+        &mut self,
+        mut things: impl Iterator<Item = T>,
+        put: impl Fn(&mut Self, &T),
+    ) -> Option<T> {
         things.find(|thing| {
             let is_full = self.is_full();
             if !is_full {
@@ -204,7 +232,8 @@ impl<'o> StreamPartWriter<'o> {
         put_string(self.out, node.as_pack().bytes());
     }
 
-    /// Writes the group that the next items belong to, unless it is the current one. Does not count as an item.
+    /// Writes the group that the next items belong to, unless it is the current one. Does not count
+    /// as an item.
     fn enter_group(&mut self, name: &[u8], group: &ConsumerGroup) {
         if self.group.as_deref() == Some(name) {
             return;
@@ -220,13 +249,16 @@ impl<'o> StreamPartWriter<'o> {
     fn put_consumer(&mut self, id: ConsumerId, consumer: &Consumer) {
         self.put_name(CONSUMER, consumer.name());
         self.out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-        self.out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
+        self.out
+            .extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
         self.consumers.push(id);
     }
 
     fn put_pending(&mut self, group: &ConsumerGroup, id: StreamId, nack: &Nack) {
         // Always present: a pending entry has a consumer.
-        let Some(consumer) = group.consumer(nack.consumer) else { return };
+        let Some(consumer) = group.consumer(nack.consumer) else {
+            return;
+        };
         let place = match self.consumers.iter().rposition(|id| *id == nack.consumer) {
             Some(place) => place,
             None => {
@@ -244,7 +276,10 @@ impl<'o> StreamPartWriter<'o> {
         match dirty {
             DirtyItem::GroupMeta => self.elements += 1,
             DirtyItem::Name(name) => {
-                match group.find_consumer(name).and_then(|id| Some((id, group.consumer(id)?))) {
+                match group
+                    .find_consumer(name)
+                    .and_then(|id| Some((id, group.consumer(id)?)))
+                {
                     Some((id, consumer)) => self.put_consumer(id, consumer),
                     None => self.put_name(CONSUMER_REMOVED, name),
                 }
@@ -262,13 +297,21 @@ impl<'o> StreamPartWriter<'o> {
 ///
 /// # Errors
 /// [`MalformedValue`] if the part is invalid. The copy may be changed partly.
-pub(crate) fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Result<(), MalformedValue> {
+pub(crate) fn apply(
+    copy: &mut Stream,
+    part: &[u8],
+    clock_offset_ms: i64,
+) -> Result<(), MalformedValue> {
     let mut reader = RdbReader::new(part);
     reader.byte()?;
     let last_id = read_id(&mut reader)?;
     let max_deleted_id = read_id(&mut reader)?;
-    let meta =
-        StreamMeta { last_id, max_deleted_id, entries_added: reader.number()?, ..StreamMeta::default() };
+    let meta = StreamMeta {
+        last_id,
+        max_deleted_id,
+        entries_added: reader.number()?,
+        ..StreamMeta::default()
+    };
     let mut group = None;
     let mut consumers = Vec::new();
     while !reader.is_empty() {
@@ -277,7 +320,10 @@ pub(crate) fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Res
                 let master = read_raw_id(&mut reader)?;
                 let node = reader.string()?;
                 pack(&node)?;
-                if !copy.entries_mut().put_node(master, PackBuf::from_vec(node.into_owned())) {
+                if !copy
+                    .entries_mut()
+                    .put_node(master, PackBuf::from_vec(node.into_owned()))
+                {
                     return Err(MalformedValue);
                 }
             }
@@ -287,7 +333,10 @@ pub(crate) fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Res
                 let name = reader.string()?;
                 let last_id = read_id(&mut reader)?;
                 let entries_read = Some(reader.number()?).filter(|&read| read != NONE);
-                if copy.edit_group(&name, |_, group| group.set_last_id(last_id, entries_read)).is_none() {
+                if copy
+                    .edit_group(&name, |_, group| group.set_last_id(last_id, entries_read))
+                    .is_none()
+                {
                     copy.add_group(&name, ConsumerGroup::new(last_id, entries_read));
                 }
                 group = Some(name);
@@ -318,10 +367,16 @@ fn apply_to(
         CONSUMER => {
             let name = reader.string()?;
             let seen_ms = local_ms(reader.ms()?);
-            let id = group.find_consumer(&name).or_else(|| group.create_consumer(&name, seen_ms));
-            let consumer = id.and_then(|id| group.consumer_mut(id)).ok_or(MalformedValue)?;
+            let id = group
+                .find_consumer(&name)
+                .or_else(|| group.create_consumer(&name, seen_ms));
+            let consumer = id
+                .and_then(|id| group.consumer_mut(id))
+                .ok_or(MalformedValue)?;
             consumer.seen_ms = seen_ms;
-            consumer.active_ms = Some(reader.ms()?).filter(|&active_ms| active_ms != NONE).map(local_ms);
+            consumer.active_ms = Some(reader.ms()?)
+                .filter(|&active_ms| active_ms != NONE)
+                .map(local_ms);
             consumers.extend(id);
         }
         CONSUMER_REMOVED => drop(group.remove_consumer(&reader.string()?)),
@@ -329,10 +384,21 @@ fn apply_to(
             let id = read_raw_id(reader)?;
             let delivery_ms = local_ms(reader.ms()?);
             let deliveries = reader.number()?;
-            let consumer = usize::try_from(reader.number()?).ok().and_then(|place| consumers.get(place));
-            let consumer =
-                consumer.copied().filter(|id| group.consumer(*id).is_some()).ok_or(MalformedValue)?;
-            group.assign(id, Nack { delivery_ms, deliveries, consumer });
+            let consumer = usize::try_from(reader.number()?)
+                .ok()
+                .and_then(|place| consumers.get(place));
+            let consumer = consumer
+                .copied()
+                .filter(|id| group.consumer(*id).is_some())
+                .ok_or(MalformedValue)?;
+            group.assign(
+                id,
+                Nack {
+                    delivery_ms,
+                    deliveries,
+                    consumer,
+                },
+            );
         }
         PENDING_REMOVED => drop(group.acknowledge(read_raw_id(reader)?)),
         _ => return Err(MalformedValue),
@@ -373,12 +439,18 @@ mod tests {
 
     fn joined(parts: &[Vec<u8>]) -> Option<Stream> {
         let mut whole = Stream::new();
-        parts.iter().all(|part| apply(&mut whole, part, 0).is_ok()).then_some(whole)
+        parts
+            .iter()
+            .all(|part| apply(&mut whole, part, 0).is_ok())
+            .then_some(whole)
     }
 
     fn random_entries(rng: &mut Rng) -> StreamEntries {
         let node_entries = 1 + rng.below(9) as usize;
-        let bounds = Thresholds { stream_node_max_entries: node_entries, ..Thresholds::default() };
+        let bounds = Thresholds {
+            stream_node_max_entries: node_entries,
+            ..Thresholds::default()
+        };
         let mut entries = StreamEntries::new();
         let mut ids = Vec::new();
         for _ in 0..rng.below(80) {
@@ -386,8 +458,15 @@ mod tests {
             let id = StreamId::new(last.ms + rng.below(3), last.seq + 1 + rng.below(1 << 33));
             let value = vec![b'v'; rng.below(60) as usize];
             let fields = [(&b"one"[..], &value[..]), (b"two", b"2")];
-            let pairs = fields.into_iter().take(1 + rng.below(2) as usize).collect::<Vec<_>>();
-            ids.push(entries.add(NewId::Explicit(id), pairs.into_iter(), &bounds).expect("a greater ID"));
+            let pairs = fields
+                .into_iter()
+                .take(1 + rng.below(2) as usize)
+                .collect::<Vec<_>>();
+            ids.push(
+                entries
+                    .add(NewId::Explicit(id), pairs.into_iter(), &bounds)
+                    .expect("a greater ID"),
+            );
         }
         ids.retain(|_| rng.below(3) == 0);
         for id in ids {
@@ -395,7 +474,11 @@ mod tests {
         }
         if rng.below(3) == 0 {
             let last_id = StreamId::new(entries.meta().last_id.ms + rng.below(9), u64::MAX);
-            entries.set_meta(last_id, Some(rng.below(1 << 40)), Some(StreamId::new(rng.below(5), 1)));
+            entries.set_meta(
+                last_id,
+                Some(rng.below(1 << 40)),
+                Some(StreamId::new(rng.below(5), 1)),
+            );
         }
         entries
     }
@@ -406,12 +489,21 @@ mod tests {
         let mut group = ConsumerGroup::new(last_id, entries_read);
         for number in 0..rng.below(12) {
             let name = format!("{}{number}", ["consumer ", "-", ""][rng.below(3) as usize]);
-            let consumer = group.create_consumer(name.as_bytes(), rng.below(1 << 41)).expect("a new name");
+            let consumer = group
+                .create_consumer(name.as_bytes(), rng.below(1 << 41))
+                .expect("a new name");
             let active_ms = (rng.below(2) == 0).then(|| rng.below(1 << 41));
-            group.consumer_mut(consumer).expect("the consumer was created").active_ms = active_ms;
+            group
+                .consumer_mut(consumer)
+                .expect("the consumer was created")
+                .active_ms = active_ms;
             for _ in 0..rng.below(40) {
                 let id = StreamId::new(rng.below(90), rng.below(4));
-                let nack = Nack { delivery_ms: rng.below(1 << 41), deliveries: rng.below(300), consumer };
+                let nack = Nack {
+                    delivery_ms: rng.below(1 << 41),
+                    deliveries: rng.below(300),
+                    consumer,
+                };
                 group.assign(id, nack);
             }
             // Later consumers reuse the number of a removed one.
@@ -440,10 +532,14 @@ mod tests {
             for (bytes, elements) in [(1, 1), (100, 3), (700, 20), (usize::MAX, usize::MAX)] {
                 let parts = parts(&stream, PartBounds { bytes, elements });
                 longest = longest.max(parts.len());
-                let whole =
-                    joined(&parts).unwrap_or_else(|| panic!("seed {seed}: parts of {bytes} do not join"));
+                let whole = joined(&parts)
+                    .unwrap_or_else(|| panic!("seed {seed}: parts of {bytes} do not join"));
                 whole.validate();
-                assert_eq!(dump(&whole), dump(&stream), "seed {seed}, parts of {bytes} bytes");
+                assert_eq!(
+                    dump(&whole),
+                    dump(&stream),
+                    "seed {seed}, parts of {bytes} bytes"
+                );
             }
         }
         assert!(longest > 100, "{longest} parts at most");
@@ -456,7 +552,13 @@ mod tests {
         for seed in 0..1_500 {
             let mut rng = Rng::seeded(seed);
             let stream = random(&mut rng);
-            let mut parts = parts(&stream, PartBounds { bytes: 200, elements: 10 });
+            let mut parts = parts(
+                &stream,
+                PartBounds {
+                    bytes: 200,
+                    elements: 10,
+                },
+            );
             for _ in 0..=rng.below(2) {
                 let one = rng.below(parts.len() as u64) as usize;
                 let other = rng.below(parts.len() as u64) as usize;
@@ -477,12 +579,18 @@ mod tests {
                 None => refused += 1,
             }
         }
-        assert!(taken > 100 && refused > 100, "{taken} taken, {refused} refused");
+        assert!(
+            taken > 100 && refused > 100,
+            "{taken} taken, {refused} refused"
+        );
     }
 
     /// Applies a random change, as commands do.
     fn change(rng: &mut Rng, stream: &mut Stream) {
-        let bounds = Thresholds { stream_node_max_entries: 4, ..Thresholds::default() };
+        let bounds = Thresholds {
+            stream_node_max_entries: 4,
+            ..Thresholds::default()
+        };
         let name = [b'a' + rng.below(4) as u8];
         let id = StreamId::new(rng.below(90), rng.below(4));
         let last_id = stream.entries().meta().last_id;
@@ -496,18 +604,29 @@ mod tests {
             }
             3 => drop(stream.entries_mut().delete(last_id)),
             4 => {
-                let some = stream.entries().nodes().nth(rng.below(9) as usize).map(|(master, _)| master);
+                let some = stream
+                    .entries()
+                    .nodes()
+                    .nth(rng.below(9) as usize)
+                    .map(|(master, _)| master);
                 some.map(|id| stream.entries_mut().delete(id));
             }
             5 => {
-                let keep = TrimStrategy::MaxLen(stream.entries().length().saturating_sub(rng.below(9)));
-                stream.entries_mut().trim(Trim { strategy: keep, approximate: false, limit: None });
+                let keep =
+                    TrimStrategy::MaxLen(stream.entries().length().saturating_sub(rng.below(9)));
+                stream.entries_mut().trim(Trim {
+                    strategy: keep,
+                    approximate: false,
+                    limit: None,
+                });
             }
             6 => drop(stream.add_group(&name, ConsumerGroup::new(id, None))),
             7 if rng.below(4) == 0 => drop(stream.remove_group(&name)),
             8 if rng.below(4) == 0 => {
                 let end = stream.entries().last_entry_id().unwrap_or_default();
-                stream.entries_mut().set_meta(end, Some(rng.below(1 << 40)), None);
+                stream
+                    .entries_mut()
+                    .set_meta(end, Some(rng.below(1 << 40)), None);
             }
             _ => drop(stream.edit_group(&name, |entries, group| change_group(rng, entries, group))),
         }
@@ -524,9 +643,21 @@ mod tests {
             4 => group.redeliver(id, rng.below(1 << 41)),
             5 => drop(group.acknowledge(id)),
             _ => {
-                let Some(consumer) = group.find_consumer(&name) else { return };
-                group.consumer_mut(consumer).expect("the consumer exists").seen_ms += 1;
-                group.assign(id, Nack { delivery_ms: rng.below(1 << 41), deliveries: 1, consumer });
+                let Some(consumer) = group.find_consumer(&name) else {
+                    return;
+                };
+                group
+                    .consumer_mut(consumer)
+                    .expect("the consumer exists")
+                    .seen_ms += 1;
+                group.assign(
+                    id,
+                    Nack {
+                        delivery_ms: rng.below(1 << 41),
+                        deliveries: 1,
+                        consumer,
+                    },
+                );
             }
         }
     }
@@ -538,15 +669,19 @@ mod tests {
             let mut rng = Rng::seeded(seed);
             let mut stream = random(&mut rng);
             let mut copy = Stream::new();
-            let bounds =
-                PartBounds { bytes: 1 + rng.below(900) as usize, elements: 1 + rng.below(20) as usize };
+            let bounds = PartBounds {
+                bytes: 1 + rng.below(900) as usize,
+                elements: 1 + rng.below(20) as usize,
+            };
             let tracker = stream.track_changes(Tracker::Copy);
             let mut at = Some(StreamPartStart::default());
             let mut steps = 0;
             while at.is_some() || stream.changed_len(tracker).expect("the stream is tracked") > 0 {
                 let mut bytes = Vec::new();
                 match at.take() {
-                    Some(from) if rng.below(2) == 0 => at = encode(&stream, from, bounds, &mut bytes),
+                    Some(from) if rng.below(2) == 0 => {
+                        at = encode(&stream, from, bounds, &mut bytes)
+                    }
                     from => {
                         at = from;
                         encode_delta(&mut stream, tracker, bounds, &mut bytes);
@@ -577,17 +712,28 @@ mod tests {
         let id = StreamId::new(1, 0);
         let mut group = ConsumerGroup::new(StreamId::new(2, 0), Some(2));
         let consumer = group.create_consumer(b"consumer", 5).expect("a new name");
-        group.assign(id, Nack { delivery_ms: 5, deliveries: 1, consumer });
+        group.assign(
+            id,
+            Nack {
+                delivery_ms: 5,
+                deliveries: 1,
+                consumer,
+            },
+        );
         assert!(stream.add_group(b"group", group));
         let part = |put: &dyn Fn(&mut StreamPartWriter<'_>, &ConsumerGroup)| {
             let mut bytes = Vec::new();
-            let bounds = PartBounds { bytes: usize::MAX, elements: usize::MAX };
+            let bounds = PartBounds {
+                bytes: usize::MAX,
+                elements: usize::MAX,
+            };
             let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, &mut bytes);
             put(&mut items, stream.group(b"group").expect("a group"));
             apply(&mut Stream::new(), &bytes, 0).is_ok()
         };
-        let enter =
-            |items: &mut StreamPartWriter<'_>, group: &ConsumerGroup| items.enter_group(b"group", group);
+        let enter = |items: &mut StreamPartWriter<'_>, group: &ConsumerGroup| {
+            items.enter_group(b"group", group)
+        };
         let pending = |items: &mut StreamPartWriter<'_>, group: &ConsumerGroup| {
             items.put_pending(group, id, &group.nack(id).expect("pending"));
         };
@@ -596,7 +742,10 @@ mod tests {
             pending(items, group);
         }));
         assert!(!part(&pending), "pending entry without a group");
-        assert!(!part(&|items, _| items.put_id(PENDING_REMOVED, id)), "removed entry without a group");
+        assert!(
+            !part(&|items, _| items.put_id(PENDING_REMOVED, id)),
+            "removed entry without a group"
+        );
         assert!(
             !part(&|items, group| {
                 enter(items, group);

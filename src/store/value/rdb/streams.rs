@@ -1,8 +1,9 @@
-//! Streams in RDB format: nodes as stored in memory, metadata, and consumer groups with their pending entries.
+//! Streams in RDB format: nodes as stored in memory, metadata, and consumer groups with their
+//! pending entries.
 //!
-//! There are five versions. The first lacks the metadata of Redis 7.0, the second the consumers' active time. The
-//! fourth adds the IDs of idempotent producers, which are dropped. The fifth adds pending entries without a
-//! consumer, which go to a consumer with an empty name.
+//! There are five versions. The first lacks the metadata of Redis 7.0, the second the consumers'
+//! active time. The fourth adds the IDs of idempotent producers, which are dropped. The fifth adds
+//! pending entries without a consumer, which go to a consumer with an empty name.
 
 use super::read::{MalformedValue, RdbReader};
 use super::write::{put_length, put_string};
@@ -20,8 +21,9 @@ pub(super) fn encode(stream: &Stream, dialect: Dialect, out: &mut Vec<u8>) {
     encode_from(stream, dialect, 0, usize::MAX, out);
 }
 
-/// Encodes about `max_bytes` of a stream, from the node with the number `from` on. Returns the number of the next
-/// node, or `None` at the end. The consumer groups are encoded with the last node.
+/// Encodes about `max_bytes` of a stream, from the node with the number `from` on. Returns the
+/// number of the next node, or `None` at the end. The consumer groups are encoded with the last
+/// node.
 pub(super) fn encode_from(
     stream: &Stream,
     dialect: Dialect,
@@ -34,7 +36,11 @@ pub(super) fn encode_from(
     let meta = stream.entries().meta();
     let start = out.len();
     if from == 0 {
-        out.push(if has_active_time { kind::STREAM_LISTPACKS_3 } else { kind::STREAM_LISTPACKS_2 });
+        out.push(if has_active_time {
+            kind::STREAM_LISTPACKS_3
+        } else {
+            kind::STREAM_LISTPACKS_2
+        });
         put_length(out, entries.nodes_len() as u64);
     }
     for (number, (master, node)) in entries.nodes().enumerate().skip(from) {
@@ -117,7 +123,11 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
         nodes.push((master, PackBuf::from_vec(node.into_owned())));
     }
     let length = reader.number()?;
-    let mut meta = StreamMeta { last_id: read_id(reader)?, entries_added: length, ..StreamMeta::default() };
+    let mut meta = StreamMeta {
+        last_id: read_id(reader)?,
+        entries_added: length,
+        ..StreamMeta::default()
+    };
     let has_meta = kind != kind::STREAM_LISTPACKS;
     if has_meta {
         // Ignores the first ID, which the nodes determine.
@@ -151,7 +161,8 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
 }
 
 impl RdbReader<'_> {
-    /// Skips the idempotent producers at the end of a stream: two limits, their IDs, and two counters.
+    /// Skips the idempotent producers at the end of a stream: two limits, their IDs, and two
+    /// counters.
     pub fn skip_producers(&mut self) -> Result<(), MalformedValue> {
         self.number()?;
         self.number()?;
@@ -190,16 +201,37 @@ fn decode_group(
     for _ in 0..count {
         let name = reader.string()?.into_owned();
         let seen_ms = reader.ms()?;
-        let active_ms = if kind >= kind::STREAM_LISTPACKS_3 { reader.ms()? } else { seen_ms };
+        let active_ms = if kind >= kind::STREAM_LISTPACKS_3 {
+            reader.ms()?
+        } else {
+            seen_ms
+        };
         let pending = read_raw_ids(reader)?;
         let active_ms = Some(active_ms).filter(|&active_ms| active_ms != NONE);
-        consumers.push(LoadedConsumer { name, seen_ms, active_ms, pending });
+        consumers.push(LoadedConsumer {
+            name,
+            seen_ms,
+            active_ms,
+            pending,
+        });
     }
-    let mut released = if kind >= kind::STREAM_LISTPACKS_5 { read_raw_ids(reader)? } else { Vec::new() };
-    if let Some(unnamed) = consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
+    let mut released = if kind >= kind::STREAM_LISTPACKS_5 {
+        read_raw_ids(reader)?
+    } else {
+        Vec::new()
+    };
+    if let Some(unnamed) = consumers
+        .iter_mut()
+        .find(|consumer| consumer.name.is_empty())
+    {
         unnamed.pending.append(&mut released);
     } else if !released.is_empty() {
-        consumers.push(LoadedConsumer { name: Vec::new(), seen_ms: 0, active_ms: None, pending: released });
+        consumers.push(LoadedConsumer {
+            name: Vec::new(),
+            seen_ms: 0,
+            active_ms: None,
+            pending: released,
+        });
     }
     ConsumerGroup::load(last_id, entries_read, pending, consumers).ok_or(MalformedValue)
 }

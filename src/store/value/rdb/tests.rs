@@ -16,13 +16,20 @@ fn content(value: ValueRef<'_>) -> Vec<String> {
     let mut found = Vec::new();
     match value {
         ValueRef::Str(bytes) => found.push(print(bytes.to_vec())),
-        ValueRef::List(list) => return list.iter().map(|element| print(element.to_vec())).collect(),
-        ValueRef::Set(set) => found.extend(set.iter().map(|member| print(member.to_vec()))),
-        ValueRef::SortedSet(set) => {
-            found.extend(set.iter().map(|(member, score)| format!("{} {score}", print(member.to_vec()))))
+        ValueRef::List(list) => {
+            return list.iter().map(|element| print(element.to_vec())).collect();
         }
+        ValueRef::Set(set) => found.extend(set.iter().map(|member| print(member.to_vec()))),
+        ValueRef::SortedSet(set) => found.extend(
+            set.iter()
+                .map(|(member, score)| format!("{} {score}", print(member.to_vec()))),
+        ),
         ValueRef::Hash(hash) => hash.for_each_field(|name, value, expires_at_ms| {
-            found.push(format!("{} {} {expires_at_ms:?}", print(name.to_vec()), print(value.to_vec())))
+            found.push(format!(
+                "{} {} {expires_at_ms:?}",
+                print(name.to_vec()),
+                print(value.to_vec())
+            ))
         }),
         ValueRef::Stream(stream) => found.push(format!("{stream:?}")),
     }
@@ -39,7 +46,10 @@ fn check_round_trip(value: &Value) {
         assert_eq!(content(back.as_ref()), content(value.as_ref()));
         assert!(super::is_known_version(version_of(&bytes)));
         bytes.push(0);
-        assert_eq!(decode(&bytes, &Thresholds::default()).err(), Some(MalformedValue));
+        assert_eq!(
+            decode(&bytes, &Thresholds::default()).err(),
+            Some(MalformedValue)
+        );
     }
 }
 
@@ -99,12 +109,19 @@ fn values_survive_a_round_trip() {
 
 #[test]
 fn streams_survive_a_round_trip() {
-    use crate::value::stream::{ConsumerGroup, LoadedConsumer, NewId, Stream, StreamEntries, StreamId};
+    use crate::value::stream::{
+        ConsumerGroup, LoadedConsumer, NewId, Stream, StreamEntries, StreamId,
+    };
     let thresholds = Thresholds::default();
     let mut log = StreamEntries::new();
     for number in 1..500 {
         let pairs = [(&b"field"[..], &b"value"[..]), (b"number", b"1")];
-        log.add(NewId::Explicit(StreamId::new(number, number * 2)), pairs.into_iter(), &thresholds).unwrap();
+        log.add(
+            NewId::Explicit(StreamId::new(number, number * 2)),
+            pairs.into_iter(),
+            &thresholds,
+        )
+        .unwrap();
     }
     for number in 1..50 {
         assert!(log.delete(StreamId::new(number * 3, number * 6)));
@@ -115,7 +132,11 @@ fn streams_survive_a_round_trip() {
         name: name.into(),
         seen_ms: 5,
         active_ms: active_ms.or(Some(5)),
-        pending: if name == "one" { vec![StreamId::new(5, 10)] } else { Vec::new() },
+        pending: if name == "one" {
+            vec![StreamId::new(5, 10)]
+        } else {
+            Vec::new()
+        },
     });
     let pending = [(StreamId::new(5, 10), 1_800_000_000_000, 3)];
     let group = ConsumerGroup::load(StreamId::new(7, 14), None, pending, consumers).unwrap();
@@ -143,33 +164,89 @@ fn every_format_of_redis_is_decoded() {
         (b"\x00\xc0\xf6", "string", &["-10"]),
         (b"\x00\xc1\x00\x80", "string", &["-32768"]),
         (b"\x00\xc2\xff\xff\xff\x7f", "string", &["2147483647"]),
-        (b"\x00\xc3\x05\x40\x67\x00a\xe0\x5d\x00", "string", &[&"a".repeat(103)]),
+        (
+            b"\x00\xc3\x05\x40\x67\x00a\xe0\x5d\x00",
+            "string",
+            &[&"a".repeat(103)],
+        ),
         (b"\x00\x40\x03abc", "string", &["abc"]),
         (b"\x00\x80\x00\x00\x00\x03abc", "string", &["abc"]),
-        (b"\x00\x81\x00\x00\x00\x00\x00\x00\x00\x03abc", "string", &["abc"]),
+        (
+            b"\x00\x81\x00\x00\x00\x00\x00\x00\x00\x03abc",
+            "string",
+            &["abc"],
+        ),
         (b"\x01\x02\x01b\x01a", "list", &["b", "a"]),
         (b"\x02\x02\x01b\xc0\x01", "set", &["1", "b"]),
-        (b"\x03\x03\x01a\x031.5\x01b\xfe\x01c\xff", "zset", &["a 1.5", "b inf", "c -inf"]),
+        (
+            b"\x03\x03\x01a\x031.5\x01b\xfe\x01c\xff",
+            "zset",
+            &["a 1.5", "b inf", "c -inf"],
+        ),
         (b"\x04\x01\x01f\x01v", "hash", &["f v None"]),
-        (b"\x05\x01\x01a\x00\x00\x00\x00\x00\x00\xf8\x3f", "zset", &["a 1.5"]),
+        (
+            b"\x05\x01\x01a\x00\x00\x00\x00\x00\x00\xf8\x3f",
+            "zset",
+            &["a 1.5"],
+        ),
         (b"\x09\x0b\x01\x01f\x03\x01val?\xff\x00\xff", "", &[]),
         (b"\x09\x0a\x01\x01f\x03\x00val\xff", "", &[]),
         (b"\x09\x09\x01\x01f\x03\x00val\xff", "hash", &["f val None"]),
-        (b"\x0a\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff", "list", &["1", "2"]),
-        (b"\x0b\x0c\x02\0\0\0\x02\0\0\0\x01\0\x02\0", "set", &["1", "2"]),
-        (b"\x0c\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff", "zset", &["1 2"]),
-        (b"\x0d\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff", "hash", &["1 2 None"]),
-        (b"\x0e\x01\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff", "list", &["1", "2"]),
-        (b"\x10\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff", "hash", &["1 2 None"]),
-        (b"\x11\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff", "zset", &["1 2"]),
-        (b"\x12\x02\x02\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff\x01\x01x", "list", &["1", "2", "x"]),
-        (b"\x14\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff", "set", &["1", "2"]),
+        (
+            b"\x0a\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff",
+            "list",
+            &["1", "2"],
+        ),
+        (
+            b"\x0b\x0c\x02\0\0\0\x02\0\0\0\x01\0\x02\0",
+            "set",
+            &["1", "2"],
+        ),
+        (
+            b"\x0c\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff",
+            "zset",
+            &["1 2"],
+        ),
+        (
+            b"\x0d\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff",
+            "hash",
+            &["1 2 None"],
+        ),
+        (
+            b"\x0e\x01\x0f\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf2\x02\xf3\xff",
+            "list",
+            &["1", "2"],
+        ),
+        (
+            b"\x10\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff",
+            "hash",
+            &["1 2 None"],
+        ),
+        (
+            b"\x11\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff",
+            "zset",
+            &["1 2"],
+        ),
+        (
+            b"\x12\x02\x02\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff\x01\x01x",
+            "list",
+            &["1", "2", "x"],
+        ),
+        (
+            b"\x14\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff",
+            "set",
+            &["1", "2"],
+        ),
         (
             b"\x18\x10\x27\0\0\0\0\0\0\x02\x01\x01f\x01v\x00\x01g\x01w",
             "hash",
             &["f v Some(10000)", "g w None"],
         ),
-        (b"\x19\x03\0\0\0\0\0\0\0\x0d\x0d\0\0\0\x03\0\x01\x01\x02\x01\x03\x01\xff", "hash", &["1 2 Some(3)"]),
+        (
+            b"\x19\x03\0\0\0\0\0\0\0\x0d\x0d\0\0\0\x03\0\x01\x01\x02\x01\x03\x01\xff",
+            "hash",
+            &["1 2 Some(3)"],
+        ),
     ];
     for (bytes, name, expected) in cases {
         match decode(bytes, &Thresholds::default()) {
@@ -203,7 +280,8 @@ fn invalid_values_are_rejected() {
         b"\x0b\x08\x02\0\0\0\0\0\0\0",
         b"\x10\x07\x07\0\0\0\0\0\xff",
         b"\x12\x00",
-        // Duplicates, an odd number of elements, invalid scores, and special lengths where a count must be.
+        // Duplicates, an odd number of elements, invalid scores, and special lengths where a count
+        // must be.
         b"\x02\x02\x01a\x01a",
         b"\x04\x02\x01a\x01b\x01a\x01b",
         b"\x05\x01\x01a\x00\x00\x00\x00\x00\x00\xf8\x7f",
@@ -216,7 +294,11 @@ fn invalid_values_are_rejected() {
         b"\x19\x03\0\0\0\0\0\0\0\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff",
     ];
     for bytes in invalid {
-        assert_eq!(decode(bytes, &Thresholds::default()).err(), Some(MalformedValue), "{bytes:x?}");
+        assert_eq!(
+            decode(bytes, &Thresholds::default()).err(),
+            Some(MalformedValue),
+            "{bytes:x?}"
+        );
     }
 }
 
@@ -228,7 +310,11 @@ fn damaged_bytes_never_panic() {
         let mut whole = Vec::new();
         encode(
             value.as_ref(),
-            if rng.below(2) == 0 { Dialect::Internal } else { Dialect::Redis },
+            if rng.below(2) == 0 {
+                Dialect::Internal
+            } else {
+                Dialect::Redis
+            },
             &mut whole,
         );
         for _ in 0..150 {
@@ -251,5 +337,8 @@ fn damaged_bytes_never_panic() {
             }
         }
     }
-    assert!(outcomes[&true] > 10 && outcomes[&false] > 100, "{outcomes:?}");
+    assert!(
+        outcomes[&true] > 10 && outcomes[&false] > 100,
+        "{outcomes:?}"
+    );
 }

@@ -52,7 +52,8 @@ impl Dialect {
         }
     }
 
-    /// As [`Self::put_string`], with little memory. The head has the compressed length, so the string is compressed twice.
+    /// As [`Self::put_string`], with little memory. The head has the compressed length, so the
+    /// string is compressed twice.
     pub(crate) fn write_long_string<E>(
         self,
         bytes: &[u8],
@@ -65,7 +66,11 @@ impl Dialect {
         });
         let mut head = Vec::new();
         if !self.has_lzf()
-            || !put_lzf_head(&mut head, blocks.clone().map(|block| block.len()).sum(), bytes.len())
+            || !put_lzf_head(
+                &mut head,
+                blocks.clone().map(|block| block.len()).sum(),
+                bytes.len(),
+            )
         {
             put_length(&mut head, bytes.len() as u64);
             write(&head)?;
@@ -170,7 +175,8 @@ fn encode_hash(hash: HashRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
 #[derive(Clone, Copy)]
 pub(super) enum FieldLayout {
     WithoutTtl,
-    /// Redis's: each field follows its offset from the first expiration time, plus 1, or 0 without a TTL.
+    /// Redis's: each field follows its offset from the first expiration time, plus 1, or 0 without
+    /// a TTL.
     TtlFirst {
         first_ms: u64,
     },
@@ -208,7 +214,10 @@ impl FieldLayout {
         expires_at_ms: Option<u64>,
     ) {
         if let Self::TtlFirst { first_ms } = self {
-            put_length(out, expires_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(first_ms) + 1));
+            put_length(
+                out,
+                expires_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(first_ms) + 1),
+            );
         }
         dialect.put_element(out, name);
         dialect.put_element(out, value);
@@ -235,7 +244,11 @@ pub fn put_length(out: &mut Vec<u8>, length: u64) {
 
 /// Encodes a string; the decimal text of a 32-bit integer becomes a binary integer.
 pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
-    let number = if bytes.len() <= INTEGER_TEXT_MAX { parse_i64(bytes) } else { None };
+    let number = if bytes.len() <= INTEGER_TEXT_MAX {
+        parse_i64(bytes)
+    } else {
+        None
+    };
     if !number.is_some_and(|number| put_integer(out, number)) {
         put_length(out, bytes.len() as u64);
         out.extend_from_slice(bytes);

@@ -52,7 +52,10 @@ fn read(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
 /// Decodes the length of the previous entry. Returns it and its encoded length.
 fn previous_length(bytes: &[u8]) -> Option<(usize, usize)> {
     match *bytes.first()? {
-        LONG => Some((u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize, 5)),
+        LONG => Some((
+            u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
+            5,
+        )),
         END => None,
         length => Some((usize::from(length), 1)),
     }
@@ -69,12 +72,21 @@ fn entry(bytes: &[u8]) -> Option<(Element<'_>, usize)> {
         let mut wide = [0; 8];
         // Fills the high bytes, so that the arithmetic shift extends the sign.
         wide[8 - width..].copy_from_slice(bytes.get(1..=width)?);
-        Some((Element::Int(i64::from_le_bytes(wide) >> (64 - 8 * width)), 1 + width))
+        Some((
+            Element::Int(i64::from_le_bytes(wide) >> (64 - 8 * width)),
+            1 + width,
+        ))
     };
     match first {
         0x00..0x40 => text(1, usize::from(first)),
-        0x40..0x80 => text(2, usize::from(first & 0x3F) << 8 | usize::from(*bytes.get(1)?)),
-        0x80 => text(5, u32::from_be_bytes(bytes.get(1..5)?.try_into().ok()?) as usize),
+        0x40..0x80 => text(
+            2,
+            usize::from(first & 0x3F) << 8 | usize::from(*bytes.get(1)?),
+        ),
+        0x80 => text(
+            5,
+            u32::from_be_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
+        ),
         0xC0 => integer(2),
         0xD0 => integer(4),
         0xE0 => integer(8),
@@ -107,14 +119,22 @@ fn read_zipmap(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     (counted && rest.len() == 1).then_some(found)
 }
 
-/// Decodes a string of a zipmap and returns the bytes behind it. Values may be followed by free space.
+/// Decodes a string of a zipmap and returns the bytes behind it. Values may be followed by free
+/// space.
 fn zipmap_text(bytes: &[u8], has_free: bool) -> Option<(&[u8], &[u8])> {
     let (length, rest) = match *bytes.first()? {
-        LONG => (u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize, bytes.get(5..)?),
+        LONG => (
+            u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
+            bytes.get(5..)?,
+        ),
         END => return None,
         length => (usize::from(length), bytes.get(1..)?),
     };
-    let (free, rest) = if has_free { (usize::from(*rest.first()?), rest.get(1..)?) } else { (0, rest) };
+    let (free, rest) = if has_free {
+        (usize::from(*rest.first()?), rest.get(1..)?)
+    } else {
+        (0, rest)
+    };
     let (text, rest) = rest.split_at_checked(length)?;
     Some((text, rest.get(free..)?))
 }
@@ -130,8 +150,8 @@ mod tests {
 
     #[test]
     fn ziplists_are_decoded() {
-        // "2", "5", "Hello World", 1024 and -1. The first two are the example in Redis's description of the
-        // format.
+        // "2", "5", "Hello World", 1024 and -1. The first two are the example in Redis's
+        // description of the format.
         let bytes =
             b"\x24\0\0\0\x20\0\0\0\x05\0\x00\xf3\x02\xf6\x02\x0bHello World\x0d\xc0\x00\x04\x04\xfe\xff";
         let mut bytes = bytes.to_vec();
@@ -154,7 +174,10 @@ mod tests {
     #[test]
     fn zipmaps_are_decoded() {
         let bytes = b"\x02\x03foo\x03\x00bar\x05hello\x05\x02world??\xff";
-        assert_eq!(texts(zipmap(bytes).unwrap()), [&b"foo"[..], b"bar", b"hello", b"world"]);
+        assert_eq!(
+            texts(zipmap(bytes).unwrap()),
+            [&b"foo"[..], b"bar", b"hello", b"world"]
+        );
         for at in 0..bytes.len() {
             assert!(zipmap(&bytes[..at]).is_err());
         }

@@ -1,8 +1,8 @@
 //! Sets: an intset, a listpack or a hash table of members.
 //!
-//! A set of integers starts as an intset. The first other member converts it to a listpack if the set is small and
-//! its members are short. Beyond the thresholds, it becomes a hash table and stays one. The conversions, and the
-//! names that OBJECT ENCODING returns, are those of Redis 7.2.
+//! A set of integers starts as an intset. The first other member converts it to a listpack if the
+//! set is small and its members are short. Beyond the thresholds, it becomes a hash table and stays
+//! one. The conversions, and the names that OBJECT ENCODING returns, are those of Redis 7.2.
 
 use std::collections::HashSet;
 
@@ -20,8 +20,8 @@ use larder_base::rng::Rng;
 
 /// Longest decimal text of an `i64`.
 const INTEGER_TEXT_MAX: usize = 20;
-/// [`SetRef::sample`] draws random members from a table only for less than a third of them. Otherwise it iterates
-/// over all members once.
+/// [`SetRef::sample`] draws random members from a table only for less than a third of them.
+/// Otherwise it iterates over all members once.
 const SAMPLE_WALK_SHARE: usize = 3;
 
 /// The members of a large set.
@@ -103,8 +103,8 @@ impl Set {
         }
     }
 
-    /// Prefetches one more level on the path to the member with this hash. Call it with `step` 0, 1, … until it
-    /// returns false.
+    /// Prefetches one more level on the path to the member with this hash. Call it with `step` 0,
+    /// 1, … until it returns false.
     #[inline]
     pub fn prefetch(&self, hash: u64, step: usize) -> bool {
         match (self, step) {
@@ -117,12 +117,13 @@ impl Set {
         }
     }
 
-    /// Chooses the encoding for `count` members to add, as Redis does: a set that would exceed the thresholds
-    /// becomes a table at once. `first` is the first of them.
+    /// Chooses the encoding for `count` members to add, as Redis does: a set that would exceed the
+    /// thresholds becomes a table at once. `first` is the first of them.
     pub fn prepare_for(&mut self, count: usize, first: &[u8], thresholds: &Thresholds) {
         let fits = match self {
             Self::Ints(ints) if ints.as_ints().is_empty() => {
-                if count <= thresholds.set_max_intset_entries && canonical_integer(first).is_some() {
+                if count <= thresholds.set_max_intset_entries && canonical_integer(first).is_some()
+                {
                     true
                 } else if count <= thresholds.set_max_listpack_entries {
                     *self = Self::Packed(PackBuf::new());
@@ -154,7 +155,10 @@ impl Set {
             },
             Self::Packed(buf) => {
                 let pack = buf.as_pack();
-                if pack.first().is_some_and(|first| pack.find(first, member, 0).is_some()) {
+                if pack
+                    .first()
+                    .is_some_and(|first| pack.find(first, member, 0).is_some())
+                {
                     return false;
                 }
                 let fits = pack.len() < thresholds.set_max_listpack_entries
@@ -215,7 +219,9 @@ impl Set {
         }
         let mut members = Box::<MemberTable>::default();
         for element in self.as_ref().iter() {
-            element.with_bytes(|member| members.insert(element_hash(member), SmallBytes::from(member)));
+            element.with_bytes(|member| {
+                members.insert(element_hash(member), SmallBytes::from(member))
+            });
         }
         *self = Self::Table(members);
     }
@@ -224,7 +230,9 @@ impl Set {
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
-            Self::Table(members) => members.take(element_hash(member), |text| **text == *member).is_some(),
+            Self::Table(members) => members
+                .take(element_hash(member), |text| **text == *member)
+                .is_some(),
             Self::Ints(ints) => canonical_integer(member).is_some_and(|value| ints.remove(value)),
             Self::Packed(buf) => {
                 let pack = buf.as_pack();
@@ -253,7 +261,9 @@ impl Set {
             }
             Self::Packed(buf) => {
                 let pack = buf.as_pack();
-                let Some(at) = pack.seek(index as i64) else { return false };
+                let Some(at) = pack.seek(index as i64) else {
+                    return false;
+                };
                 emit(pack.get(at));
                 buf.remove(at, 1);
             }
@@ -263,18 +273,26 @@ impl Set {
 
     /// The set that records changed members; `None` unless the set is a table.
     pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Table(members) = self { Some(&mut members.dirty_elements) } else { None }
+        if let Self::Table(members) = self {
+            Some(&mut members.dirty_elements)
+        } else {
+            None
+        }
     }
 
-    /// Converts a set of integers back to an intset if the thresholds allow it. For the results of SINTERSTORE and
-    /// others.
+    /// Converts a set of integers back to an intset if the thresholds allow it. For the results of
+    /// SINTERSTORE and others.
     pub fn restore_intset(&mut self, thresholds: &Thresholds) {
         let len = self.as_ref().len();
         if matches!(self, Self::Ints(_)) || len > thresholds.set_max_intset_entries {
             return;
         }
         let mut ints = IntBuf::default();
-        if self.as_ref().iter().all(|element| element.as_int().is_some_and(|value| ints.insert(value))) {
+        if self
+            .as_ref()
+            .iter()
+            .all(|element| element.as_int().is_some_and(|value| ints.insert(value)))
+        {
             *self = Self::Ints(ints);
         }
     }
@@ -296,7 +314,11 @@ impl Set {
 /// Parses a member that is the canonical text of an integer.
 #[inline]
 fn canonical_integer(member: &[u8]) -> Option<i64> {
-    if member.len() <= INTEGER_TEXT_MAX { parse_i64(member) } else { None }
+    if member.len() <= INTEGER_TEXT_MAX {
+        parse_i64(member)
+    } else {
+        None
+    }
 }
 
 /// A borrowed set, for reading.
@@ -327,11 +349,16 @@ impl<'a> SetRef<'a> {
     #[inline]
     pub fn contains(self, member: &[u8]) -> bool {
         match self {
-            Self::Table(members) => {
-                members.table.get(element_hash(member), |text| **text == *member).is_some()
+            Self::Table(members) => members
+                .table
+                .get(element_hash(member), |text| **text == *member)
+                .is_some(),
+            Self::Ints(ints) => {
+                canonical_integer(member).is_some_and(|value| ints.find(value).is_ok())
             }
-            Self::Ints(ints) => canonical_integer(member).is_some_and(|value| ints.find(value).is_ok()),
-            Self::Packed(pack) => pack.first().is_some_and(|first| pack.find(first, member, 0).is_some()),
+            Self::Packed(pack) => pack
+                .first()
+                .is_some_and(|first| pack.find(first, member, 0).is_some()),
         }
     }
 
@@ -351,10 +378,13 @@ impl<'a> SetRef<'a> {
             Self::Packed(pack) => (None, Some(pack), None),
             Self::Table(members) => (None, None, Some(members)),
         };
-        let ints = ints.into_iter().flat_map(|ints| ints.iter().map(Element::Int));
+        let ints = ints
+            .into_iter()
+            .flat_map(|ints| ints.iter().map(Element::Int));
         let pack = pack.into_iter().flat_map(Pack::iter);
         let members = members.into_iter().flat_map(|members| members.table.iter());
-        ints.chain(pack).chain(members.map(|text| Element::Bytes(text)))
+        ints.chain(pack)
+            .chain(members.map(|text| Element::Bytes(text)))
     }
 
     /// Picks a random member, with nearly equal probabilities.
@@ -367,8 +397,8 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// Calls `emit` for `count` distinct random members, or for all if there are fewer. Returns how many there
-    /// were.
+    /// Calls `emit` for `count` distinct random members, or for all if there are fewer. Returns how
+    /// many there were.
     pub fn sample(self, count: usize, rng: &mut Rng, mut emit: impl FnMut(Element<'a>)) -> usize {
         let len = self.len();
         if let Self::Table(members) = self
@@ -376,7 +406,9 @@ impl<'a> SetRef<'a> {
         {
             let mut seen = HashSet::with_capacity(count);
             while seen.len() < count {
-                let Some(text) = members.table.random(rng) else { break };
+                let Some(text) = members.table.random(rng) else {
+                    break;
+                };
                 if seen.insert(std::ptr::from_ref(text).addr()) {
                     emit(Element::Bytes(text));
                 }
@@ -397,8 +429,9 @@ impl<'a> SetRef<'a> {
         count.min(len) - wanted
     }
 
-    /// One step of an SSCAN iteration: calls `emit` for about `count` members from `cursor` on (0 at the start).
-    /// Returns the next cursor, 0 at the end. Intsets and listpacks are returned in one step.
+    /// One step of an SSCAN iteration: calls `emit` for about `count` members from `cursor` on (0
+    /// at the start). Returns the next cursor, 0 at the end. Intsets and listpacks are returned in
+    /// one step.
     pub fn scan(self, cursor: u64, count: usize, mut emit: impl FnMut(Element<'_>)) -> u64 {
         match self {
             Self::Table(members) => members.table.scan(
@@ -475,7 +508,9 @@ impl Collection for Set {
         if encoding == PackedEncoding::Intset {
             return Ints::from_untrusted(bytes).is_some();
         }
-        let Some(pack) = Pack::from_untrusted(bytes).filter(|pack| !pack.is_empty()) else { return false };
+        let Some(pack) = Pack::from_untrusted(bytes).filter(|pack| !pack.is_empty()) else {
+            return false;
+        };
         let mut seen = HashSet::new();
         pack.iter().all(|element| seen.insert(element.to_vec()))
     }

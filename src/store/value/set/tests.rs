@@ -17,7 +17,10 @@ fn member(rng: &mut Rng, kinds: u64) -> Vec<u8> {
     let number = rng.below(400);
     match rng.below(kinds) {
         0 => number.to_string().into_bytes(),
-        1 => (number as i64 - 200).wrapping_mul(1 << 40).to_string().into_bytes(),
+        1 => (number as i64 - 200)
+            .wrapping_mul(1 << 40)
+            .to_string()
+            .into_bytes(),
         2 => format!("member {number}").into_bytes(),
         _ => format!("{number:>70}").into_bytes(),
     }
@@ -26,7 +29,10 @@ fn member(rng: &mut Rng, kinds: u64) -> Vec<u8> {
 #[test]
 fn sets_match_ordered_sets() {
     let mut rng = Rng::seeded(9);
-    let thresholds = Thresholds { set_max_intset_entries: 60, ..Thresholds::default() };
+    let thresholds = Thresholds {
+        set_max_intset_entries: 60,
+        ..Thresholds::default()
+    };
     let mut encodings = BTreeMap::new();
     for round in 0..120 {
         let mut set = Set::new();
@@ -53,7 +59,9 @@ fn sets_match_ordered_sets() {
         let mut scanned = Vec::new();
         let mut cursor = 0;
         loop {
-            cursor = set.as_ref().scan(cursor, 7, |element| scanned.push(element.to_vec()));
+            cursor = set
+                .as_ref()
+                .scan(cursor, 7, |element| scanned.push(element.to_vec()));
             if cursor == 0 {
                 break;
             }
@@ -101,9 +109,12 @@ fn encodings_change_as_in_redis() {
     set.add(&[b'x'; 65], &thresholds);
     assert_eq!(encoding(&set), "hashtable");
 
-    for (count, first, expected) in
-        [(512, "1", "intset"), (513, "1", "hashtable"), (128, "a", "listpack"), (129, "a", "hashtable")]
-    {
+    for (count, first, expected) in [
+        (512, "1", "intset"),
+        (513, "1", "hashtable"),
+        (128, "a", "listpack"),
+        (129, "a", "hashtable"),
+    ] {
         let mut set = Set::new();
         set.prepare_for(count, first.as_bytes(), &thresholds);
         assert_eq!(encoding(&set), expected, "{count} {first}");
@@ -113,10 +124,17 @@ fn encodings_change_as_in_redis() {
 #[test]
 fn random_members_are_uniform() {
     let mut rng = Rng::seeded(11);
-    for (prefix, count) in [("", 100), ("m", 100), ("a longer member, far longer ", 1000)] {
+    for (prefix, count) in [
+        ("", 100),
+        ("m", 100),
+        ("a longer member, far longer ", 1000),
+    ] {
         let mut set = Set::new();
         for number in 0..count {
-            set.add(format!("{prefix}{number}").as_bytes(), &Thresholds::default());
+            set.add(
+                format!("{prefix}{number}").as_bytes(),
+                &Thresholds::default(),
+            );
         }
         let mut drawn = BTreeMap::new();
         let mut count_draw = |member: Vec<u8>| *drawn.entry(member).or_insert(0) += 1;
@@ -131,10 +149,15 @@ fn random_members_are_uniform() {
             count_draw(set.as_ref().random(&mut rng).unwrap().to_vec());
         }
         assert_eq!(drawn.len(), count);
-        assert!(drawn.values().all(|times| (10..130).contains(times)), "{drawn:?}");
+        assert!(
+            drawn.values().all(|times| (10..130).contains(times)),
+            "{drawn:?}"
+        );
         let mut first = BTreeMap::new();
         for _ in 0..count * 50 {
-            set.as_ref().sample(1, &mut rng, |element| *first.entry(element.to_vec()).or_insert(0) += 1);
+            set.as_ref().sample(1, &mut rng, |element| {
+                *first.entry(element.to_vec()).or_insert(0) += 1
+            });
         }
         assert!(first.values().all(|times| (10..130).contains(times)));
     }

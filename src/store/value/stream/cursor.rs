@@ -1,14 +1,16 @@
 //! Iterates over a range of stream entries in either direction.
 //!
-//! A cursor returns the ID of an entry, and then its field-value pairs one by one. Pairs are read from the node
-//! without copying or allocating; those not requested are skipped. Deleted entries are skipped as well.
+//! A cursor returns the ID of an entry, and then its field-value pairs one by one. Pairs are read
+//! from the node without copying or allocating; those not requested are skipped. Deleted entries
+//! are skipped as well.
 
 use crate::value::listpack::{Element, Pack, PackBuf, PackOffset};
 use crate::value::stream::id::StreamId;
 use crate::value::stream::id_map::{IdMap, IdMapPosition};
 use crate::value::stream::node::{self, EntryHeader, NodeHeader};
 
-/// Entries to check backwards from the end of the last node. Finds the start of a range near the end quickly.
+/// Entries to check backwards from the end of the last node. Finds the start of a range near the
+/// end quickly.
 const NEAR_END: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +37,8 @@ struct OpenNode<'a> {
     master: StreamId,
     pack: Pack<'a>,
     header: NodeHeader,
-    /// Last element before the next entry, when iterating forward: the end of the header or of an entry. When
-    /// iterating backward, last element of the next entry.
+    /// Last element before the next entry, when iterating forward: the end of the header or of an
+    /// entry. When iterating backward, last element of the next entry.
     end: Option<PackOffset>,
     /// Pairs of the current entry that were not returned yet.
     pairs_left: usize,
@@ -60,10 +62,18 @@ impl<'a> EntryCursor<'a> {
             Direction::Forward => nodes.floor(start).or(nodes.first()),
             Direction::Backward => nodes.floor(end),
         };
-        Self { nodes, next, start, end, direction, open: None }
+        Self {
+            nodes,
+            next,
+            start,
+            end,
+            direction,
+            open: None,
+        }
     }
 
-    /// Advances to the next entry and returns its ID. Returns `None` at the end, also if called again.
+    /// Advances to the next entry and returns its ID. Returns `None` at the end, also if called
+    /// again.
     pub fn next_id(&mut self) -> Option<StreamId> {
         loop {
             if self.open.is_none() {
@@ -116,7 +126,15 @@ impl<'a> EntryCursor<'a> {
             Direction::Forward => header.end(pack),
             Direction::Backward => pack.last(),
         };
-        Some(OpenNode { master, pack, header, end, pairs_left: 0, shared_field_at: None, body_at: None })
+        Some(OpenNode {
+            master,
+            pack,
+            header,
+            end,
+            pairs_left: 0,
+            shared_field_at: None,
+            body_at: None,
+        })
     }
 
     fn finish(&mut self) {
@@ -126,7 +144,12 @@ impl<'a> EntryCursor<'a> {
 }
 
 /// Finds the end of the last entry before `start` if at most [`NEAR_END`] entries follow it.
-fn near_end(pack: Pack<'_>, master: StreamId, header: &NodeHeader, start: StreamId) -> Option<PackOffset> {
+fn near_end(
+    pack: Pack<'_>,
+    master: StreamId,
+    header: &NodeHeader,
+    start: StreamId,
+) -> Option<PackOffset> {
     if header.live + header.deleted <= NEAR_END as u64 {
         return None;
     }
@@ -158,14 +181,19 @@ impl<'a> OpenNode<'a> {
         };
         let entry = EntryHeader::read(self.pack, self.master, &self.header, flags_at)?;
         self.pairs_left = entry.fields;
-        self.shared_field_at = (entry.flags & node::SAME_FIELDS != 0).then_some(self.header.fields_at);
+        self.shared_field_at =
+            (entry.flags & node::SAME_FIELDS != 0).then_some(self.header.fields_at);
         self.body_at = Some(entry.body_at);
         Some(entry)
     }
 
     /// Skips the remaining pairs of the current entry.
     fn skip_pairs(&mut self) {
-        let elements = if self.shared_field_at.is_some() { self.pairs_left } else { self.pairs_left * 2 };
+        let elements = if self.shared_field_at.is_some() {
+            self.pairs_left
+        } else {
+            self.pairs_left * 2
+        };
         for _ in 0..elements {
             self.body_at = self.body_at.and_then(|at| self.pack.next(at));
         }

@@ -1,8 +1,10 @@
-//! Incremental copies of a stream at other nodes: tracks changed nodes, groups, consumers and pending entries.
+//! Incremental copies of a stream at other nodes: tracks changed nodes, groups, consumers and
+//! pending entries.
 //!
-//! One set of dirty elements belongs to the entries, and one to each group. They record names only; the present
-//! state is looked up when it is sent. A removed group is recorded with the entries, and a new group is recorded
-//! completely. The target therefore removes a group before it receives another one of the same name.
+//! One set of dirty elements belongs to the entries, and one to each group. They record names only;
+//! the present state is looked up when it is sent. A removed group is recorded with the entries,
+//! and a new group is recorded completely. The target therefore removes a group before it receives
+//! another one of the same name.
 //!
 //! The target accepts items in any order; later ones replace earlier ones.
 
@@ -31,7 +33,9 @@ pub enum DirtyItem {
 impl DirtyItem {
     fn from_name(name: &[u8]) -> Self {
         match name.split_first() {
-            Some((&ID, id)) => Self::Id(StreamId::from_bytes(id).expect("a whole ID follows its tag")),
+            Some((&ID, id)) => {
+                Self::Id(StreamId::from_bytes(id).expect("a whole ID follows its tag"))
+            }
             Some((_, name)) => Self::Name(name.into()),
             None => Self::GroupMeta,
         }
@@ -87,14 +91,18 @@ impl Stream {
         }
     }
 
-    /// Number of changes not taken yet. `None` unless every change since this tracker started was recorded.
+    /// Number of changes not taken yet. `None` unless every change since this tracker started was
+    /// recorded.
     pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
         let groups = self.groups.iter().map(|(_, group)| &group.dirty_elements);
-        groups.chain([&self.entries.dirty_elements]).map(|dirty| dirty.changed_len(id)).sum()
+        groups
+            .chain([&self.entries.dirty_elements])
+            .map(|dirty| dirty.changed_len(id))
+            .sum()
     }
 
-    /// Takes a changed node or the name of a removed group. If a new group has that name, it is recorded
-    /// completely again.
+    /// Takes a changed node or the name of a removed group. If a new group has that name, it is
+    /// recorded completely again.
     pub(crate) fn take_dirty(&mut self, id: TrackerId) -> Option<DirtyItem> {
         let dirty = DirtyItem::from_name(&self.entries.dirty_elements.take(id)?);
         if let DirtyItem::Name(name) = &dirty {
@@ -131,8 +139,8 @@ impl StreamEntries {
         self.nodes.get(master)
     }
 
-    /// Inserts a received node. Removes nodes that it overlaps, because they are older. Returns false, and changes
-    /// nothing, if the node is invalid.
+    /// Inserts a received node. Removes nodes that it overlaps, because they are older. Returns
+    /// false, and changes nothing, if the node is invalid.
     pub(crate) fn put_node(&mut self, master: StreamId, node: PackBuf) -> bool {
         let live = NodeHeader::read(node.as_pack()).map_or(0, |header| header.live);
         if live == 0 || !node::check(node.as_pack(), master) {
@@ -143,7 +151,10 @@ impl StreamEntries {
         while let Some(other) = next(self).filter(|other| *other <= last_id) {
             self.remove_node(other);
         }
-        if let Some((other, before)) = self.nodes.floor(master).and_then(|place| self.nodes.at(place))
+        if let Some((other, before)) = self
+            .nodes
+            .floor(master)
+            .and_then(|place| self.nodes.at(place))
             && node::last_id(before.as_pack(), other).is_some_and(|last| last >= master)
         {
             self.remove_node(other);
@@ -163,8 +174,8 @@ impl StreamEntries {
         }
     }
 
-    /// Replaces the metadata by that of the source, except the first ID, which is recomputed. The last ID stays at
-    /// least that of the last entry, because outdated nodes may still be present.
+    /// Replaces the metadata by that of the source, except the first ID, which is recomputed. The
+    /// last ID stays at least that of the last entry, because outdated nodes may still be present.
     pub(crate) fn replace_meta(&mut self, meta: StreamMeta) {
         let last_id = meta.last_id.max(self.last_entry_id().unwrap_or_default());
         self.meta = StreamMeta { last_id, ..meta };

@@ -1,7 +1,7 @@
 //! The entries of a stream: nodes ordered by ID, and metadata that outlives deleted entries.
 //!
-//! New entries get IDs greater than the last one; any entry can be deleted. The strings of one entry stay below 1
-//! GiB in total. A node accepts entries up to the limits of [`Thresholds`].
+//! New entries get IDs greater than the last one; any entry can be deleted. The strings of one
+//! entry stay below 1 GiB in total. A node accepts entries up to the limits of [`Thresholds`].
 
 use crate::value::Thresholds;
 use crate::value::dirty_elements::DirtyElements;
@@ -59,8 +59,8 @@ pub struct StreamEntries {
     pub(super) length: u64,
     /// Heap memory of the nodes' listpacks.
     pub(super) packs_bytes: usize,
-    /// All entries of the first node up to this element are deleted. Deleting the oldest entries one by one need
-    /// not scan them each time. The ID is that of the node.
+    /// All entries of the first node up to this element are deleted. Deleting the oldest entries
+    /// one by one need not scan them each time. The ID is that of the node.
     pub(super) deleted_prefix: Option<(StreamId, PackOffset)>,
     /// Changed nodes and names of removed groups, while a migration tracks the stream.
     pub(super) dirty_elements: DirtyElements,
@@ -68,7 +68,11 @@ pub struct StreamEntries {
 
 impl fmt::Debug for StreamEntries {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("StreamEntries").field("meta", &self.meta).field("nodes", &self.nodes).finish()
+        formatter
+            .debug_struct("StreamEntries")
+            .field("meta", &self.meta)
+            .field("nodes", &self.nodes)
+            .finish()
     }
 }
 
@@ -77,7 +81,12 @@ impl Clone for StreamEntries {
         let nodes = self.nodes.clone();
         // Clones have no spare capacity.
         let packs_bytes = nodes.iter().map(|(_, node)| node.capacity_bytes()).sum();
-        Self { nodes, packs_bytes, dirty_elements: DirtyElements::default(), ..*self }
+        Self {
+            nodes,
+            packs_bytes,
+            dirty_elements: DirtyElements::default(),
+            ..*self
+        }
     }
 }
 
@@ -99,13 +108,16 @@ impl StreamEntries {
         }
     }
 
-    /// Loads nodes in ascending order and recomputes the first ID. Returns `None` if a node is invalid, overlaps
-    /// another one or exceeds `last_id`.
+    /// Loads nodes in ascending order and recomputes the first ID. Returns `None` if a node is
+    /// invalid, overlaps another one or exceeds `last_id`.
     pub(crate) fn from_nodes(
         nodes: impl IntoIterator<Item = (StreamId, PackBuf)>,
         meta: StreamMeta,
     ) -> Option<Self> {
-        let mut entries = Self { meta, ..Self::default() };
+        let mut entries = Self {
+            meta,
+            ..Self::default()
+        };
         let mut before = None;
         for (master, node) in nodes {
             let pack = node.as_pack();
@@ -147,7 +159,10 @@ impl StreamEntries {
     }
 
     /// The nodes from the first master ID not less than `master` on.
-    pub(crate) fn nodes_from(&self, master: StreamId) -> impl Iterator<Item = (StreamId, &PackBuf)> {
+    pub(crate) fn nodes_from(
+        &self,
+        master: StreamId,
+    ) -> impl Iterator<Item = (StreamId, &PackBuf)> {
         self.nodes.iter_from(master)
     }
 
@@ -168,12 +183,14 @@ impl StreamEntries {
 
     /// The smallest ID of a present entry.
     fn first_entry_id(&self) -> Option<StreamId> {
-        self.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward).next_id()
+        self.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward)
+            .next_id()
     }
 
     /// The greatest ID of a present entry. [`StreamMeta::last_id`] may be greater.
     pub fn last_entry_id(&self) -> Option<StreamId> {
-        self.cursor(StreamId::MIN, StreamId::MAX, Direction::Backward).next_id()
+        self.cursor(StreamId::MIN, StreamId::MAX, Direction::Backward)
+            .next_id()
     }
 
     /// Adds an entry with at least one field-value pair. Returns its ID.
@@ -187,7 +204,10 @@ impl StreamEntries {
         bounds: &Thresholds,
     ) -> Result<StreamId, StreamAddError> {
         let id = self.resolve_id(id)?;
-        let texts_bytes: usize = pairs.clone().map(|(field, value)| field.len() + value.len()).sum();
+        let texts_bytes: usize = pairs
+            .clone()
+            .map(|(field, value)| field.len() + value.len())
+            .sum();
         if texts_bytes > NODE_BYTES_MAX {
             return Err(StreamAddError::TooLarge);
         }
@@ -213,7 +233,11 @@ impl StreamEntries {
             NewId::AutoSequence(_) => return Err(StreamAddError::NotGreater),
             NewId::Explicit(id) => id,
         };
-        if id > last_id { Ok(id) } else { Err(StreamAddError::NotGreater) }
+        if id > last_id {
+            Ok(id)
+        } else {
+            Err(StreamAddError::NotGreater)
+        }
     }
 
     /// Appends an entry to the last node, or to a new one if that is full.
@@ -290,8 +314,8 @@ impl StreamEntries {
         };
     }
 
-    /// Finds the first entry that is not deleted, if it is in the first node. Returns the node's master ID, the
-    /// last element before the entry, and the entry's ID.
+    /// Finds the first entry that is not deleted, if it is in the first node. Returns the node's
+    /// master ID, the last element before the entry, and the entry's ID.
     fn first_live(&self) -> Option<(StreamId, PackOffset, StreamId)> {
         let (master, node) = self.nodes.at(self.nodes.first()?)?;
         let pack = node.as_pack();
@@ -306,8 +330,8 @@ impl StreamEntries {
         }
     }
 
-    /// Sets the metadata for XSETID. The last ID may be less than those of deleted entries. These are removed
-    /// then, so that the next entry stays in order.
+    /// Sets the metadata for XSETID. The last ID may be less than those of deleted entries. These
+    /// are removed then, so that the next entry stays in order.
     pub fn set_meta(
         &mut self,
         last_id: StreamId,
@@ -333,10 +357,14 @@ impl StreamEntries {
         }
     }
 
-    /// Whether XDEL deleted an entry at or behind `id`, with entries present before it. The number of entries
-    /// behind `id` cannot be derived from the counters then.
+    /// Whether XDEL deleted an entry at or behind `id`, with entries present before it. The number
+    /// of entries behind `id` cannot be derived from the counters then.
     pub(crate) fn has_gap_from(&self, id: StreamId) -> bool {
-        let StreamMeta { first_id, max_deleted_id, .. } = self.meta;
+        let StreamMeta {
+            first_id,
+            max_deleted_id,
+            ..
+        } = self.meta;
         self.length > 0
             && max_deleted_id != StreamId::MIN
             && first_id <= max_deleted_id
@@ -345,7 +373,12 @@ impl StreamEntries {
 
     /// Number of entries ever added up to `id`, if the counters determine it.
     pub(crate) fn count_up_to(&self, id: StreamId) -> Option<u64> {
-        let StreamMeta { last_id, first_id, max_deleted_id, entries_added } = self.meta;
+        let StreamMeta {
+            last_id,
+            first_id,
+            max_deleted_id,
+            entries_added,
+        } = self.meta;
         if entries_added == 0 {
             return Some(0);
         }
@@ -363,17 +396,33 @@ impl StreamEntries {
 
     #[cfg(test)]
     pub(super) fn validate(&self) {
-        let reloaded =
-            Self::from_nodes(self.nodes.iter().map(|(master, node)| (master, node.clone())), self.meta);
+        let reloaded = Self::from_nodes(
+            self.nodes
+                .iter()
+                .map(|(master, node)| (master, node.clone())),
+            self.meta,
+        );
         let reloaded = reloaded.expect("every node is sound");
         assert_eq!(reloaded.length, self.length);
-        assert_eq!(self.first_entry_id().unwrap_or_default(), self.meta.first_id);
-        let packs_bytes: usize = self.nodes.iter().map(|(_, node)| node.capacity_bytes()).sum();
+        assert_eq!(
+            self.first_entry_id().unwrap_or_default(),
+            self.meta.first_id
+        );
+        let packs_bytes: usize = self
+            .nodes
+            .iter()
+            .map(|(_, node)| node.capacity_bytes())
+            .sum();
         assert_eq!(packs_bytes, self.packs_bytes);
         self.nodes.validate();
         if let Some((_, prefix_end)) = self.deleted_prefix {
-            let without_prefix = Self { deleted_prefix: None, ..self.clone() };
-            let (_, end, _) = without_prefix.first_live().expect("the first node is not empty");
+            let without_prefix = Self {
+                deleted_prefix: None,
+                ..self.clone()
+            };
+            let (_, end, _) = without_prefix
+                .first_live()
+                .expect("the first node is not empty");
             assert!(prefix_end <= end);
             assert_eq!(self.first_live(), without_prefix.first_live());
         }

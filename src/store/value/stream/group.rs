@@ -1,8 +1,9 @@
-//! Consumer groups: the read position, the consumers, and the entries delivered but not acknowledged.
+//! Consumer groups: the read position, the consumers, and the entries delivered but not
+//! acknowledged.
 //!
-//! A pending entry is stored twice: in the group's map, with its consumer and deliveries, and in the index of that
-//! consumer. Every change updates both. Consumers have numbers, so a pending entry refers to its consumer in four
-//! bytes.
+//! A pending entry is stored twice: in the group's map, with its consumer and deliveries, and in
+//! the index of that consumer. Every change updates both. Consumers have numbers, so a pending
+//! entry refers to its consumer in four bytes.
 
 use crate::memory::size_class::size_class;
 use crate::value::dirty_elements::DirtyElements;
@@ -13,7 +14,8 @@ use crate::value::stream::id_map::IdMap;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Number of a consumer within its group. Valid until the consumer is removed; then another one may get it.
+/// Number of a consumer within its group. Valid until the consumer is removed; then another one may
+/// get it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerId(u32);
 
@@ -99,7 +101,11 @@ impl Clone for ConsumerGroup {
     fn clone(&self) -> Self {
         let consumers = self.consumers.clone();
         // Clones have no spare capacity.
-        let indexes_bytes = consumers.iter().flatten().map(|consumer| consumer.pending.heap_bytes()).sum();
+        let indexes_bytes = consumers
+            .iter()
+            .flatten()
+            .map(|consumer| consumer.pending.heap_bytes())
+            .sum();
         Self {
             pending: self.pending.clone(),
             consumers,
@@ -113,8 +119,8 @@ impl Clone for ConsumerGroup {
 }
 
 impl ConsumerGroup {
-    /// Creates a group that has read up to `last_id`. `entries_read` is the number of entries up to there, if
-    /// known.
+    /// Creates a group that has read up to `last_id`. `entries_read` is the number of entries up to
+    /// there, if known.
     pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Self {
         Self {
             last_id,
@@ -129,8 +135,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Loads a group from a dump. Returns `None` if a pending entry does not belong to exactly one consumer, or a
-    /// name is repeated.
+    /// Loads a group from a dump. Returns `None` if a pending entry does not belong to exactly one
+    /// consumer, or a name is repeated.
     pub fn load(
         last_id: StreamId,
         entries_read: Option<u64>,
@@ -149,7 +155,14 @@ impl ConsumerGroup {
             group.consumer_mut(consumer)?.active_ms = loaded.active_ms;
             for id in loaded.pending {
                 let (delivery_ms, deliveries) = unowned.remove(&id)?;
-                group.assign(id, Nack { delivery_ms, deliveries, consumer });
+                group.assign(
+                    id,
+                    Nack {
+                        delivery_ms,
+                        deliveries,
+                        consumer,
+                    },
+                );
             }
         }
         unowned.is_empty().then_some(group)
@@ -183,8 +196,8 @@ impl ConsumerGroup {
         self.dirty_elements.mark_group();
     }
 
-    /// Advances the read position to `last_id`. Returns false if it is there or beyond. Leaves the counter
-    /// unchanged.
+    /// Advances the read position to `last_id`. Returns false if it is there or beyond. Leaves the
+    /// counter unchanged.
     pub fn raise_last_id(&mut self, last_id: StreamId) -> bool {
         let ahead = last_id > self.last_id;
         if ahead {
@@ -217,13 +230,22 @@ impl ConsumerGroup {
 
     /// All consumers, ordered by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
-        self.by_name.iter().filter_map(|number| self.consumer(ConsumerId(*number)))
+        self.by_name
+            .iter()
+            .filter_map(|number| self.consumer(ConsumerId(*number)))
     }
 
     /// The consumers from `name` on, with their numbers.
-    pub(crate) fn consumers_from(&self, name: &[u8]) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
+    pub(crate) fn consumers_from(
+        &self,
+        name: &[u8],
+    ) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
         let (Ok(from) | Err(from)) = self.position(name);
-        let ids = self.by_name.iter().skip(from).map(|number| ConsumerId(*number));
+        let ids = self
+            .by_name
+            .iter()
+            .skip(from)
+            .map(|number| ConsumerId(*number));
         ids.filter_map(|id| Some((id, self.consumer(id)?)))
     }
 
@@ -250,8 +272,12 @@ impl ConsumerGroup {
         let Err(at) = self.position(name) else {
             return None;
         };
-        let consumer =
-            Consumer { name: name.into(), pending: IdMap::new(), seen_ms: now_ms, active_ms: None };
+        let consumer = Consumer {
+            name: name.into(),
+            pending: IdMap::new(),
+            seen_ms: now_ms,
+            active_ms: None,
+        };
         let number = match self.vacant.pop() {
             Some(number) => {
                 if let Some(place) = self.consumers.get_mut(number as usize) {
@@ -270,8 +296,8 @@ impl ConsumerGroup {
         Some(ConsumerId(number))
     }
 
-    /// Removes a consumer and its pending entries. Returns the number of entries, or `None` if the consumer does
-    /// not exist.
+    /// Removes a consumer and its pending entries. Returns the number of entries, or `None` if the
+    /// consumer does not exist.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let at = self.position(name).ok()?;
         let number = self.by_name.remove(at);
@@ -290,7 +316,9 @@ impl ConsumerGroup {
     /// Position of a name in `by_name`, or where it would be inserted.
     fn position(&self, name: &[u8]) -> Result<usize, usize> {
         self.by_name.binary_search_by(|number| {
-            self.consumer(ConsumerId(*number)).map_or(&b""[..], Consumer::name).cmp(name)
+            self.consumer(ConsumerId(*number))
+                .map_or(&b""[..], Consumer::name)
+                .cmp(name)
         })
     }
 
@@ -315,8 +343,8 @@ impl ConsumerGroup {
         self.pending.get(id).copied()
     }
 
-    /// Sets the delivery state of an entry and assigns it to the consumer in `nack`. The entry may be new, or
-    /// pending for another consumer.
+    /// Sets the delivery state of an entry and assigns it to the consumer in `nack`. The entry may
+    /// be new, or pending for another consumer.
     pub fn assign(&mut self, id: StreamId, nack: Nack) {
         self.dirty_elements.mark_id(id);
         let owner = match self.pending.insert(id, nack) {
@@ -330,7 +358,11 @@ impl ConsumerGroup {
         self.edit_index(nack.consumer, |index| index.insert(id, ()));
     }
 
-    fn edit_index(&mut self, consumer: ConsumerId, edit: impl FnOnce(&mut IdMap<()>) -> Option<()>) {
+    fn edit_index(
+        &mut self,
+        consumer: ConsumerId,
+        edit: impl FnOnce(&mut IdMap<()>) -> Option<()>,
+    ) {
         if let Some(Some(consumer)) = self.consumers.get_mut(consumer.0 as usize) {
             let before_bytes = consumer.pending.heap_bytes();
             edit(&mut consumer.pending);
@@ -354,7 +386,9 @@ impl ConsumerGroup {
         }
         for consumer in self.consumers.iter_mut().flatten() {
             consumer.seen_ms = consumer.seen_ms.saturating_add_signed(by_ms);
-            consumer.active_ms = consumer.active_ms.map(|active_ms| active_ms.saturating_add_signed(by_ms));
+            consumer.active_ms = consumer
+                .active_ms
+                .map(|active_ms| active_ms.saturating_add_signed(by_ms));
         }
     }
 
@@ -377,7 +411,9 @@ impl ConsumerGroup {
             if part == 0 {
                 return self.pending.relocate(relocator, |_, _| {});
             }
-            let Some(consumer) = &mut self.consumers[part - 1] else { return Ok(()) };
+            let Some(consumer) = &mut self.consumers[part - 1] else {
+                return Ok(());
+            };
             relocator.slice(&mut consumer.name);
             consumer.pending.relocate(relocator, |_, _| {})
         })
@@ -387,19 +423,33 @@ impl ConsumerGroup {
     pub(super) fn validate(&self) {
         let mut names: Vec<&[u8]> = self.consumers().map(Consumer::name).collect();
         assert_eq!(names.len(), self.consumers.iter().flatten().count());
-        assert_eq!(names.iter().map(|name| size_class(name.len())).sum::<usize>(), self.names_bytes);
+        assert_eq!(
+            names
+                .iter()
+                .map(|name| size_class(name.len()))
+                .sum::<usize>(),
+            self.names_bytes
+        );
         assert!(names.is_sorted());
         names.dedup();
         assert_eq!(names.len() + self.vacant.len(), self.consumers.len());
-        assert_eq!(self.consumers().map(Consumer::pending_len).sum::<usize>(), self.pending.len());
-        let indexes_bytes: usize = self.consumers().map(|consumer| consumer.pending.heap_bytes()).sum();
+        assert_eq!(
+            self.consumers().map(Consumer::pending_len).sum::<usize>(),
+            self.pending.len()
+        );
+        let indexes_bytes: usize = self
+            .consumers()
+            .map(|consumer| consumer.pending.heap_bytes())
+            .sum();
         assert_eq!(indexes_bytes, self.indexes_bytes);
         self.pending.validate();
         for consumer in self.consumers() {
             consumer.pending.validate();
         }
         for (id, nack) in self.pending.iter() {
-            let consumer = self.consumer(nack.consumer).expect("a pending entry has a consumer");
+            let consumer = self
+                .consumer(nack.consumer)
+                .expect("a pending entry has a consumer");
             assert!(consumer.pending.get(id).is_some());
         }
     }

@@ -1,6 +1,7 @@
 //! IDs of stream entries: a time in ms and a sequence number.
 //!
-//! Parsing accepts exactly what Redis accepts; formatting produces the canonical text. Neither allocates.
+//! Parsing accepts exactly what Redis accepts; formatting produces the canonical text. Neither
+//! allocates.
 
 use larder_base::num::{IntegerText, parse_i64, parse_u64};
 
@@ -25,7 +26,10 @@ impl StreamId {
     /// `0-0`, which no entry can have.
     pub const MIN: Self = Self { ms: 0, seq: 0 };
     /// The greatest possible ID.
-    pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
+    pub const MAX: Self = Self {
+        ms: u64::MAX,
+        seq: u64::MAX,
+    };
 
     pub const fn new(ms: u64, seq: u64) -> Self {
         Self { ms, seq }
@@ -65,7 +69,10 @@ impl StreamId {
             Some(seq) => number(seq)?,
             None => missing_seq,
         };
-        Some(Self { ms: number(ms)?, seq })
+        Some(Self {
+            ms: number(ms)?,
+            seq,
+        })
     }
 
     /// Parses `<ms>-*`, whose sequence number is chosen later.
@@ -90,8 +97,8 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     })
 }
 
-/// Parses one part of an ID. As in Redis, leading blanks, signs and zeros are accepted, and a negative number that
-/// is not canonical wraps around.
+/// Parses one part of an ID. As in Redis, leading blanks, signs and zeros are accepted, and a
+/// negative number that is not canonical wraps around.
 fn number(text: &[u8]) -> Option<u64> {
     if let Some(value) = parse_u64(text) {
         return Some(value);
@@ -99,7 +106,10 @@ fn number(text: &[u8]) -> Option<u64> {
     if parse_i64(text).is_some() {
         return None;
     }
-    let blanks = text.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == 0x0b).count();
+    let blanks = text
+        .iter()
+        .take_while(|byte| byte.is_ascii_whitespace() || **byte == 0x0b)
+        .count();
     let (negative, digits) = match &text[blanks..] {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
@@ -110,7 +120,11 @@ fn number(text: &[u8]) -> Option<u64> {
         [] if zeros > 0 => 0,
         rest => parse_u64(rest)?,
     };
-    Some(if negative { value.wrapping_neg() } else { value })
+    Some(if negative {
+        value.wrapping_neg()
+    } else {
+        value
+    })
 }
 
 /// The text of an ID, without an allocation.
@@ -122,7 +136,10 @@ pub struct IdText {
 
 impl IdText {
     pub fn of(id: StreamId) -> Self {
-        let mut text = Self { bytes: [0; TEXT_MAX_BYTES], len: 0 };
+        let mut text = Self {
+            bytes: [0; TEXT_MAX_BYTES],
+            len: 0,
+        };
         let mut number = IntegerText::new();
         text.push(number.format_u64(id.ms));
         text.push(b"-");
@@ -154,7 +171,10 @@ mod tests {
             ("0-0", id(0, 0)),
             ("5", id(5, 7)),
             ("5-3", id(5, 3)),
-            ("18446744073709551615-18446744073709551615", Some(StreamId::MAX)),
+            (
+                "18446744073709551615-18446744073709551615",
+                Some(StreamId::MAX),
+            ),
             ("007-01", id(7, 1)),
             (" 7-+1", id(7, 1)),
             ("7-1\0rest", id(7, 1)),
@@ -185,13 +205,20 @@ mod tests {
         let edge = StreamId::new(4, u64::MAX);
         assert_eq!(edge.next(), id(5, 0));
         assert_eq!(StreamId::new(5, 0).previous(), Some(edge));
-        assert_eq!((StreamId::MAX.next(), StreamId::MIN.previous()), (None, None));
+        assert_eq!(
+            (StreamId::MAX.next(), StreamId::MIN.previous()),
+            (None, None)
+        );
         assert_eq!(StreamId::MIN.next(), id(0, 1));
     }
 
     #[test]
     fn the_text_parses_back() {
-        for case in [StreamId::MIN, StreamId::new(1_700_000_000_000, 3), StreamId::MAX] {
+        for case in [
+            StreamId::MIN,
+            StreamId::new(1_700_000_000_000, 3),
+            StreamId::MAX,
+        ] {
             let text = IdText::of(case);
             assert_eq!(StreamId::parse(text.as_bytes(), 1), Some(case));
         }

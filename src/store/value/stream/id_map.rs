@@ -1,10 +1,10 @@
 //! Ordered map by stream ID, for keys that are mostly added at the end and removed at the start.
 //!
-//! The elements lie in sorted chunks of bounded length. Unlike a tree, the map wastes no memory when filled from
-//! one end, and its exact size is known.
+//! The elements lie in sorted chunks of bounded length. Unlike a tree, the map wastes no memory
+//! when filled from one end, and its exact size is known.
 //!
-//! Invariants: no chunk is empty or longer than `CHUNK_MAX`; IDs ascend throughout. A change moves the elements of
-//! at most two chunks, and sometimes the handles of the chunks on the nearer side.
+//! Invariants: no chunk is empty or longer than `CHUNK_MAX`; IDs ascend throughout. A change moves
+//! the elements of at most two chunks, and sometimes the handles of the chunks on the nearer side.
 
 use crate::memory::size_class::size_class;
 use crate::value::relocator::{Paused, Relocator};
@@ -48,7 +48,11 @@ impl<V: Clone> Clone for IdMap<V> {
     fn clone(&self) -> Self {
         let chunks = self.chunks.clone();
         let chunks_bytes = chunks.iter().map(chunk_bytes).sum();
-        Self { chunks, len: self.len, chunks_bytes }
+        Self {
+            chunks,
+            len: self.len,
+            chunks_bytes,
+        }
     }
 }
 
@@ -59,7 +63,11 @@ fn chunk_bytes<T>(chunk: &Vec<T>) -> usize {
 impl<V> IdMap<V> {
     /// Creates an empty map without allocating.
     pub(crate) const fn new() -> Self {
-        Self { chunks: VecDeque::new(), len: 0, chunks_bytes: 0 }
+        Self {
+            chunks: VecDeque::new(),
+            len: 0,
+            chunks_bytes: 0,
+        }
     }
 
     /// Number of elements.
@@ -79,22 +87,27 @@ impl<V> IdMap<V> {
 
     /// Position of `id`, or where it would be inserted, which may be the end of a chunk.
     fn find(&self, id: StreamId) -> Result<IdMapPosition, IdMapPosition> {
-        let starts_before = |chunk: &Vec<(StreamId, V)>| chunk.first().is_some_and(|(first, _)| *first <= id);
+        let starts_before =
+            |chunk: &Vec<(StreamId, V)>| chunk.first().is_some_and(|(first, _)| *first <= id);
         let behind = match self.chunks.back() {
             // New IDs usually belong to the end.
             Some(last) if starts_before(last) => self.chunks.len(),
             _ => self.chunks.partition_point(starts_before),
         };
         let chunk = behind.saturating_sub(1);
-        let found = self
-            .chunks
-            .get(chunk)
-            .map_or(Err(0), |elements| elements.binary_search_by(|(known, _)| known.cmp(&id)));
-        found.map(|at| IdMapPosition { chunk, at }).map_err(|at| IdMapPosition { chunk, at })
+        let found = self.chunks.get(chunk).map_or(Err(0), |elements| {
+            elements.binary_search_by(|(known, _)| known.cmp(&id))
+        });
+        found
+            .map(|at| IdMapPosition { chunk, at })
+            .map_err(|at| IdMapPosition { chunk, at })
     }
 
     pub(crate) fn get(&self, id: StreamId) -> Option<&V> {
-        self.find(id).ok().and_then(|position| self.at(position)).map(|(_, value)| value)
+        self.find(id)
+            .ok()
+            .and_then(|position| self.at(position))
+            .map(|(_, value)| value)
     }
 
     /// The value of `id`, for writing.
@@ -110,12 +123,18 @@ impl<V> IdMap<V> {
 
     /// The element at a position.
     pub(crate) fn at(&self, position: IdMapPosition) -> Option<(StreamId, &V)> {
-        self.chunks.get(position.chunk)?.get(position.at).map(|(id, value)| (*id, value))
+        self.chunks
+            .get(position.chunk)?
+            .get(position.at)
+            .map(|(id, value)| (*id, value))
     }
 
     /// The element at a position, with its value for writing.
     pub(crate) fn at_mut(&mut self, position: IdMapPosition) -> Option<(StreamId, &mut V)> {
-        self.chunks.get_mut(position.chunk)?.get_mut(position.at).map(|(id, value)| (*id, value))
+        self.chunks
+            .get_mut(position.chunk)?
+            .get_mut(position.at)
+            .map(|(id, value)| (*id, value))
     }
 
     /// Position of the first element.
@@ -136,7 +155,10 @@ impl<V> IdMap<V> {
         if at < self.chunks.get(position.chunk)?.len() {
             return Some(IdMapPosition { at, ..position });
         }
-        (position.chunk + 1 < self.chunks.len()).then_some(IdMapPosition { chunk: position.chunk + 1, at: 0 })
+        (position.chunk + 1 < self.chunks.len()).then_some(IdMapPosition {
+            chunk: position.chunk + 1,
+            at: 0,
+        })
     }
 
     /// Position of the previous element.
@@ -184,7 +206,9 @@ impl<V> IdMap<V> {
     pub(crate) fn insert(&mut self, id: StreamId, value: V) -> Option<V> {
         let IdMapPosition { chunk, at } = match self.find(id) {
             Ok(position) => {
-                return self.at_mut(position).map(|(_, present)| std::mem::replace(present, value));
+                return self
+                    .at_mut(position)
+                    .map(|(_, present)| std::mem::replace(present, value));
             }
             Err(position) => position,
         };
@@ -196,7 +220,8 @@ impl<V> IdMap<V> {
         None
     }
 
-    /// Prepares the insertion of an element at a position. Returns the position after a possible split.
+    /// Prepares the insertion of an element at a position. Returns the position after a possible
+    /// split.
     fn split_if_full(&mut self, chunk: usize, at: usize) -> (usize, usize) {
         let at_the_end = chunk + 1 >= self.chunks.len();
         let Some(elements) = self.chunks.get_mut(chunk) else {
@@ -218,7 +243,11 @@ impl<V> IdMap<V> {
         let mut behind = Vec::with_capacity(CHUNK_MAX);
         behind.extend(elements.drain(half..));
         self.add_chunk(chunk + 1, behind);
-        if at <= half { (chunk, at) } else { (chunk + 1, at - half) }
+        if at <= half {
+            (chunk, at)
+        } else {
+            (chunk + 1, at - half)
+        }
     }
 
     fn add_chunk(&mut self, chunk: usize, elements: Vec<(StreamId, V)>) -> (usize, usize) {
@@ -254,11 +283,13 @@ impl<V> IdMap<V> {
         Some(removed)
     }
 
-    /// Restores the invariants after a removal: drops an empty chunk, merges a sparse one with a neighbour, or
-    /// shrinks it.
+    /// Restores the invariants after a removal: drops an empty chunk, merges a sparse one with a
+    /// neighbour, or shrinks it.
     fn rebalance(&mut self, chunk: usize) {
         let len_of = |chunk: Option<usize>| {
-            chunk.and_then(|chunk| self.chunks.get(chunk)).map_or(usize::MAX, Vec::len)
+            chunk
+                .and_then(|chunk| self.chunks.get(chunk))
+                .map_or(usize::MAX, Vec::len)
         };
         let len = len_of(Some(chunk));
         let fits = |other: usize| other.saturating_add(len) <= CHUNK_MAX / 2;
@@ -284,7 +315,9 @@ impl<V> IdMap<V> {
 
     /// Merges a chunk with the next one.
     fn join(&mut self, chunk: usize) {
-        let Some(mut behind) = self.drop_chunk(chunk + 1) else { return };
+        let Some(mut behind) = self.drop_chunk(chunk + 1) else {
+            return;
+        };
         if let Some(elements) = self.chunks.get_mut(chunk) {
             self.chunks_bytes -= chunk_bytes(elements);
             elements.reserve_exact(behind.len());
@@ -307,16 +340,25 @@ impl<V> IdMap<V> {
     ) -> Result<(), Paused> {
         relocator.deque(&mut self.chunks);
         relocator.each(self.chunks.len(), |relocator, at| {
-            relocator.items(&mut self.chunks[at], |(_, value), relocator| visit(value, relocator))
+            relocator.items(&mut self.chunks[at], |(_, value), relocator| {
+                visit(value, relocator)
+            })
         })
     }
 
     /// Recounts all sums and checks the order.
     #[cfg(test)]
     pub(crate) fn validate(&self) {
-        assert!(self.chunks.iter().all(|chunk| (1..=CHUNK_MAX).contains(&chunk.len())));
+        assert!(
+            self.chunks
+                .iter()
+                .all(|chunk| (1..=CHUNK_MAX).contains(&chunk.len()))
+        );
         assert_eq!(self.chunks.iter().map(Vec::len).sum::<usize>(), self.len);
-        assert_eq!(self.chunks.iter().map(chunk_bytes).sum::<usize>(), self.chunks_bytes);
+        assert_eq!(
+            self.chunks.iter().map(chunk_bytes).sum::<usize>(),
+            self.chunks_bytes
+        );
         assert!(self.chunks.iter().flatten().is_sorted_by(|a, b| a.0 < b.0));
     }
 }
@@ -328,7 +370,8 @@ mod tests {
     use larder_base::rng::Rng;
     use std::collections::BTreeMap;
 
-    /// Inserts at the end or anywhere, removes at the start or anywhere; `range` is the number of distinct IDs.
+    /// Inserts at the end or anywhere, removes at the start or anywhere; `range` is the number of
+    /// distinct IDs.
     fn run(seed: u64, range: u64, steps: usize) {
         let mut rng = Rng::seeded(seed);
         let mut map = IdMap::new();
@@ -349,13 +392,19 @@ mod tests {
                 4 | 5 => assert_eq!(map.pop_first(), model.pop_first()),
                 _ => {
                     let some = model.range(id..).next().map(|(id, _)| *id);
-                    assert_eq!(some.and_then(|some| map.remove(some)), some.and_then(|id| model.remove(&id)));
+                    assert_eq!(
+                        some.and_then(|some| map.remove(some)),
+                        some.and_then(|id| model.remove(&id))
+                    );
                 }
             }
             let at = |position: Option<_>| {
-                position.and_then(|position| map.at(position)).map(|(id, value)| (id, *value))
+                position
+                    .and_then(|position| map.at(position))
+                    .map(|(id, value)| (id, *value))
             };
-            let in_model = |found: Option<(&StreamId, &usize)>| found.map(|(id, value)| (*id, *value));
+            let in_model =
+                |found: Option<(&StreamId, &usize)>| found.map(|(id, value)| (*id, *value));
             assert_eq!(map.get(id), model.get(&id));
             assert_eq!(at(map.floor(id)), in_model(model.range(..=id).next_back()));
             assert_eq!(at(map.ceiling(id)), in_model(model.range(id..).next()));
@@ -366,7 +415,8 @@ mod tests {
                 let all: Vec<_> = map.iter_from(id).map(|(id, value)| (id, *value)).collect();
                 let expected: Vec<_> = model.range(id..).map(|(id, value)| (*id, *value)).collect();
                 assert_eq!(all, expected, "seed {seed} step {step}");
-                let backward = std::iter::successors(map.last(), |position| map.previous(*position)).count();
+                let backward =
+                    std::iter::successors(map.last(), |position| map.previous(*position)).count();
                 assert_eq!((backward, map.iter().count()), (model.len(), map.len()));
             }
         }
@@ -392,6 +442,10 @@ mod tests {
             map.remove(StreamId::new(ms, 0));
         }
         map.validate();
-        assert!(map.heap_bytes() < 1000 * 17 + 2 * 32 * 800, "{}", map.heap_bytes());
+        assert!(
+            map.heap_bytes() < 1000 * 17 + 2 * 32 * 800,
+            "{}",
+            map.heap_bytes()
+        );
     }
 }

@@ -11,8 +11,9 @@
 //! delta    tracking of changes during a migration
 //! ```
 //!
-//! A stream has no packed encoding. It remains when its last entry is deleted, because its metadata and groups are
-//! still needed. Its size is maintained on every change, so [`Stream::heap_bytes`] is O(1).
+//! A stream has no packed encoding. It remains when its last entry is deleted, because its metadata
+//! and groups are still needed. Its size is maintained on every change, so [`Stream::heap_bytes`]
+//! is O(1).
 
 pub(crate) mod cursor;
 mod delta;
@@ -65,8 +66,15 @@ impl Clone for Stream {
     fn clone(&self) -> Self {
         let groups = self.groups.clone();
         // Clones have no spare capacity.
-        let groups_bytes = groups.iter().map(|(name, group)| group_bytes(name, group)).sum();
-        Self { entries: self.entries.clone(), groups, groups_bytes }
+        let groups_bytes = groups
+            .iter()
+            .map(|(name, group)| group_bytes(name, group))
+            .sum();
+        Self {
+            entries: self.entries.clone(),
+            groups,
+            groups_bytes,
+        }
     }
 }
 
@@ -77,17 +85,25 @@ fn group_bytes(name: &[u8], group: &ConsumerGroup) -> usize {
 impl Stream {
     /// Creates a stream without entries or groups.
     pub const fn new() -> Self {
-        Self { entries: StreamEntries::new(), groups: Vec::new(), groups_bytes: 0 }
+        Self {
+            entries: StreamEntries::new(),
+            groups: Vec::new(),
+            groups_bytes: 0,
+        }
     }
 
     /// Creates a stream from entries, without groups.
     pub(crate) fn from_entries(entries: StreamEntries) -> Self {
-        Self { entries, ..Self::default() }
+        Self {
+            entries,
+            ..Self::default()
+        }
     }
 
     /// Heap memory, this struct excluded. O(1).
     pub fn heap_bytes(&self) -> usize {
-        let table = size_class(self.groups.capacity() * size_of::<(Box<[u8]>, Box<ConsumerGroup>)>());
+        let table =
+            size_class(self.groups.capacity() * size_of::<(Box<[u8]>, Box<ConsumerGroup>)>());
         self.entries.heap_bytes() + table + self.groups_bytes
     }
 
@@ -112,7 +128,8 @@ impl Stream {
 
     /// Position of a name in `groups`, or where it would be inserted.
     fn position(&self, name: &[u8]) -> Result<usize, usize> {
-        self.groups.binary_search_by(|(known, _)| (**known).cmp(name))
+        self.groups
+            .binary_search_by(|(known, _)| (**known).cmp(name))
     }
 
     /// Finds a group by name.
@@ -126,7 +143,10 @@ impl Stream {
         let Err(at) = self.position(name) else {
             return false;
         };
-        if group.dirty_elements.start_trackers_of(&self.entries.dirty_elements) {
+        if group
+            .dirty_elements
+            .start_trackers_of(&self.entries.dirty_elements)
+        {
             group.mark_all_dirty();
         }
         self.groups_bytes += group_bytes(name, &group);
@@ -162,7 +182,8 @@ impl Stream {
         true
     }
 
-    /// Calls `edit` with the entries and the group `name`. Returns `None` if there is no such group.
+    /// Calls `edit` with the entries and the group `name`. Returns `None` if there is no such
+    /// group.
     pub fn edit_group<R>(
         &mut self,
         name: &[u8],
@@ -191,10 +212,15 @@ impl Stream {
         Some(result)
     }
 
-    /// Number of entries that the group has not read yet, as XINFO GROUPS reports. `None` if deletions make it
-    /// unknown.
+    /// Number of entries that the group has not read yet, as XINFO GROUPS reports. `None` if
+    /// deletions make it unknown.
     pub fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
-        let StreamMeta { first_id, max_deleted_id, entries_added, .. } = *self.entries.meta();
+        let StreamMeta {
+            first_id,
+            max_deleted_id,
+            entries_added,
+            ..
+        } = *self.entries.meta();
         if entries_added == 0 || self.entries.length() == 0 {
             return Some(0);
         }
@@ -205,24 +231,29 @@ impl Stream {
             Some(entries_read) if !self.entries.has_gap_from(group.last_id()) => entries_read,
             _ => self.entries.count_up_to(group.last_id())?,
         };
-        // After a wrong ENTRIESREAD or ENTRIESADDED, the group may count more entries than the stream.
+        // After a wrong ENTRIESREAD or ENTRIESADDED, the group may count more entries than the
+        // stream.
         i64::try_from(entries_added.saturating_sub(entries_read)).ok()
     }
 
-    /// Number of nodes that Redis's radix tree would need, as XINFO STREAM reports. Exact up to 4096 listpack
-    /// nodes, extrapolated beyond.
+    /// Number of nodes that Redis's radix tree would need, as XINFO STREAM reports. Exact up to
+    /// 4096 listpack nodes, extrapolated beyond.
     pub fn radix_nodes(&self) -> u64 {
         let total = self.entries.nodes_len() as u64;
         let sampled = total.min(RADIX_SAMPLE_NODES as u64);
         if total == 0 {
             return 1;
         }
-        let keys = self.entries.nodes().take(RADIX_SAMPLE_NODES).map(|(master, _)| {
-            let mut key = [0; 16];
-            key[..8].copy_from_slice(&master.ms.to_be_bytes());
-            key[8..].copy_from_slice(&master.seq.to_be_bytes());
-            key
-        });
+        let keys = self
+            .entries
+            .nodes()
+            .take(RADIX_SAMPLE_NODES)
+            .map(|(master, _)| {
+                let mut key = [0; 16];
+                key[..8].copy_from_slice(&master.ms.to_be_bytes());
+                key[8..].copy_from_slice(&master.seq.to_be_bytes());
+                key
+            });
         radix_nodes(keys) * total / sampled
     }
 
@@ -248,7 +279,11 @@ impl Stream {
             group.validate();
         }
         assert!(self.groups.is_sorted_by(|a, b| a.0 < b.0));
-        let groups_bytes: usize = self.groups.iter().map(|(name, group)| group_bytes(name, group)).sum();
+        let groups_bytes: usize = self
+            .groups
+            .iter()
+            .map(|(name, group)| group_bytes(name, group))
+            .sum();
         assert_eq!(groups_bytes, self.groups_bytes);
     }
 }
@@ -303,8 +338,8 @@ impl Collection for Box<Stream> {
     }
 }
 
-/// Counts the nodes of a compressed radix tree over ascending keys. There is one node for each key's end, for each
-/// byte where keys diverge, and for each run of bytes between those.
+/// Counts the nodes of a compressed radix tree over ascending keys. There is one node for each
+/// key's end, for each byte where keys diverge, and for each run of bytes between those.
 fn radix_nodes(keys: impl Iterator<Item = [u8; 16]>) -> u64 {
     // Depths at which keys diverge, on the path to the last key.
     let mut forks: Vec<usize> = Vec::new();

@@ -1,10 +1,11 @@
-//! Streams against a simple map after random operations, and the node layout against bytes from Redis.
+//! Streams against a simple map after random operations, and the node layout against bytes from
+//! Redis.
 
 use crate::value::Thresholds;
 use crate::value::listpack::{Pack, PackBuf};
 use crate::value::stream::{
-    ConsumerGroup, Direction, LoadedConsumer, Nack, NewId, Stream, StreamAddError, StreamEntries, StreamId,
-    StreamMeta, Trim, TrimStrategy,
+    ConsumerGroup, Direction, LoadedConsumer, Nack, NewId, Stream, StreamAddError, StreamEntries,
+    StreamId, StreamMeta, Trim, TrimStrategy,
 };
 use larder_base::rng::Rng;
 use std::collections::BTreeMap;
@@ -38,12 +39,24 @@ fn read(
 }
 
 fn random_pairs(rng: &mut Rng) -> Pairs {
-    let texts: [&[u8]; 6] = [b"", b"7", b"-70000", b"field", b"a rather long field", b"007"];
+    let texts: [&[u8]; 6] = [
+        b"",
+        b"7",
+        b"-70000",
+        b"field",
+        b"a rather long field",
+        b"007",
+    ];
     let text = |rng: &mut Rng| texts[rng.below(6) as usize].to_vec();
     match rng.below(3) {
         0 => vec![(b"same".to_vec(), text(rng))],
-        1 => vec![(b"same".to_vec(), text(rng)), (b"12".to_vec(), vec![b'x'; rng.below(300) as usize])],
-        _ => (0..1 + rng.below(4)).map(|_| (text(rng), text(rng))).collect(),
+        1 => vec![
+            (b"same".to_vec(), text(rng)),
+            (b"12".to_vec(), vec![b'x'; rng.below(300) as usize]),
+        ],
+        _ => (0..1 + rng.below(4))
+            .map(|_| (text(rng), text(rng)))
+            .collect(),
     }
 }
 
@@ -71,7 +84,11 @@ fn trim(rng: &mut Rng, entries: &mut StreamEntries, model: &mut BTreeMap<StreamI
         TrimStrategy::MaxLen(count) => (model.len() as u64).saturating_sub(count),
         TrimStrategy::MinId(id) => model.range(..id).count() as u64,
     };
-    let removed = entries.trim(Trim { strategy, approximate, limit });
+    let removed = entries.trim(Trim {
+        strategy,
+        approximate,
+        limit,
+    });
     assert!(removed <= surplus && limit.is_none_or(|limit| removed <= limit || !approximate));
     if !approximate && limit.is_none() {
         assert_eq!(removed, surplus);
@@ -92,14 +109,18 @@ fn entries_match_a_map() {
                 0..6 => {
                     let last = entries.meta().last_id;
                     let id = match rng.below(3) {
-                        0 => NewId::Auto { now_ms: rng.below(100) },
+                        0 => NewId::Auto {
+                            now_ms: rng.below(100),
+                        },
                         1 => NewId::AutoSequence(last.ms.saturating_sub(1) + rng.below(3)),
                         _ => NewId::Explicit(StreamId::new(last.ms + rng.below(2), rng.below(4))),
                     };
                     let new = random_pairs(&mut rng);
                     match entries.add(id, pairs(&new), &bounds(&mut rng)) {
                         Ok(id) => assert!(id > last && model.insert(id, new).is_none()),
-                        Err(error) => assert_eq!(error, StreamAddError::NotGreater, "{id:?} {last:?}"),
+                        Err(error) => {
+                            assert_eq!(error, StreamAddError::NotGreater, "{id:?} {last:?}")
+                        }
                     }
                 }
                 6 | 7 => {
@@ -131,7 +152,10 @@ fn entries_match_a_map() {
             }
             entries.validate();
             assert_eq!(entries.length(), model.len() as u64);
-            assert_eq!(entries.last_entry_id(), model.last_key_value().map(|(id, _)| *id));
+            assert_eq!(
+                entries.last_entry_id(),
+                model.last_key_value().map(|(id, _)| *id)
+            );
         }
         entries.clone().validate();
         for direction in [Direction::Forward, Direction::Backward] {
@@ -142,7 +166,10 @@ fn entries_match_a_map() {
             for (_, pairs) in expected.iter_mut().skip(1).step_by(2) {
                 pairs.clear();
             }
-            assert_eq!(read(&entries, StreamId::MIN, StreamId::MAX, direction), expected);
+            assert_eq!(
+                read(&entries, StreamId::MIN, StreamId::MAX, direction),
+                expected
+            );
         }
     }
 }
@@ -154,7 +181,13 @@ fn node_bytes_match_redis() {
         b"\x1d\0\0\0\x0a\0\x01\x01\0\x01\x01\x01\x81f\x02\0\x01\x02\x01\0\x01\0\x01\x81v\x02\x04\x01\xff";
     let mut entries = StreamEntries::default();
     let new = vec![(b"f".to_vec(), b"v".to_vec())];
-    entries.add(NewId::Explicit(StreamId::new(1, 1)), pairs(&new), &Thresholds::default()).expect("it fits");
+    entries
+        .add(
+            NewId::Explicit(StreamId::new(1, 1)),
+            pairs(&new),
+            &Thresholds::default(),
+        )
+        .expect("it fits");
     let (master, node) = entries.nodes().next().expect("one node");
     assert_eq!(master, StreamId::new(1, 1));
     assert_eq!(node.as_pack().bytes(), dumped);
@@ -164,22 +197,49 @@ fn node_bytes_match_redis() {
 fn only_valid_nodes_are_loaded() {
     let mut entries = StreamEntries::default();
     for ms in 1..6 {
-        let new = vec![(b"f".to_vec(), vec![b'v'; ms as usize]), (b"g".to_vec(), b"1".to_vec())];
+        let new = vec![
+            (b"f".to_vec(), vec![b'v'; ms as usize]),
+            (b"g".to_vec(), b"1".to_vec()),
+        ];
         let new = if ms == 4 { vec![new[1].clone()] } else { new };
         entries
-            .add(NewId::Explicit(StreamId::new(ms, 0)), pairs(&new), &Thresholds::default())
+            .add(
+                NewId::Explicit(StreamId::new(ms, 0)),
+                pairs(&new),
+                &Thresholds::default(),
+            )
             .expect("it fits");
     }
     assert!(entries.delete(StreamId::new(3, 0)));
-    let (master, node) =
-        entries.nodes().next().map(|(master, node)| (master, node.clone())).expect("one node");
+    let (master, node) = entries
+        .nodes()
+        .next()
+        .map(|(master, node)| (master, node.clone()))
+        .expect("one node");
     let meta = *entries.meta();
-    let load = |nodes: &[(StreamId, PackBuf)], meta| StreamEntries::from_nodes(nodes.iter().cloned(), meta);
+    let load = |nodes: &[(StreamId, PackBuf)], meta| {
+        StreamEntries::from_nodes(nodes.iter().cloned(), meta)
+    };
     let reloaded = load(&[(master, node.clone())], meta).expect("the node is valid");
     assert_eq!((reloaded.length(), *reloaded.meta()), (4, meta));
 
-    assert!(load(&[(StreamId::new(2, 0), node.clone()), (master, node.clone())], meta).is_none());
-    assert!(load(&[(master, node.clone())], StreamMeta { last_id: StreamId::new(4, 0), ..meta }).is_none());
+    assert!(
+        load(
+            &[(StreamId::new(2, 0), node.clone()), (master, node.clone())],
+            meta
+        )
+        .is_none()
+    );
+    assert!(
+        load(
+            &[(master, node.clone())],
+            StreamMeta {
+                last_id: StreamId::new(4, 0),
+                ..meta
+            }
+        )
+        .is_none()
+    );
     assert!(load(&[(master, PackBuf::new())], meta).is_none());
     let elements = node.as_pack().len();
     for at in 0..elements {
@@ -188,7 +248,10 @@ fn only_valid_nodes_are_loaded() {
         cut.remove(at, 1);
         assert!(Pack::from_untrusted(cut.as_pack().bytes()).is_some());
         let loaded = load(&[(master, cut)], meta);
-        assert!(loaded.is_none_or(|loaded| read_all(&loaded) < elements), "the iteration ends");
+        assert!(
+            loaded.is_none_or(|loaded| read_all(&loaded) < elements),
+            "the iteration ends"
+        );
     }
     // Random listpacks are rejected or read without a panic.
     let mut rng = Rng::seeded(7);
@@ -203,7 +266,11 @@ fn only_valid_nodes_are_loaded() {
         {
             read_all(&loaded);
             loaded.delete(StreamId::new(2, 0));
-            loaded.trim(Trim { strategy: TrimStrategy::MaxLen(1), approximate: false, limit: None });
+            loaded.trim(Trim {
+                strategy: TrimStrategy::MaxLen(1),
+                approximate: false,
+                limit: None,
+            });
             loaded.validate();
         }
     }
@@ -234,12 +301,21 @@ fn groups_match_a_map() {
                     let created = group.create_consumer(name, 5);
                     assert_ne!(known.is_some(), created.is_some());
                     let consumer = known.or(created).expect("one of them");
-                    group.assign(id, Nack { delivery_ms: 5, deliveries: 1, consumer });
+                    group.assign(
+                        id,
+                        Nack {
+                            delivery_ms: 5,
+                            deliveries: 1,
+                            consumer,
+                        },
+                    );
                     model.insert(id, (name, 1));
                 }
                 4 => {
                     group.redeliver(id, 9);
-                    model.entry(id).and_modify(|(_, deliveries)| *deliveries += 1);
+                    model
+                        .entry(id)
+                        .and_modify(|(_, deliveries)| *deliveries += 1);
                 }
                 5 | 6 => assert_eq!(group.acknowledge(id), model.remove(&id).is_some()),
                 _ if rng.below(8) == 0 => {
@@ -256,10 +332,21 @@ fn groups_match_a_map() {
         let group = stream.group(b"g").expect("the group exists");
         let pending: Vec<_> = group
             .pending_from(StreamId::MIN)
-            .map(|(id, nack)| (id, (group.consumer(nack.consumer).expect("owned").name(), nack.deliveries)))
+            .map(|(id, nack)| {
+                (
+                    id,
+                    (
+                        group.consumer(nack.consumer).expect("owned").name(),
+                        nack.deliveries,
+                    ),
+                )
+            })
             .collect();
         assert_eq!(pending, model.into_iter().collect::<Vec<_>>());
-        assert_eq!(group.pending_ends().map(|ends| ends.0), pending.first().map(|(id, _)| *id));
+        assert_eq!(
+            group.pending_ends().map(|ends| ends.0),
+            pending.first().map(|(id, _)| *id)
+        );
         reload(group);
         assert!(stream.remove_group(b"g") && !stream.remove_group(b"g"));
         assert_eq!(stream.heap_bytes(), 0);
@@ -268,8 +355,10 @@ fn groups_match_a_map() {
 
 /// A dump holds all that is needed to restore a group.
 fn reload(group: &ConsumerGroup) {
-    let pending: Vec<_> =
-        group.pending_from(StreamId::MIN).map(|(id, nack)| (id, nack.delivery_ms, nack.deliveries)).collect();
+    let pending: Vec<_> = group
+        .pending_from(StreamId::MIN)
+        .map(|(id, nack)| (id, nack.delivery_ms, nack.deliveries))
+        .collect();
     let consumers: Vec<_> = group
         .consumers()
         .map(|consumer| LoadedConsumer {
@@ -280,7 +369,12 @@ fn reload(group: &ConsumerGroup) {
         })
         .collect();
     let load = |consumers: &[LoadedConsumer]| {
-        ConsumerGroup::load(group.last_id(), None, pending.iter().copied(), consumers.iter().cloned())
+        ConsumerGroup::load(
+            group.last_id(),
+            None,
+            pending.iter().copied(),
+            consumers.iter().cloned(),
+        )
     };
     let reloaded = load(&consumers).expect("the group is valid");
     reloaded.validate();
@@ -298,7 +392,10 @@ fn lag_is_reported_where_it_is_known() {
     let one = vec![(b"f".to_vec(), b"v".to_vec())];
     let add = |stream: &mut Stream, ms| {
         let id = NewId::Explicit(StreamId::new(ms, 0));
-        stream.entries_mut().add(id, pairs(&one), &Thresholds::default()).expect("the ID is greater")
+        stream
+            .entries_mut()
+            .add(id, pairs(&one), &Thresholds::default())
+            .expect("the ID is greater")
     };
     stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
     let lag = |stream: &Stream| stream.lag(stream.group(b"g").expect("the group exists"));
@@ -326,11 +423,25 @@ fn lag_is_reported_where_it_is_known() {
     assert_eq!(lag(&stream), None);
     assert_eq!((read_one(&mut stream), lag(&stream)), (Some(None), None));
     assert_eq!((read_one(&mut stream), lag(&stream)), (Some(None), None));
-    assert_eq!((read_one(&mut stream), lag(&stream)), (Some(Some(5)), Some(0)));
+    assert_eq!(
+        (read_one(&mut stream), lag(&stream)),
+        (Some(Some(5)), Some(0))
+    );
     add(&mut stream, 6);
     assert_eq!(lag(&stream), Some(1));
-    stream.entries_mut().trim(Trim { strategy: TrimStrategy::MaxLen(0), approximate: false, limit: None });
-    assert_eq!((stream.entries().length(), stream.entries().nodes_len(), lag(&stream)), (0, 0, Some(0)));
+    stream.entries_mut().trim(Trim {
+        strategy: TrimStrategy::MaxLen(0),
+        approximate: false,
+        limit: None,
+    });
+    assert_eq!(
+        (
+            stream.entries().length(),
+            stream.entries().nodes_len(),
+            lag(&stream)
+        ),
+        (0, 0, Some(0))
+    );
 }
 
 #[test]
@@ -338,11 +449,23 @@ fn radix_nodes_match_redis() {
     let mut stream = Stream::new();
     assert_eq!(stream.radix_nodes(), 1);
     let one = vec![(b"f".to_vec(), b"v".to_vec())];
-    let bounds = Thresholds { stream_node_max_entries: 1, ..Thresholds::default() };
+    let bounds = Thresholds {
+        stream_node_max_entries: 1,
+        ..Thresholds::default()
+    };
     // Results of XINFO STREAM after each XADD in Redis, with one entry per node.
-    for (ms, seq, nodes) in [(1, 0, 2), (1, 1, 4), (1, 2, 5), (2, 0, 9), (0x1_0000, 0, 13)] {
+    for (ms, seq, nodes) in [
+        (1, 0, 2),
+        (1, 1, 4),
+        (1, 2, 5),
+        (2, 0, 9),
+        (0x1_0000, 0, 13),
+    ] {
         let id = NewId::Explicit(StreamId::new(ms, seq));
-        stream.entries_mut().add(id, pairs(&one), &bounds).expect("the ID is greater");
+        stream
+            .entries_mut()
+            .add(id, pairs(&one), &bounds)
+            .expect("the ID is greater");
         assert_eq!(stream.radix_nodes(), nodes, "{ms}-{seq}");
     }
 }
@@ -350,10 +473,16 @@ fn radix_nodes_match_redis() {
 #[test]
 fn deleting_the_oldest_entries_one_by_one() {
     let one = vec![(b"f".to_vec(), b"v".to_vec())];
-    let bounds = Thresholds { stream_node_max_bytes: 0, stream_node_max_entries: 0, ..Thresholds::default() };
+    let bounds = Thresholds {
+        stream_node_max_bytes: 0,
+        stream_node_max_entries: 0,
+        ..Thresholds::default()
+    };
     let mut entries = StreamEntries::default();
     let add = |entries: &mut StreamEntries| {
-        entries.add(NewId::AutoSequence(7), pairs(&one), &bounds).expect("the ID is greater")
+        entries
+            .add(NewId::AutoSequence(7), pairs(&one), &bounds)
+            .expect("the ID is greater")
     };
     for _ in 0..300 {
         add(&mut entries);
@@ -368,7 +497,14 @@ fn deleting_the_oldest_entries_one_by_one() {
             assert!(entries.delete(first));
         } else {
             let strategy = TrimStrategy::MaxLen(entries.length() - 1);
-            assert_eq!(entries.trim(Trim { strategy, approximate: false, limit: None }), 1);
+            assert_eq!(
+                entries.trim(Trim {
+                    strategy,
+                    approximate: false,
+                    limit: None
+                }),
+                1
+            );
         }
         assert!(!entries.delete(first) && entries.cursor_at(first).next_id().is_none());
         assert_eq!(entries.meta().first_id, first.next().expect("a greater ID"));

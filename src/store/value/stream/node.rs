@@ -1,19 +1,21 @@
-//! A stream node: a listpack of entries in the exact layout of Redis, so DUMP and RESTORE can copy it.
+//! A stream node: a listpack of entries in the exact layout of Redis, so DUMP and RESTORE can copy
+//! it.
 //!
 //! ```text
 //! header  live  deleted  num-fields  field …  0
 //! entry   flags  ms-diff  seq-diff  [num-fields  field value …  |  value …]  lp-count
 //! ```
 //!
-//! The header lists the fields of the master entry, the first one of the node. An entry with the same fields has a
-//! flag and stores only its values. IDs are stored as differences to that of the master entry, by which the stream
-//! finds the node.
+//! The header lists the fields of the master entry, the first one of the node. An entry with the
+//! same fields has a flag and stores only its values. IDs are stored as differences to that of the
+//! master entry, by which the stream finds the node.
 //!
-//! `lp-count` is the number of elements of the entry before it, for reading backwards. The zero behind the header
-//! ends that iteration. Deleted entries are only flagged; their memory is freed with the node.
+//! `lp-count` is the number of elements of the entry before it, for reading backwards. The zero
+//! behind the header ends that iteration. Deleted entries are only flagged; their memory is freed
+//! with the node.
 //!
-//! Received nodes are validated by [`check`] before use. Functions here return `None` on invalid data and never
-//! panic.
+//! Received nodes are validated by [`check`] before use. Functions here return `None` on invalid
+//! data and never panic.
 
 use crate::value::listpack::{Pack, PackBuf, PackOffset};
 use crate::value::stream::id::StreamId;
@@ -90,7 +92,13 @@ impl EntryHeader {
             fields = number(pack, body_at)? as usize;
             body_at = pack.next(body_at)?;
         }
-        Some(Self { flags_at, flags, id, fields, body_at })
+        Some(Self {
+            flags_at,
+            flags,
+            id,
+            fields,
+            body_at,
+        })
     }
 
     /// Whether the entry is deleted.
@@ -100,7 +108,11 @@ impl EntryHeader {
 
     /// Number of elements for fields and values.
     fn body_elements(&self) -> usize {
-        if self.flags & SAME_FIELDS == 0 { self.fields * 2 } else { self.fields }
+        if self.flags & SAME_FIELDS == 0 {
+            self.fields * 2
+        } else {
+            self.fields
+        }
     }
 
     /// Position of `lp-count`, the last element of the entry.
@@ -109,7 +121,8 @@ impl EntryHeader {
     }
 }
 
-/// Position of the entry whose `lp-count` is at `count_at`. Returns `None` at the end of the header.
+/// Position of the entry whose `lp-count` is at `count_at`. Returns `None` at the end of the
+/// header.
 pub(crate) fn entry_before(pack: Pack<'_>, count_at: PackOffset) -> Option<PackOffset> {
     let elements = number(pack, count_at)?;
     if elements == 0 {
@@ -128,7 +141,8 @@ pub(crate) fn last_id(pack: Pack<'_>, master: StreamId) -> Option<StreamId> {
     Some(EntryHeader::read(pack, master, &NodeHeader::read(pack)?, flags_at)?.id)
 }
 
-/// Creates a node for a first entry with `pairs`. The header counts that entry, which the caller must push next.
+/// Creates a node for a first entry with `pairs`. The header counts that entry, which the caller
+/// must push next.
 pub(crate) fn with_head<'p>(pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>) -> PackBuf {
     let mut node = PackBuf::new();
     node.push_back_int(1);
@@ -200,16 +214,21 @@ pub(crate) fn push_entry<'p>(
     });
 }
 
-/// Flags an entry as deleted without updating the header. No other element moves, because flags take one byte.
+/// Flags an entry as deleted without updating the header. No other element moves, because flags
+/// take one byte.
 pub(crate) fn flag_deleted(node: &mut PackBuf, entry: &EntryHeader) {
     node.replace_int(entry.flags_at, entry.flags | DELETED);
 }
 
-/// Removes deleted entries from the end whose IDs exceed `last_id`. Returns false if there were none.
+/// Removes deleted entries from the end whose IDs exceed `last_id`. Returns false if there were
+/// none.
 pub(crate) fn drop_deleted_behind(node: &mut PackBuf, master: StreamId, last_id: StreamId) -> bool {
     let mut dropped = false;
     while let Some(header) = NodeHeader::read(node.as_pack())
-        && let Some(flags_at) = node.as_pack().last().and_then(|last| entry_before(node.as_pack(), last))
+        && let Some(flags_at) = node
+            .as_pack()
+            .last()
+            .and_then(|last| entry_before(node.as_pack(), last))
         && let Some(entry) = EntryHeader::read(node.as_pack(), master, &header, flags_at)
         && entry.is_deleted()
         && entry.id > last_id
@@ -243,7 +262,10 @@ pub(crate) fn check(pack: Pack<'_>, master: StreamId) -> bool {
 fn check_entries(pack: Pack<'_>, master: StreamId) -> Option<bool> {
     let header = NodeHeader::read(pack)?;
     // Limits all counts by the number of elements, so that no sum overflows.
-    if header.fields > pack.len() || header.live > pack.len() as u64 || header.deleted > pack.len() as u64 {
+    if header.fields > pack.len()
+        || header.live > pack.len() as u64
+        || header.deleted > pack.len() as u64
+    {
         return None;
     }
     let mut end = header.end(pack)?;
@@ -267,7 +289,11 @@ fn check_entries(pack: Pack<'_>, master: StreamId) -> Option<bool> {
         if number(pack, end)? != (entry.body_elements() + own_number + FIXED_ELEMENTS) as u64 {
             return None;
         }
-        *(if entry.is_deleted() { &mut deleted } else { &mut live }) += 1;
+        *(if entry.is_deleted() {
+            &mut deleted
+        } else {
+            &mut live
+        }) += 1;
     }
     Some(live == header.live && deleted == header.deleted)
 }

@@ -1,7 +1,7 @@
 //! XTRIM: removes the oldest entries, by number or by ID.
 //!
-//! Exact trimming deletes single entries in the last affected node. Approximate trimming removes whole nodes only,
-//! and can be limited to a number of entries.
+//! Exact trimming deletes single entries in the last affected node. Approximate trimming removes
+//! whole nodes only, and can be limited to a number of entries.
 
 use crate::value::listpack::{PackBuf, PackOffset};
 use crate::value::stream::entries::{self, StreamEntries};
@@ -40,12 +40,17 @@ impl StreamEntries {
             let Some(header) = NodeHeader::read(node.as_pack()) else {
                 break;
             };
-            if trim.limit.is_some_and(|limit| removed + header.live > limit) {
+            if trim
+                .limit
+                .is_some_and(|limit| removed + header.live > limit)
+            {
                 break;
             }
             let whole = match trim.strategy {
                 TrimStrategy::MaxLen(count) => self.length - header.live >= count,
-                TrimStrategy::MinId(id) => node::last_id(node.as_pack(), master).is_none_or(|last| last < id),
+                TrimStrategy::MinId(id) => {
+                    node::last_id(node.as_pack(), master).is_none_or(|last| last < id)
+                }
             };
             if whole {
                 self.drop_first_node(header.live);
@@ -85,7 +90,8 @@ impl StreamEntries {
         };
         let before_bytes = node.capacity_bytes();
         let before_len = node.bytes_len();
-        let Some((header, removed)) = delete_first(node, master, strategy, surplus, deleted_prefix) else {
+        let Some((header, removed)) = delete_first(node, master, strategy, surplus, deleted_prefix)
+        else {
             return 0;
         };
         if removed == header.live {
@@ -105,8 +111,8 @@ impl StreamEntries {
     }
 }
 
-/// Flags up to `surplus` entries as deleted, unless `strategy` keeps them. Returns the header as it was, and the
-/// number of deleted entries.
+/// Flags up to `surplus` entries as deleted, unless `strategy` keeps them. Returns the header as it
+/// was, and the number of deleted entries.
 fn delete_first(
     node: &mut PackBuf,
     master: StreamId,

@@ -1,4 +1,5 @@
-//! Sorted sets: a listpack of members and scores while small, a [`LargeSortedSet`] beyond the thresholds.
+//! Sorted sets: a listpack of members and scores while small, a [`LargeSortedSet`] beyond the
+//! thresholds.
 //!
 //! Scores are never NaN; members with equal scores are ordered by their bytes.
 //!
@@ -91,7 +92,11 @@ impl SortedSet {
     /// Creates a set from distinct members, in the encoding for its size.
     pub fn from_members(mut members: Vec<(SmallBytes, f64)>, thresholds: &Thresholds) -> Self {
         sort(&mut members);
-        let longest = members.iter().map(|(member, _)| member.len()).max().unwrap_or_default();
+        let longest = members
+            .iter()
+            .map(|(member, _)| member.len())
+            .max()
+            .unwrap_or_default();
         if members.len() <= thresholds.zset_max_listpack_entries
             && longest <= thresholds.zset_max_listpack_value
         {
@@ -141,7 +146,10 @@ impl SortedSet {
         match self {
             Self::Large(large) => add_large(large, member, score, options),
             Self::Packed(pack) => {
-                let found = pack.as_pack().first().and_then(|first| pack.as_pack().find(first, member, 1));
+                let found = pack
+                    .as_pack()
+                    .first()
+                    .and_then(|first| pack.as_pack().find(first, member, 1));
                 let present = found.and_then(|at| pack.as_pack().next(at));
                 let present = present.map(|at| score_of(pack.as_pack().get(at)));
                 let added = resolve_add(present, score, options);
@@ -189,7 +197,11 @@ impl SortedSet {
 
     /// The set that records changed members; `None` in a listpack.
     pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Large(large) = self { Some(&mut large.dirty_elements) } else { None }
+        if let Self::Large(large) = self {
+            Some(&mut large.dirty_elements)
+        } else {
+            None
+        }
     }
 
     /// Removes the members in a range of ranks. Returns their number.
@@ -232,7 +244,8 @@ impl SortedSet {
 fn to_large(pack: Pack<'_>) -> Box<LargeSortedSet> {
     let mut large = Box::new(LargeSortedSet::new());
     for (member, score) in SortedSetRef::Packed(pack).iter() {
-        member.with_bytes(|bytes| large.insert(element_hash(bytes), SmallBytes::from(bytes), score));
+        member
+            .with_bytes(|bytes| large.insert(element_hash(bytes), SmallBytes::from(bytes), score));
     }
     large
 }
@@ -271,7 +284,8 @@ impl Collection for SortedSet {
     }
 
     fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        encoding == PackedEncoding::SortedSet && Pack::from_untrusted(bytes).is_some_and(is_sorted_set)
+        encoding == PackedEncoding::SortedSet
+            && Pack::from_untrusted(bytes).is_some_and(is_sorted_set)
     }
 
     fn shrink(&mut self) {
@@ -298,7 +312,11 @@ impl Collection for SortedSet {
 /// Determines the effect of ZADD on a member with the score `present`, or on a new one.
 fn resolve_add(present: Option<f64>, score: f64, options: AddOptions) -> ZaddOutcome {
     let Some(present) = present else {
-        return if options.xx { ZaddOutcome::Skipped } else { ZaddOutcome::New(score) };
+        return if options.xx {
+            ZaddOutcome::Skipped
+        } else {
+            ZaddOutcome::New(score)
+        };
     };
     if options.nx {
         return ZaddOutcome::Skipped;
@@ -310,10 +328,19 @@ fn resolve_add(present: Option<f64>, score: f64, options: AddOptions) -> ZaddOut
     if options.lt && score >= present || options.gt && score <= present {
         return ZaddOutcome::Skipped;
     }
-    if score == present { ZaddOutcome::Unchanged(score) } else { ZaddOutcome::Updated(score) }
+    if score == present {
+        ZaddOutcome::Unchanged(score)
+    } else {
+        ZaddOutcome::Updated(score)
+    }
 }
 
-fn add_large(large: &mut LargeSortedSet, member: &[u8], score: f64, options: AddOptions) -> ZaddOutcome {
+fn add_large(
+    large: &mut LargeSortedSet,
+    member: &[u8],
+    score: f64,
+    options: AddOptions,
+) -> ZaddOutcome {
     let hash = element_hash(member);
     let found = large.find(hash, member);
     let added = resolve_add(found.map(|place| large.score(place)), score, options);

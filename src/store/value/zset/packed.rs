@@ -47,7 +47,14 @@ pub(super) fn insertion_point(pack: Pack<'_>, member: &[u8], score: f64) -> Opti
     // Members are often added in ascending order.
     let last_score = pack.last()?;
     let last = pack.prev(last_score)?;
-    if order(score_of(pack.get(last_score)), pack.get(last), score, member).is_lt() {
+    if order(
+        score_of(pack.get(last_score)),
+        pack.get(last),
+        score,
+        member,
+    )
+    .is_lt()
+    {
         return None;
     }
     let mut at = pack.first()?;
@@ -69,7 +76,8 @@ pub(super) fn is_sorted_set(pack: Pack<'_>) -> bool {
         let Some(score) = elements.next().and_then(Element::as_f64) else {
             return false;
         };
-        let ascends = last.is_none_or(|(last, last_score)| order(score, member, last_score, &last).is_gt());
+        let ascends =
+            last.is_none_or(|(last, last_score)| order(score, member, last_score, &last).is_gt());
         let text = member.to_vec();
         last = Some((text.clone(), score));
         if !ascends || !members.insert(text) {

@@ -17,13 +17,21 @@ impl ScoreRange {
     /// Whether `score` is below the range.
     #[inline]
     pub(super) fn starts_above(&self, score: f64) -> bool {
-        if self.min.is_exclusive { score <= self.min.score } else { score < self.min.score }
+        if self.min.is_exclusive {
+            score <= self.min.score
+        } else {
+            score < self.min.score
+        }
     }
 
     /// Whether `score` is not above the range.
     #[inline]
     pub(super) fn reaches_to(&self, score: f64) -> bool {
-        if self.max.is_exclusive { score < self.max.score } else { score <= self.max.score }
+        if self.max.is_exclusive {
+            score < self.max.score
+        } else {
+            score <= self.max.score
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Read access to sorted sets in both encodings: members, ranks, ranges and scans.
 //!
-//! Ranges by score or by member are first converted to a range of ranks. Counting, limits and direction then work
-//! the same for all three.
+//! Ranges by score or by member are first converted to a range of ranks. Counting, limits and
+//! direction then work the same for all three.
 
 use std::ops::Range;
 
@@ -54,7 +54,9 @@ impl<'a> SortedSetRef<'a> {
                 let at = pack.find(pack.first()?, member, 1)?;
                 Some(score_of(pack.get(pack.next(at)?)))
             }
-            Self::Large(large) => large.find(element_hash(member), member).map(|place| large.score(place)),
+            Self::Large(large) => large
+                .find(element_hash(member), member)
+                .map(|place| large.score(place)),
         }
     }
 
@@ -63,7 +65,9 @@ impl<'a> SortedSetRef<'a> {
         match self {
             Self::Packed(_) => {
                 let mut members = self.range(0, usize::MAX, false).enumerate();
-                members.find(|(_, (other, _))| other.eq_bytes(member)).map(|(rank, (_, score))| (rank, score))
+                members
+                    .find(|(_, (other, _))| other.eq_bytes(member))
+                    .map(|(rank, (_, score))| (rank, score))
             }
             Self::Large(large) => {
                 let place = large.find(element_hash(member), member)?;
@@ -75,9 +79,10 @@ impl<'a> SortedSetRef<'a> {
     /// Ranks of the members whose scores are in `range`.
     pub fn ranks_by_score(self, range: &ScoreRange) -> Range<usize> {
         let (start, end) = match self {
-            Self::Packed(_) => {
-                self.count_packed(|_, score| range.starts_above(score), |_, score| range.reaches_to(score))
-            }
+            Self::Packed(_) => self.count_packed(
+                |_, score| range.starts_above(score),
+                |_, score| range.reaches_to(score),
+            ),
             Self::Large(large) => {
                 let start = large.count_scores(|score| range.starts_above(score));
                 (start, large.count_scores(|score| range.reaches_to(score)))
@@ -95,7 +100,10 @@ impl<'a> SortedSetRef<'a> {
             ),
             Self::Large(large) => {
                 let start = large.count_members(|member| range.starts_above(member));
-                (start, large.count_members(|member| range.reaches_to(member)))
+                (
+                    start,
+                    large.count_members(|member| range.reaches_to(member)),
+                )
             }
         };
         start..end.max(start)
@@ -105,8 +113,9 @@ impl<'a> SortedSetRef<'a> {
     pub(crate) fn count_until(self, score: f64, member: &[u8]) -> usize {
         match self {
             Self::Packed(_) => {
-                let is_before =
-                    |(other, text): &(Element<'_>, f64)| order(*text, *other, score, member).is_le();
+                let is_before = |(other, text): &(Element<'_>, f64)| {
+                    order(*text, *other, score, member).is_le()
+                };
                 self.iter().take_while(is_before).count()
             }
             Self::Large(large) => large.count_until(score, member),
@@ -137,13 +146,19 @@ impl<'a> SortedSetRef<'a> {
     /// Iterates over up to `count` members from `rank` on, descending if `is_reverse`.
     pub fn range(self, rank: usize, count: usize, is_reverse: bool) -> SortedSetIter<'a> {
         let pack = match self {
-            Self::Large(large) => return SortedSetIter::Large(large.range(rank, count, is_reverse)),
+            Self::Large(large) => {
+                return SortedSetIter::Large(large.range(rank, count, is_reverse));
+            }
             Self::Packed(pack) => pack,
         };
         let len = self.len();
         let mut iter = pack.iter();
         if rank >= len {
-            return SortedSetIter::Packed { iter, left: 0, is_reverse };
+            return SortedSetIter::Packed {
+                iter,
+                left: 0,
+                is_reverse,
+            };
         }
         if is_reverse {
             // Skips the members with greater ranks.
@@ -153,16 +168,30 @@ impl<'a> SortedSetRef<'a> {
         } else if rank > 0 {
             match pack.seek(rank as i64 * 2) {
                 Some(at) => iter = pack.iter_from(at),
-                None => return SortedSetIter::Packed { iter, left: 0, is_reverse },
+                None => {
+                    return SortedSetIter::Packed {
+                        iter,
+                        left: 0,
+                        is_reverse,
+                    };
+                }
             }
         }
         let room = if is_reverse { rank + 1 } else { len - rank };
-        SortedSetIter::Packed { iter, left: count.min(room), is_reverse }
+        SortedSetIter::Packed {
+            iter,
+            left: count.min(room),
+            is_reverse,
+        }
     }
 
     /// Iterates over the members in a range of ranks, descending if `is_reverse`.
     pub fn range_of_ranks(self, span: Range<usize>, is_reverse: bool) -> SortedSetIter<'a> {
-        let rank = if is_reverse { span.end.saturating_sub(1) } else { span.start };
+        let rank = if is_reverse {
+            span.end.saturating_sub(1)
+        } else {
+            span.start
+        };
         self.range(rank, span.len(), is_reverse)
     }
 
@@ -171,20 +200,20 @@ impl<'a> SortedSetRef<'a> {
         self.range(0, usize::MAX, false)
     }
 
-    /// The member at `number`, which must be less than [`len`](Self::len), in an arbitrary order. For random
-    /// selection; O(1) in a large set.
+    /// The member at `number`, which must be less than [`len`](Self::len), in an arbitrary order.
+    /// For random selection; O(1) in a large set.
     pub fn nth_unordered(self, number: usize) -> Option<(Element<'a>, f64)> {
         match self {
             Self::Packed(_) => self.range(number, 1, false).next(),
-            Self::Large(large) => {
-                large.nth_unordered(number).map(|(member, score)| (Element::Bytes(member), score))
-            }
+            Self::Large(large) => large
+                .nth_unordered(number)
+                .map(|(member, score)| (Element::Bytes(member), score)),
         }
     }
 
-    /// One step of a ZSCAN iteration: calls `emit` for about `count` members from `cursor` on. Returns the next
-    /// cursor, 0 at the end. Members that stay in the set are emitted exactly once. A listpack is returned in one
-    /// step.
+    /// One step of a ZSCAN iteration: calls `emit` for about `count` members from `cursor` on.
+    /// Returns the next cursor, 0 at the end. Members that stay in the set are emitted exactly
+    /// once. A listpack is returned in one step.
     pub fn scan(self, cursor: u64, count: usize, mut emit: impl FnMut(Element<'_>, f64)) -> u64 {
         match self {
             Self::Packed(_) => {
@@ -193,9 +222,9 @@ impl<'a> SortedSetRef<'a> {
                 }
                 0
             }
-            Self::Large(large) => {
-                large.scan(cursor, count, |member, score| emit(Element::Bytes(member), score))
-            }
+            Self::Large(large) => large.scan(cursor, count, |member, score| {
+                emit(Element::Bytes(member), score)
+            }),
         }
     }
 }
@@ -219,7 +248,11 @@ impl<'a> Iterator for SortedSetIter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Packed { iter, left, is_reverse } => {
+            Self::Packed {
+                iter,
+                left,
+                is_reverse,
+            } => {
                 *left = left.checked_sub(1)?;
                 if *is_reverse {
                     let score = score_of(iter.next_back()?);
@@ -229,7 +262,9 @@ impl<'a> Iterator for SortedSetIter<'a> {
                     Some((member, score_of(iter.next()?)))
                 }
             }
-            Self::Large(iter) => iter.next().map(|(member, score)| (Element::Bytes(member), score)),
+            Self::Large(iter) => iter
+                .next()
+                .map(|(member, score)| (Element::Bytes(member), score)),
         }
     }
 

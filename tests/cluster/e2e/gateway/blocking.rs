@@ -11,9 +11,10 @@ use support::nightly::{assert_at_least, assert_within};
 fn wait_for_blocked(cluster: &Cluster, number: usize, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
     let mut control = cluster.connect(number);
-    cluster.wait(&format!("{count} clients are blocked on node {number}"), || {
-        control.line("INFO clients").text().contains(&wanted)
-    });
+    cluster.wait(
+        &format!("{count} clients are blocked on node {number}"),
+        || control.line("INFO clients").text().contains(&wanted),
+    );
 }
 
 /// Waits until `count` clients are blocked at all gateways together.
@@ -22,7 +23,11 @@ fn wait_for_blocked_at_gateways(cluster: &Cluster, count: usize) {
         let blocked = cluster.running().into_iter().map(|number| {
             let clients = cluster.connect(number).line("CLIENT LIST").text();
             let of_gateway = |line: &&str| line.contains(":6380 ");
-            clients.lines().filter(of_gateway).filter(|line| line.contains(" flags=b ")).count()
+            clients
+                .lines()
+                .filter(of_gateway)
+                .filter(|line| line.contains(" flags=b "))
+                .count()
         });
         blocked.sum::<usize>() == count
     });
@@ -34,12 +39,28 @@ const WAITS: &[(&str, &str, &str)] = &[
     ("BRPOP @ 0", "RPUSH @ 1 2", r#"["@", "2"]"#),
     ("BLMOVE @ {@}to LEFT RIGHT 0", "RPUSH @ 1 2", r#""1""#),
     ("BRPOPLPUSH @ {@}to 0", "RPUSH @ 1 2", r#""2""#),
-    ("BLMPOP 0 2 {@}none @ LEFT COUNT 2", "RPUSH @ 1 2", r#"["@", ["1", "2"]]"#),
+    (
+        "BLMPOP 0 2 {@}none @ LEFT COUNT 2",
+        "RPUSH @ 1 2",
+        r#"["@", ["1", "2"]]"#,
+    ),
     ("BZPOPMIN @ 0", "ZADD @ 1 a 2 b", r#"["@", "a", "1"]"#),
     ("BZPOPMAX @ 0", "ZADD @ 1 a 2 b", r#"["@", "b", "2"]"#),
-    ("BZMPOP 0 1 @ MIN", "ZADD @ 1 a 2 b", r#"["@", [["a", "1"]]]"#),
-    ("XREAD BLOCK 0 STREAMS @ $", "XADD @ 5-1 f v", r#"[["@", [["5-1", ["f", "v"]]]]]"#),
-    ("XREADGROUP GROUP g c BLOCK 0 STREAMS @ >", "XADD @ 5-1 f v", r#"[["@", [["5-1", ["f", "v"]]]]]"#),
+    (
+        "BZMPOP 0 1 @ MIN",
+        "ZADD @ 1 a 2 b",
+        r#"["@", [["a", "1"]]]"#,
+    ),
+    (
+        "XREAD BLOCK 0 STREAMS @ $",
+        "XADD @ 5-1 f v",
+        r#"[["@", [["5-1", ["f", "v"]]]]]"#,
+    ),
+    (
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS @ >",
+        "XADD @ 5-1 f v",
+        r#"[["@", [["5-1", ["f", "v"]]]]]"#,
+    ),
 ];
 
 #[test]
@@ -51,7 +72,10 @@ fn blocking_commands_work_for_keys_on_any_node() {
         let mut other = connect(&cluster, 1);
         for (wait, serve, answer) in WAITS {
             let fill = |text: &str| text.replace('@', &key);
-            other.check(&format!("DEL {key}"), if *wait == WAITS[0].0 { "0" } else { "1" });
+            other.check(
+                &format!("DEL {key}"),
+                if *wait == WAITS[0].0 { "0" } else { "1" },
+            );
             if wait.starts_with("XREADGROUP") {
                 other.check(&format!("XGROUP CREATE {key} g $ MKSTREAM"), "OK");
             }
@@ -88,18 +112,23 @@ fn blocking_commands_end_on_timeout_and_client_unblock() {
         if resp3 {
             client = client.hello3();
         }
-        for wait in
-            ["BLPOP @ 0.05", "BLMOVE @ @ LEFT LEFT 0.05", "BZMPOP 0.05 1 @ MAX", "XREAD BLOCK 50 STREAMS @ $"]
-        {
+        for wait in [
+            "BLPOP @ 0.05",
+            "BLMOVE @ @ LEFT LEFT 0.05",
+            "BZMPOP 0.05 1 @ MAX",
+            "XREAD BLOCK 50 STREAMS @ $",
+        ] {
             let began = Instant::now();
             let reply = client.line(&wait.replace('@', &key));
             assert!(matches!(reply, Frame::Null), "{wait}: {reply}");
             assert_at_least(wait, began.elapsed(), Duration::from_millis(50));
         }
         let id = client.line("CLIENT ID").integer();
-        for (why, answer) in
-            [("", "nil"), (" TIMEOUT", "nil"), (" ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")]
-        {
+        for (why, answer) in [
+            ("", "nil"),
+            (" TIMEOUT", "nil"),
+            (" ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+        ] {
             client.send_line(&format!("BLPOP {key} 0"));
             cluster.wait("the client is blocked", || {
                 let clients = other.line("CLIENT LIST").text();
@@ -209,7 +238,11 @@ fn blocked_clients_follow_migrated_slots() {
     cluster.join();
     cluster.wait_ok();
     wait_for_blocked_at_gateways(&cluster, CLIENTS);
-    assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
+    assert_eq!(
+        cluster.stop(2),
+        Some(0),
+        "a drained node exits with status 0"
+    );
     cluster.wait_ok();
     wait_for_blocked_at_gateways(&cluster, CLIENTS);
     for (number, (client, key)) in clients.iter_mut().zip(&keys).enumerate() {
@@ -236,11 +269,18 @@ fn shutdown_does_not_wait_for_blocked_clients() {
     wait_for_blocked(&cluster, 0, 2);
     let began = Instant::now();
     assert_eq!(cluster.stop(0), Some(0));
-    assert_within("a shutdown with blocked clients", began.elapsed(), Duration::from_secs(5));
+    assert_within(
+        "a shutdown with blocked clients",
+        began.elapsed(),
+        Duration::from_secs(5),
+    );
     assert!(clients.iter_mut().all(Client::is_closed_by_server));
     wait_for_blocked(&cluster, 1, 0);
     let mut other = connect(&cluster, 1);
-    assert_eq!(list(&other.line(&format!("LRANGE {} 0 -1", keys[1]))).len(), 0);
+    assert_eq!(
+        list(&other.line(&format!("LRANGE {} 0 -1", keys[1]))).len(),
+        0
+    );
 }
 
 /// The owner is suspended for less than its lease. It then serves each blocked client once.
@@ -273,13 +313,16 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let cluster = start(&[ONE_WORKER, &["--gateway-hold-timeout", "500"]].concat());
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
-    // Opens the links to the owner. A suspended node would answer no handshake, and so receive no command.
+    // Opens the links to the owner. A suspended node would answer no handshake, and so receive no
+    // command.
     clients[0].check_all(&format!("EXISTS {key} => 0\nBLPOP {key} 0.001 => nil"));
     cluster.signal(2, "STOP");
     let began = Instant::now();
-    for (client, line) in
-        clients.iter_mut().zip(["BLPOP @ 0.5", "XREAD BLOCK 500 STREAMS @ 0", "RPUSH @ never"])
-    {
+    for (client, line) in clients.iter_mut().zip([
+        "BLPOP @ 0.5",
+        "XREAD BLOCK 500 STREAMS @ 0",
+        "RPUSH @ never",
+    ]) {
         client.send_line(&line.replace('@', &key));
     }
     // The two writes may have run, so no error would be true.
@@ -288,15 +331,22 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let reader = &mut clients[1];
     let reply = reader.reply().to_string();
     assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
-    println!("all have ended {:?} after the owner was suspended", began.elapsed());
+    println!(
+        "all have ended {:?} after the owner was suspended",
+        began.elapsed()
+    );
     // Commands for other nodes are not affected.
     reader.check(&format!("EXISTS {}", key_of(&cluster, 1)), "0");
     cluster.signal(2, "CONT");
     let mut client = connect(&cluster, 1);
     // The push may have been executed, but at most once.
-    cluster.wait("the owner answers again", || !client.line(&format!("LLEN {key}")).is_error());
+    cluster.wait("the owner answers again", || {
+        !client.line(&format!("LLEN {key}")).is_error()
+    });
     let left = list(&client.line(&format!("LRANGE {key} 0 -1")));
     assert!(left.len() <= 1, "{left:?}");
-    cluster.wait("the first gateway reaches it", || !reader.line(&format!("LLEN {key}")).is_error());
+    cluster.wait("the first gateway reaches it", || {
+        !reader.line(&format!("LLEN {key}")).is_error()
+    });
     reader.check(&format!("RPUSH {key}:more x"), "1");
 }

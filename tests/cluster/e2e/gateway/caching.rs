@@ -1,4 +1,5 @@
-//! Client-side caching through the gateway: a client learns of changes on all nodes, and never keeps an old value.
+//! Client-side caching through the gateway: a client learns of changes on all nodes, and never
+//! keeps an old value.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,13 +27,16 @@ fn wait_for_change(cluster: &Cluster, client: &mut Client, key: &str) -> Vec<Str
     let mut heard = Vec::new();
     cluster.wait(&format!("{key} is invalidated"), || {
         client.check("PING", "PONG");
-        client.pushes.drain(..).any(|message| match changed_keys(&message) {
-            None => true,
-            Some(keys) => {
-                heard.extend(keys);
-                heard.iter().any(|name| name == key)
-            }
-        })
+        client
+            .pushes
+            .drain(..)
+            .any(|message| match changed_keys(&message) {
+                None => true,
+                Some(keys) => {
+                    heard.extend(keys);
+                    heard.iter().any(|name| name == key)
+                }
+            })
     });
     heard
 }
@@ -60,7 +64,9 @@ fn every_mode_reports_changes_on_all_nodes() {
             wait_for_change(&cluster, &mut client, key);
             // Clients such as rueidis read in a transaction.
             client.line(first);
-            client.check_all(&format!("MULTI => OK\nPTTL {key} => QUEUED\nGET {key} => QUEUED"));
+            client.check_all(&format!(
+                "MULTI => OK\nPTTL {key} => QUEUED\nGET {key} => QUEUED"
+            ));
             client.check("EXEC", "[-1, \"new\"]");
             client.pushes.clear();
             writer.check(&format!("DEL {key}"), "1");
@@ -76,12 +82,18 @@ fn only_the_wanted_keys_are_tracked() {
     let marker = key_of(&cluster, 1);
     let other = format!("{{{marker}}}:other");
     let mut writer = connect(&cluster, 1);
-    for (mode, tracked, untracked) in
-        [("OPTIN", "CLIENT CACHING YES", "PING"), ("OPTOUT", "PING", "CLIENT CACHING NO")]
-    {
+    for (mode, tracked, untracked) in [
+        ("OPTIN", "CLIENT CACHING YES", "PING"),
+        ("OPTOUT", "PING", "CLIENT CACHING NO"),
+    ] {
         let mut client = connect(&cluster, 0).hello3();
         client.check(&format!("CLIENT TRACKING ON {mode}"), "OK");
-        assert!(client.line("CLIENT TRACKINGINFO").to_string().contains(&mode.to_lowercase()));
+        assert!(
+            client
+                .line("CLIENT TRACKINGINFO")
+                .to_string()
+                .contains(&mode.to_lowercase())
+        );
         client.check("CLIENT GETREDIR", "0");
         client.line(untracked);
         client.line(&format!("GET {other}"));
@@ -104,7 +116,10 @@ fn invalidations_are_not_merged_into_replies() {
     let mut client = connect(&cluster, 0).hello3();
     client.check("CLIENT TRACKING ON BCAST", "OK");
     for _ in 0..10 {
-        client.check(&format!("MSET {} 1 {} 2 {} 3", keys[0], keys[1], keys[2]), "OK");
+        client.check(
+            &format!("MSET {} 1 {} 2 {} 3", keys[0], keys[1], keys[2]),
+            "OK",
+        );
         client.check(&format!("DEL {}", keys.join(" ")), "3");
     }
 }
@@ -165,7 +180,10 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
     let mut cluster = start(SHORT_TIMEOUT);
     let keys: Vec<String> = (0..KEYS).map(|index| format!("c:{index}")).collect();
     let mut writer = connect(&cluster, 1);
-    let mut cache = Cache { client: connect(&cluster, 0).hello3(), values: HashMap::new() };
+    let mut cache = Cache {
+        client: connect(&cluster, 0).hello3(),
+        values: HashMap::new(),
+    };
     cache.client.check("CLIENT TRACKING ON", "OK");
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -183,7 +201,11 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
         });
         let joined = cluster.join();
         cluster.wait_ok();
-        assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
+        assert_eq!(
+            cluster.stop(2),
+            Some(0),
+            "a drained node exits with status 0"
+        );
         cluster.wait_ok();
         cluster.kill(joined);
         cluster.wait_ok();
@@ -193,6 +215,9 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
     cluster.wait("the cache has all values, and none is outdated", || {
         cache.fill(&keys);
         cache.values.len() == KEYS
-            && cache.values.iter().all(|(key, value)| other.cmd(&["GET", key]).to_string() == *value)
+            && cache
+                .values
+                .iter()
+                .all(|(key, value)| other.cmd(&["GET", key]).to_string() == *value)
     });
 }

@@ -1,4 +1,5 @@
-//! FLUSHALL, PURGE, KEYS and DBSIZE cover each slot once, also while slots move. HOTKEYS covers all nodes.
+//! FLUSHALL, PURGE, KEYS and DBSIZE cover each slot once, also while slots move. HOTKEYS covers all
+//! nodes.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +30,16 @@ fn repeat_while_slots_move(mut cluster: Cluster, mut round: impl FnMut() + Send)
         });
         cluster.join();
         cluster.wait_ok();
-        assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
+        assert_eq!(
+            cluster.stop(2),
+            Some(0),
+            "a drained node exits with status 0"
+        );
         cluster.wait_ok();
         drop(running);
-        rounds.join().unwrap_or_else(|_| panic!("a round failed\n{}", cluster.output()));
+        rounds
+            .join()
+            .unwrap_or_else(|_| panic!("a round failed\n{}", cluster.output()));
     });
 }
 
@@ -45,14 +52,22 @@ fn a_flush_follows_slots_that_leave_a_late_node() {
     late.check("CLIENT PAUSE 600000 WRITE", "OK");
     client.send_line("FLUSHALL");
     let is_empty = |node| cluster.connect(node).line("DBSIZE").integer() == 0;
-    cluster.wait("the other nodes have flushed", || is_empty(0) && is_empty(1));
+    cluster.wait("the other nodes have flushed", || {
+        is_empty(0) && is_empty(1)
+    });
     let written = super::key_of(&cluster, 1);
-    cluster.connect(1).check(&format!("SET {{{written}}}later v"), "OK");
+    cluster
+        .connect(1)
+        .check(&format!("SET {{{written}}}later v"), "OK");
     late.check("CLUSTER DRAIN", "OK");
     cluster.wait("the slots have left", || is_empty(2));
     late.check("CLIENT UNPAUSE", "OK");
     client.expect("OK");
-    assert_eq!(list(&client.line("KEYS *")), [format!("{{{written}}}later")], "no slot is flushed twice");
+    assert_eq!(
+        list(&client.line("KEYS *")),
+        [format!("{{{written}}}later")],
+        "no slot is flushed twice"
+    );
 }
 
 #[test]
@@ -93,7 +108,8 @@ fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
     let mut client = connect(&cluster, 0);
     client.check("ACL SETUSER app on nopass +@all ~app:*", "OK");
     let tags = [0, 1, 2].map(|node| super::key_of(&cluster, node));
-    let names = ["app", "secret"].map(|prefix| tags.each_ref().map(|tag| format!("{prefix}:{{{tag}}}")));
+    let names =
+        ["app", "secret"].map(|prefix| tags.each_ref().map(|tag| format!("{prefix}:{{{tag}}}")));
     let mut reader = connect(&cluster, 1);
     let mut await_hot_keys = |client: &mut Client, expected: &[String]| {
         cluster.wait("the sample has all keys", || {
@@ -101,7 +117,11 @@ fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
                 reader.cmd(&["GET", name]);
             }
             let reply = client.line("HOTKEYS GET");
-            let mut hot: Vec<String> = reply.items().iter().map(|row| row.pairs()[0].1.text()).collect();
+            let mut hot: Vec<String> = reply
+                .items()
+                .iter()
+                .map(|row| row.pairs()[0].1.text())
+                .collect();
             hot.retain(|name| !name.starts_with("key:"));
             hot.len() == expected.len() && expected.iter().all(|name| hot.contains(name))
         });

@@ -27,21 +27,38 @@ struct Scan {
 }
 
 impl Scan {
-    /// Writes a set, a hash, a sorted set and further keys with a hash tag. Returns their scans, SCAN being the last.
+    /// Writes a set, a hash, a sorted set and further keys with a hash tag. Returns their scans,
+    /// SCAN being the last.
     fn prepare(call: Call<'_>, tag: &str) -> [Self; 4] {
-        let names: Vec<String> = (0..ELEMENTS).map(|number| format!("{{{tag}}}{number}")).collect();
+        let names: Vec<String> = (0..ELEMENTS)
+            .map(|number| format!("{{{tag}}}{number}"))
+            .collect();
         let [set, hash, sorted] = ["set", "hash", "sorted"].map(|kind| format!("{{{tag}}}{kind}"));
         let elements = || names.iter().map(String::as_str);
         let writes: [Vec<&str>; 4] = [
             ["SADD", &set].into_iter().chain(elements()).collect(),
-            ["HSET", &hash].into_iter().chain(elements().flat_map(|name| [name, "1"])).collect(),
-            ["ZADD", &sorted].into_iter().chain(elements().flat_map(|name| ["1", name])).collect(),
-            ["MSETNX"].into_iter().chain(elements().flat_map(|name| [name, "1"])).collect(),
+            ["HSET", &hash]
+                .into_iter()
+                .chain(elements().flat_map(|name| [name, "1"]))
+                .collect(),
+            ["ZADD", &sorted]
+                .into_iter()
+                .chain(elements().flat_map(|name| ["1", name]))
+                .collect(),
+            ["MSETNX"]
+                .into_iter()
+                .chain(elements().flat_map(|name| [name, "1"]))
+                .collect(),
         ];
         for words in &writes {
             assert!(call(words).integer() > 0);
         }
-        let commands: [&[&str]; 4] = [&["SSCAN", &set], &["HSCAN", &hash], &["ZSCAN", &sorted], &["SCAN"]];
+        let commands: [&[&str]; 4] = [
+            &["SSCAN", &set],
+            &["HSCAN", &hash],
+            &["ZSCAN", &sorted],
+            &["SCAN"],
+        ];
         commands.map(|command| Self {
             command: command.iter().map(|word| word.to_string()).collect(),
             cursor: 0.0,
@@ -51,32 +68,61 @@ impl Scan {
 
     /// Makes one call. Returns whether the scan goes on.
     fn step(&mut self, call: Call<'_>) -> bool {
-        let options = [self.cursor.to_string(), "COUNT".to_owned(), COUNT.to_string()];
-        let words: Vec<&str> = self.command.iter().chain(&options).map(String::as_str).collect();
+        let options = [
+            self.cursor.to_string(),
+            "COUNT".to_owned(),
+            COUNT.to_string(),
+        ];
+        let words: Vec<&str> = self
+            .command
+            .iter()
+            .chain(&options)
+            .map(String::as_str)
+            .collect();
         let reply = call(&words);
-        let [next, elements] = reply.items() else { panic!("{words:?}: {reply}") };
+        let [next, elements] = reply.items() else {
+            panic!("{words:?}: {reply}")
+        };
         for element in list(elements) {
             self.missing.remove(&element);
         }
         self.cursor = next.text().parse().expect("a number");
-        assert_eq!(self.cursor.to_string(), next.text(), "a double holds the cursor");
+        assert_eq!(
+            self.cursor.to_string(),
+            next.text(),
+            "a double holds the cursor"
+        );
         self.cursor != 0.0
     }
 }
 
 fn begin(scans: &mut [Scan], call: Call<'_>) {
     for scan in scans {
-        assert!((0..HALF_CALLS).all(|_| scan.step(call)), "{:?} has ended early", scan.command);
+        assert!(
+            (0..HALF_CALLS).all(|_| scan.step(call)),
+            "{:?} has ended early",
+            scan.command
+        );
     }
 }
 
 #[track_caller]
 fn finish(scans: &mut [Scan], call: Call<'_>) {
     for scan in scans.iter_mut() {
-        assert!((0..10 * HALF_CALLS).any(|_| !scan.step(call)), "{:?} does not end", scan.command);
+        assert!(
+            (0..10 * HALF_CALLS).any(|_| !scan.step(call)),
+            "{:?} does not end",
+            scan.command
+        );
     }
-    let missed: Vec<_> = scans.iter().map(|scan| (&scan.command[0], scan.missing.len())).collect();
-    assert!(missed.iter().all(|(_, count)| *count == 0), "elements were missed: {missed:?}");
+    let missed: Vec<_> = scans
+        .iter()
+        .map(|scan| (&scan.command[0], scan.missing.len()))
+        .collect();
+    assert!(
+        missed.iter().all(|(_, count)| *count == 0),
+        "elements were missed: {missed:?}"
+    );
 }
 
 #[test]

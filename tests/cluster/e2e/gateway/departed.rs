@@ -1,4 +1,5 @@
-//! A node that has left its cluster or has stopped still has clients. None of them waits for messages that cannot come.
+//! A node that has left its cluster or has stopped still has clients. None of them waits for
+//! messages that cannot come.
 
 use super::{connect, key_of, start};
 use support::client::Client;
@@ -27,7 +28,10 @@ fn check_departure(cluster: &Cluster, depart: impl FnOnce()) {
     let mut direct = cluster.connect(2);
     depart();
     cluster.wait("the node redirects PUBLISH", || {
-        direct.line("PUBLISH other x").to_string().starts_with("-MOVED 11361 ")
+        direct
+            .line("PUBLISH other x")
+            .to_string()
+            .starts_with("-MOVED 11361 ")
     });
     for subscriber in &mut subscribers {
         assert!(subscriber.is_closed_by_server());
@@ -41,12 +45,18 @@ fn check_departure(cluster: &Cluster, depart: impl FnOnce()) {
     client.line("PUBLISH news alone").integer();
     elsewhere.expect(r#"["message", "news", "alone"]"#);
     for writes in [&[][..], &["SET a 1", "SET b 1"]] {
-        for line in ["MULTI"].iter().chain(writes).chain(&["PUBLISH news queued", "EXEC"]) {
+        for line in ["MULTI"]
+            .iter()
+            .chain(writes)
+            .chain(&["PUBLISH news queued", "EXEC"])
+        {
             assert!(!client.line(line).is_error(), "{line}");
         }
         elsewhere.expect(r#"["message", "news", "queued"]"#);
     }
-    let reply = direct.cmd(&["EVAL", "return redis.call('PUBLISH', 'news', 'lost')", "0"]).to_string();
+    let reply = direct
+        .cmd(&["EVAL", "return redis.call('PUBLISH', 'news', 'lost')", "0"])
+        .to_string();
     assert!(reply.contains("CLUSTERDOWN"), "{reply}");
 
     // The first invalidations are those of all keys, when the links to the other nodes open.
@@ -55,7 +65,10 @@ fn check_departure(cluster: &Cluster, depart: impl FnOnce()) {
     cluster.wait("the cached key is invalidated", || {
         assert!(!client.cmd(&["GET", &key]).is_error());
         writer.check(&format!("SET {key} v"), "OK");
-        client.pushes.drain(..).any(|message| message.to_string().contains(&key))
+        client
+            .pushes
+            .drain(..)
+            .any(|message| message.to_string().contains(&key))
     });
 }
 
@@ -73,6 +86,13 @@ fn a_drained_node_disconnects_its_subscribers_until_it_joins_again() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_that_has_stopped_for_a_restart_disconnects_its_subscribers() {
-    let cluster = start(&["--dir", "{dir}", "--cluster-linger", "300", "--cluster-drain-timeout", "300"]);
+    let cluster = start(&[
+        "--dir",
+        "{dir}",
+        "--cluster-linger",
+        "300",
+        "--cluster-drain-timeout",
+        "300",
+    ]);
     check_departure(&cluster, || cluster.signal(2, "TERM"));
 }

@@ -1,5 +1,5 @@
-//! A failover or a restart is a delay for the clients of the other gateways. Only an increment that was in flight closes
-//! its connection.
+//! A failover or a restart is a delay for the clients of the other gateways. Only an increment that
+//! was in flight closes its connection.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::thread;
@@ -19,14 +19,24 @@ fn start_with_victim(is_leader: bool, flags: &[&str]) -> (Cluster, usize) {
     let cluster = start(&[flags, LONG_HOLD].concat());
     let victim = (cluster.leader() + usize::from(!is_leader)) % 3;
     let mut control = cluster.connect(victim);
-    control.check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(victim)), "OK");
-    cluster.wait("the database is placed", || !control.line("CLUSTER DATABASES").items().is_empty());
+    control.check(
+        &format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(victim)),
+        "OK",
+    );
+    cluster.wait("the database is placed", || {
+        !control.line("CLUSTER DATABASES").items().is_empty()
+    });
     cluster.wait_ok();
     (cluster, victim)
 }
 
 /// Increments and reads a counter until `is_over`. Returns the number of failed writes.
-fn count_up(open: impl Fn() -> Client, key: &str, rounds: &AtomicUsize, is_over: &AtomicBool) -> i64 {
+fn count_up(
+    open: impl Fn() -> Client,
+    key: &str,
+    rounds: &AtomicUsize,
+    is_over: &AtomicBool,
+) -> i64 {
     let mut client = open();
     let mut acknowledged = 0;
     let mut failed = 0;
@@ -42,7 +52,10 @@ fn count_up(open: impl Fn() -> Client, key: &str, rounds: &AtomicUsize, is_over:
         let reply = client.cmd(&["GET", key]);
         assert!(!reply.is_error(), "{key}: {reply}");
         let count: i64 = reply.text().parse().expect("a number");
-        assert!((acknowledged..=acknowledged + failed).contains(&count), "{key}: {count} of {acknowledged}");
+        assert!(
+            (acknowledged..=acknowledged + failed).contains(&count),
+            "{key}: {count} of {acknowledged}"
+        );
         rounds.fetch_add(1, Ordering::Relaxed);
         thread::sleep(PAUSE);
     }
@@ -54,8 +67,13 @@ fn survivors(victim: usize) -> [usize; 2] {
     [(victim + 1) % 3, (victim + 2) % 3]
 }
 
-/// Runs `interrupt` while each surviving gateway has a client for a key of each node, and one in database 1.
-fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl FnOnce(&mut Cluster)) {
+/// Runs `interrupt` while each surviving gateway has a client for a key of each node, and one in
+/// database 1.
+fn interrupt_under_load(
+    cluster: &mut Cluster,
+    victim: usize,
+    interrupt: impl FnOnce(&mut Cluster),
+) {
     let mut clients = Vec::new();
     for node in survivors(victim) {
         for (database, owner) in [(0, 0), (0, 1), (0, 2), (1, victim)] {
@@ -65,7 +83,10 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
                 client.check(&format!("SELECT {database}"), "OK");
                 client
             };
-            clients.push((open, format!("{{{}}}{database}:{node}", key_of(cluster, owner))));
+            clients.push((
+                open,
+                format!("{{{}}}{database}:{node}", key_of(cluster, owner)),
+            ));
         }
     }
     let rounds: Vec<AtomicUsize> = clients.iter().map(|_| AtomicUsize::new(0)).collect();
@@ -79,7 +100,8 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
         let wait_for_progress = |cluster: &Cluster| {
             for (rounds, thread) in rounds.iter().zip(&threads) {
                 let wanted = rounds.load(Ordering::Relaxed) + 2;
-                let has_progress = || rounds.load(Ordering::Relaxed) >= wanted || thread.is_finished();
+                let has_progress =
+                    || rounds.load(Ordering::Relaxed) >= wanted || thread.is_finished();
                 cluster.wait("the client goes on", has_progress);
             }
         };
@@ -88,7 +110,9 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
         wait_for_progress(cluster);
         drop(running);
         for thread in threads {
-            let failed = thread.join().unwrap_or_else(|_| panic!("a client failed\n{}", cluster.output()));
+            let failed = thread
+                .join()
+                .unwrap_or_else(|_| panic!("a client failed\n{}", cluster.output()));
             assert!(failed <= 1, "{failed} writes of one connection have failed");
         }
     });
@@ -102,7 +126,9 @@ fn the_crash_of_the_leader_costs_only_writes_in_flight() {
     interrupt_under_load(&mut cluster, victim, |cluster| {
         cluster.signal(victim, "KILL");
         let has_failed_over = |node: &usize| cluster.has_failed_over(*node, &id);
-        cluster.wait("the failover", || survivors(victim).iter().all(has_failed_over));
+        cluster.wait("the failover", || {
+            survivors(victim).iter().all(has_failed_over)
+        });
     });
 }
 
@@ -110,7 +136,14 @@ fn the_crash_of_the_leader_costs_only_writes_in_flight() {
 #[test]
 #[ignore = "nightly"]
 fn a_restart_costs_only_writes_in_flight() {
-    let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "600"];
+    let flags = [
+        "--dir",
+        "{dir}",
+        "--cluster-replicas",
+        "0",
+        "--cluster-restart-grace",
+        "600",
+    ];
     let (mut cluster, victim) = start_with_victim(false, &flags);
     interrupt_under_load(&mut cluster, victim, |cluster| {
         assert_eq!(cluster.stop(victim), Some(0), "{}", cluster.output());
@@ -121,14 +154,21 @@ fn a_restart_costs_only_writes_in_flight() {
 
 #[test]
 fn every_kind_of_request_is_held() {
-    // Each has a connection of its own. `@` is a hash tag of the dead node, and `%` one of another node.
+    // Each has a connection of its own. `@` is a hash tag of the dead node, and `%` one of another
+    // node.
     const REQUESTS: &[(&[&str], &[&str])] = &[
-        (&["GET @word", "APPEND @word s", "GET @word"], &[r#""value""#, "6", r#""values""#]),
+        (
+            &["GET @word", "APPEND @word s", "GET @word"],
+            &[r#""value""#, "6", r#""values""#],
+        ),
         (&["MGET @fixed %fixed"], &[r#"["far", "near"]"#]),
         (&["SELECT 1", "INCR count", "DBSIZE"], &["OK", "2", "1"]),
         (&["KEYS *fixed-far"], &[r#"["@fixed-far"]"#]),
         (&["PURGE MATCH *purged"], &["1"]),
-        (&["MULTI", "INCR @a", "INCR %a", "EXEC"], &["OK", "QUEUED", "QUEUED", "[1, 1]"]),
+        (
+            &["MULTI", "INCR @a", "INCR %a", "EXEC"],
+            &["OK", "QUEUED", "QUEUED", "[1, 1]"],
+        ),
         (&["EVAL return(redis.call('incr',KEYS[1])) 1 @c"], &["1"]),
         (&["BLPOP @list 0"], &[r#"["@list", "job"]"#]),
         (&["RENAME %old @new", "GET @new"], &["OK", r#""moved""#]),
@@ -146,7 +186,8 @@ fn every_kind_of_request_is_held() {
          WAIT 1 0 => 1",
     ));
     let mut clients: Vec<Client> = REQUESTS.iter().map(|_| connect(&cluster, node)).collect();
-    let mut others = ["DBSIZE", "RANDOMKEY", "INFO keyspace"].map(|line| (connect(&cluster, node), line));
+    let mut others =
+        ["DBSIZE", "RANDOMKEY", "INFO keyspace"].map(|line| (connect(&cluster, node), line));
     cluster.kill(victim);
     for (client, (lines, _)) in clients.iter_mut().zip(REQUESTS) {
         let encode_line = |line: &&str| encode(&fill(line).split(' ').collect::<Vec<_>>());
@@ -197,7 +238,9 @@ fn a_flood_is_slowed_until_the_hold_ends_with_the_slot_and_its_node() {
                 sent.fetch_add(1, Ordering::Relaxed);
             }
         });
-        let accepted = steady("the number of sent requests", || sent.load(Ordering::Relaxed));
+        let accepted = steady("the number of sent requests", || {
+            sent.load(Ordering::Relaxed)
+        });
         other.check(&format!("GET {near}"), "nil");
         other.check("CONFIG SET gateway-hold-timeout 1", "OK");
         assert!(accepted < REQUESTS, "the gateway has read all requests");

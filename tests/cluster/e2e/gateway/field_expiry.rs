@@ -10,15 +10,22 @@ fn a_primary_removes_expired_fields_without_the_delay_of_copies() {
     let cluster = start(&["--enable-debug-command", "yes", "--shards", "1"]);
     let advance_clocks = |ms: u64| {
         for number in 0..3 {
-            cluster.connect(number).check(&format!("DEBUG ADVANCE-CLOCK {ms}"), "OK");
+            cluster
+                .connect(number)
+                .check(&format!("DEBUG ADVANCE-CLOCK {ms}"), "OK");
         }
     };
     advance_clocks(0);
     let mut client = connect(&cluster, 0);
     client.check("SET replicated 1", "OK");
-    cluster.wait("each slot has a replica", || client.line("WAIT 1 100").integer() == 1);
+    cluster.wait("each slot has a replica", || {
+        client.line("WAIT 1 100").integer() == 1
+    });
     for number in 0..HASHES {
-        client.send_line(&format!("HSETEX h{number} NX FIELDS 1 f v PX {}", 1 + number % 100));
+        client.send_line(&format!(
+            "HSETEX h{number} NX FIELDS 1 f v PX {}",
+            1 + number % 100
+        ));
     }
     for _ in 0..HASHES {
         client.expect("1");
@@ -28,6 +35,8 @@ fn a_primary_removes_expired_fields_without_the_delay_of_copies() {
 
     // The clocks stand still, so the delay of copies never ends.
     advance_clocks(101);
-    cluster.wait("the empty hashes are removed", || client.line("DBSIZE").integer() == 2);
+    cluster.wait("the empty hashes are removed", || {
+        client.line("DBSIZE").integer() == 2
+    });
     client.check("HGET later f", r#""v""#);
 }

@@ -12,10 +12,17 @@ fn sent(cluster: &Cluster) -> usize {
 /// A field of node 0's CLIENT LIST for the client with this id.
 fn field(cluster: &Cluster, id: i64, name: &str) -> usize {
     let clients = cluster.connect(0).line("CLIENT LIST").text();
-    let own =
-        clients.lines().find(|line| line.starts_with(&format!("id={id} "))).expect("the client is connected");
-    let mut fields = own.split(' ').filter_map(|field| field.strip_prefix(name)?.strip_prefix('='));
-    fields.next().and_then(|value| value.parse().ok()).expect("a number")
+    let own = clients
+        .lines()
+        .find(|line| line.starts_with(&format!("id={id} ")))
+        .expect("the client is connected");
+    let mut fields = own
+        .split(' ')
+        .filter_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+    fields
+        .next()
+        .and_then(|value| value.parse().ok())
+        .expect("a number")
 }
 
 #[test]
@@ -30,7 +37,9 @@ fn requests_are_sent_only_while_their_replies_fit_the_limit() {
     let id = client.line("CLIENT ID").integer();
     let before = sent(&cluster);
     client.send_raw(&encode(&["GET", &key]).repeat(REQUESTS));
-    cluster.wait("replies wait for the client", || field(&cluster, id, "omem") > 1 << 20);
+    cluster.wait("replies wait for the client", || {
+        field(&cluster, id, "omem") > 1 << 20
+    });
     let asked = sent(&cluster) - before;
     assert!(asked < REQUESTS / 2, "{asked} replies were asked for");
     for _ in 0..REQUESTS {
@@ -52,7 +61,9 @@ fn a_slow_reader_gets_large_replies_that_follow_many_small_ones() {
     }
     let id = client.line("CLIENT ID").integer();
     client.send_raw(&encode(&["GET", &key]).repeat(REQUESTS));
-    cluster.wait("replies wait for the client", || field(&cluster, id, "omem") > 1 << 20);
+    cluster.wait("replies wait for the client", || {
+        field(&cluster, id, "omem") > 1 << 20
+    });
     for _ in 0..REQUESTS {
         assert_eq!(client.reply().text().len(), VALUE_BYTES);
     }
@@ -65,7 +76,10 @@ fn split_requests_respect_the_limit_of_a_slow_node() {
     const VALUE_BYTES: usize = 30_000;
     let cluster = start_measured(&[]);
     let mut keys = (0..).map(|index| format!("m:{index}"));
-    let mut next = || keys.find(|key| super::owner(&cluster, key) == cluster.address(1)).expect("a key");
+    let mut next = || {
+        keys.find(|key| super::owner(&cluster, key) == cluster.address(1))
+            .expect("a key")
+    };
     let first = next();
     let second = next();
     let value = "x".repeat(VALUE_BYTES);
@@ -83,7 +97,9 @@ fn split_requests_respect_the_limit_of_a_slow_node() {
             client
         });
         // The query buffer grows only when whole requests wait.
-        cluster.wait("requests wait", || field(&cluster, id, "qbuf") > 4 * VALUE_BYTES);
+        cluster.wait("requests wait", || {
+            field(&cluster, id, "qbuf") > 4 * VALUE_BYTES
+        });
         cluster.signal(1, "CONT");
         let mut client = sending.join().expect("the request is sent");
         for _ in 0..REQUESTS {
@@ -104,11 +120,18 @@ fn transactions_reuse_the_link_that_has_watched_keys() {
         // A change of the keys that the link has watched before must not fail the next transaction.
         client.check_all(&format!("WATCH {key} => OK\nUNWATCH => OK"));
         owner.check(&format!("SET {key} 1"), "OK");
-        client.check_all(&format!("WATCH {{{key}}} => OK\nMULTI => OK\nINCR {key} => QUEUED\nEXEC => [2]"));
+        client.check_all(&format!(
+            "WATCH {{{key}}} => OK\nMULTI => OK\nINCR {key} => QUEUED\nEXEC => [2]"
+        ));
     }
     let links = owner.line("CLIENT LIST").text();
-    let link = links.lines().find(|line| line.contains(" name=larder-gateway ")).expect("the link is open");
-    let commands = link.rsplit_once("tot-cmds=").and_then(|(_, count)| count.parse::<usize>().ok());
+    let link = links
+        .lines()
+        .find(|line| line.contains(" name=larder-gateway "))
+        .expect("the link is open");
+    let commands = link
+        .rsplit_once("tot-cmds=")
+        .and_then(|(_, count)| count.parse::<usize>().ok());
     assert!(commands >= Some(5 * 6), "{links}");
 }
 
@@ -121,8 +144,15 @@ fn replies_that_together_exceed_the_limit_fail_alone() {
         client.check(&format!("SETRANGE {key} 999999 x"), "1000000");
     }
     let mget = |count: usize| format!("MGET {}", keys[..count].join(" "));
-    client.check(&mget(12), "-ERR the command has run, but its reply exceeds maxmemory-clients");
-    assert_eq!(client.line(&mget(3)).items().len(), 3, "the failed request holds no memory");
+    client.check(
+        &mget(12),
+        "-ERR the command has run, but its reply exceeds maxmemory-clients",
+    );
+    assert_eq!(
+        client.line(&mget(3)).items().len(),
+        3,
+        "the failed request holds no memory"
+    );
     client.check("SETRANGE large 4999999 x", "5000000");
     client.check(
         "RENAME large other",
@@ -141,8 +171,22 @@ fn a_reply_of_too_many_large_values_fails_alone() {
     let cluster = start_measured(&["--maxmemory-clients", "16mb"]);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
-    assert_eq!(client.cmd(&["SET", &key, &"x".repeat(1 << 20)]).to_string(), "OK");
-    let reply = client.cmd(&[&["MGET"], &[key.as_str(); 100][..]].concat()).to_string();
-    assert!(reply.contains("its reply exceeds maxmemory-clients"), "{reply:.200}");
-    assert!(cluster.connect(1).line("INFO stats").text().contains("evicted_clients:0"));
+    assert_eq!(
+        client.cmd(&["SET", &key, &"x".repeat(1 << 20)]).to_string(),
+        "OK"
+    );
+    let reply = client
+        .cmd(&[&["MGET"], &[key.as_str(); 100][..]].concat())
+        .to_string();
+    assert!(
+        reply.contains("its reply exceeds maxmemory-clients"),
+        "{reply:.200}"
+    );
+    assert!(
+        cluster
+            .connect(1)
+            .line("INFO stats")
+            .text()
+            .contains("evicted_clients:0")
+    );
 }

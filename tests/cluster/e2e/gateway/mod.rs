@@ -1,5 +1,5 @@
-//! The gateway: a client without cluster support reaches every key through any node. Its requests keep their
-//! order while slots migrate and nodes leave.
+//! The gateway: a client without cluster support reaches every key through any node. Its requests
+//! keep their order while slots migrate and nodes leave.
 
 mod blocking;
 mod caching;
@@ -39,7 +39,8 @@ const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
 /// On a busy machine, a failover may take longer than the default allows.
 const LONG_HOLD: &[&str] = &["--gateway-hold-timeout", "25000"];
-/// Each worker has its own links. With one worker, all clients of a gateway share them, and are served in turn.
+/// Each worker has its own links. With one worker, all clients of a gateway share them, and are
+/// served in turn.
 const ONE_WORKER: &[&str] = &["--threads", "1"];
 /// Reply if the keys of a request have different slots.
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
@@ -47,7 +48,10 @@ const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot.
 
 fn start(flags: &[&str]) -> Cluster {
     let port = GATEWAY_PORT.to_string();
-    let flags: Vec<&str> = ["--gateway-port", &port].into_iter().chain(flags.iter().copied()).collect();
+    let flags: Vec<&str> = ["--gateway-port", &port]
+        .into_iter()
+        .chain(flags.iter().copied())
+        .collect();
     let cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
     cluster
@@ -64,8 +68,12 @@ fn start_measured(flags: &[&str]) -> Cluster {
 fn metric(cluster: &Cluster, name: &str) -> usize {
     let address = SocketAddr::new(cluster.address(0).ip(), METRICS_PORT);
     let (_, page) = http::get(address, "/metrics").expect("metrics");
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value
+        .and_then(|value| value.parse().ok())
+        .unwrap_or_else(|| panic!("no {name} in {page}"))
 }
 
 fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
@@ -74,7 +82,8 @@ fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
 
 #[track_caller]
 fn connect(cluster: &Cluster, number: usize) -> Client {
-    Client::connect(gateway(cluster, number)).unwrap_or_else(|error| panic!("node {number}: {error}"))
+    Client::connect(gateway(cluster, number))
+        .unwrap_or_else(|error| panic!("node {number}: {error}"))
 }
 
 /// The node that owns a key's slot, according to node 0.
@@ -87,9 +96,11 @@ fn owner(cluster: &Cluster, key: &str) -> SocketAddr {
         !reply.to_string().starts_with("-CLUSTERDOWN ")
     });
     match reply {
-        Frame::Error(text) if text.starts_with("MOVED ") => {
-            text.rsplit(' ').next().and_then(|address| address.parse().ok()).expect("an address")
-        }
+        Frame::Error(text) if text.starts_with("MOVED ") => text
+            .rsplit(' ')
+            .next()
+            .and_then(|address| address.parse().ok())
+            .expect("an address"),
         Frame::Error(text) => panic!("{text}"),
         _ => cluster.address(0),
     }
@@ -98,7 +109,8 @@ fn owner(cluster: &Cluster, key: &str) -> SocketAddr {
 /// A key whose slot this node owns.
 fn key_of(cluster: &Cluster, number: usize) -> String {
     let mut keys = (0..).map(|index| format!("key:{index}"));
-    keys.find(|key| owner(cluster, key) == cluster.address(number)).expect("every node has slots")
+    keys.find(|key| owner(cluster, key) == cluster.address(number))
+        .expect("every node has slots")
 }
 
 fn list(frame: &Frame) -> Vec<String> {
@@ -140,20 +152,42 @@ fn the_gateway_looks_like_a_standalone_server() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 1);
     let info = client.line("INFO").text();
-    for line in ["redis_mode:standalone", "cluster_enabled:0", "tcp_port:6380"] {
-        assert!(info.lines().any(|known| known == line), "{line} not in {info}");
+    for line in [
+        "redis_mode:standalone",
+        "cluster_enabled:0",
+        "tcp_port:6380",
+    ] {
+        assert!(
+            info.lines().any(|known| known == line),
+            "{line} not in {info}"
+        );
     }
     assert!(client.line("HELLO").to_string().contains("standalone"));
-    for line in
-        ["CLUSTER SLOTS", "CLUSTER INFO", "CLUSTER NODES", "CLUSTER MYID", "CLUSTER KEYSLOT a", "READONLY"]
-    {
+    for line in [
+        "CLUSTER SLOTS",
+        "CLUSTER INFO",
+        "CLUSTER NODES",
+        "CLUSTER MYID",
+        "CLUSTER KEYSLOT a",
+        "READONLY",
+    ] {
         client.check(line, "-ERR This instance has cluster support disabled");
     }
     client.check("SELECT 0", "OK");
-    assert!(client.line("INFO replication").text().contains("connected_slaves:0\r\n"));
+    assert!(
+        client
+            .line("INFO replication")
+            .text()
+            .contains("connected_slaves:0\r\n")
+    );
     client.check("ROLE", "[\"master\", 0, []]");
     client.check("PING", "PONG");
-    assert!(client.line("CLIENT LIST").text().contains("cmd=client|list"));
+    assert!(
+        client
+            .line("CLIENT LIST")
+            .text()
+            .contains("cmd=client|list")
+    );
 }
 
 /// Laravel ignores the error, and would flush database 0 in place of its cache.
@@ -174,7 +208,9 @@ fn a_failed_select_closes_the_connection() {
         ("AUTH app secret", "SELECT 1", "-NOPERM"),
     ] {
         let mut client = connect(&cluster, 0);
-        client.send_raw(format!("{before}\r\n{select}\r\nDEL {key}\r\nEXEC\r\nFLUSHDB\r\n").as_bytes());
+        client.send_raw(
+            format!("{before}\r\n{select}\r\nDEL {key}\r\nEXEC\r\nFLUSHDB\r\n").as_bytes(),
+        );
         assert!(!client.reply().is_error(), "{before}");
         let refusal = client.reply().to_string();
         assert!(refusal.starts_with(error), "{before}, {select}: {refusal}");
@@ -197,11 +233,16 @@ fn multi_key_commands_are_split_by_node_and_their_replies_merged() {
         client.check("FLUSHALL", "OK");
         let keys: Vec<String> = (0..100).map(|index| format!("m:{index}")).collect();
         let mut words = vec!["MSET".to_owned()];
-        words.extend(keys.iter().flat_map(|key| [key.clone(), format!("of {key}")]));
+        words.extend(
+            keys.iter()
+                .flat_map(|key| [key.clone(), format!("of {key}")]),
+        );
         assert_eq!(client.cmd(&words).to_string(), "OK");
         let mut words = vec!["MGET".to_owned(), "none".to_owned()];
         words.extend(keys.iter().cloned());
-        let Frame::Array(found) = client.cmd(&words) else { panic!("no array") };
+        let Frame::Array(found) = client.cmd(&words) else {
+            panic!("no array")
+        };
         assert!(matches!(found[0], Frame::Null));
         for (key, value) in keys.iter().zip(&found[1..]) {
             assert_eq!(value.text(), format!("of {key}"));
@@ -212,7 +253,10 @@ fn multi_key_commands_are_split_by_node_and_their_replies_merged() {
         client.check("UNLINK m:3 m:4 m:5 none", "3");
         client.check("DBSIZE", "95");
         client.check("MGET {m}1 {m}2", "[nil, nil]");
-        client.check("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command");
+        client.check(
+            "MSET a 1 b",
+            "-ERR wrong number of arguments for 'mset' command",
+        );
         client.check("MSETNX x 1 y 2", CROSSSLOT);
         client.check("MSETEX 2 x 1 y 2 NX", CROSSSLOT);
         client.check_all(
@@ -240,7 +284,8 @@ fn scan_sees_all(client: &mut Client, keys: &[String]) {
     let mut cursor = "0".to_owned();
     let mut seen = HashSet::new();
     for _ in 0..1000 {
-        let Frame::Array(reply) = client.cmd(&["SCAN", &cursor, "MATCH", "m:*", "COUNT", "7"]) else {
+        let Frame::Array(reply) = client.cmd(&["SCAN", &cursor, "MATCH", "m:*", "COUNT", "7"])
+        else {
             panic!("no array")
         };
         seen.extend(list(&reply[1]));
@@ -293,7 +338,9 @@ fn replies_keep_the_order_of_requests() {
 
 /// The number of earlier increments of the key of request `index`.
 fn expected_count(index: usize, keys: usize) -> usize {
-    (0..index).filter(|other| other % keys == index % keys && other % 7 < 5).count()
+    (0..index)
+        .filter(|other| other % keys == index % keys && other % 7 < 5)
+        .count()
 }
 
 #[test]
@@ -362,7 +409,10 @@ fn transactions_work_where_keys_share_a_slot() {
             client.check("MULTI", "OK");
             client.check(&format!("INCR {key}"), "QUEUED");
             let reply = client.line("EXEC");
-            assert!(matches!(reply, Frame::Array(_)), "node {number} {undo}: {reply}");
+            assert!(
+                matches!(reply, Frame::Array(_)),
+                "node {number} {undo}: {reply}"
+            );
         }
         client.check("EXEC", "-ERR EXEC without MULTI");
     }
@@ -376,13 +426,20 @@ fn large_values_and_large_pipelines_pass() {
         let key = key_of(&cluster, number);
         let value = vec![b'a' + number as u8; 20_000_000];
         let mut client = connect(&cluster, 0).hello3();
-        assert_eq!(client.cmd(&[b"SET".as_slice(), key.as_bytes(), &value]).to_string(), "OK");
+        assert_eq!(
+            client
+                .cmd(&[b"SET".as_slice(), key.as_bytes(), &value])
+                .to_string(),
+            "OK"
+        );
         for _ in 0..3 {
             client.send(&["GET", &key]);
             client.send(&["STRLEN", &key]);
         }
         for _ in 0..3 {
-            let Frame::Bulk(found) = client.reply() else { panic!("no value") };
+            let Frame::Bulk(found) = client.reply() else {
+                panic!("no value")
+            };
             assert!(found == value, "the value of node {number}");
             assert_eq!(client.reply().to_string(), "20000000");
         }
@@ -405,10 +462,13 @@ fn the_gateway_works_with_a_password() {
     let cluster = Cluster::start(3, &["--gateway-port", "6380", "--requirepass", "secret"]);
     let mut client = None;
     cluster.wait("the gateway serves", || {
-        let Ok(mut found) = Client::connect(gateway(&cluster, 0)) else { return false };
+        let Ok(mut found) = Client::connect(gateway(&cluster, 0)) else {
+            return false;
+        };
         found.check("GET k", "-NOAUTH Authentication required.");
         found.check("AUTH secret", "OK");
-        let served = (0..30).all(|index| !found.cmd(&["SET", &format!("k:{index}"), "v"]).is_error());
+        let served =
+            (0..30).all(|index| !found.cmd(&["SET", &format!("k:{index}"), "v"]).is_error());
         client = Some(found);
         served
     });
@@ -430,7 +490,11 @@ fn redis_cli_and_redis_py_work_without_cluster_mode() {
     if tool::is_installed("redis-cli", &["--version"]) {
         let run = |arguments: &[&str]| {
             let mut command = Command::new("redis-cli");
-            tool::run(command.args(["-h", &host, "-p", &port]).args(arguments), b"").stdout
+            tool::run(
+                command.args(["-h", &host, "-p", &port]).args(arguments),
+                b"",
+            )
+            .stdout
         };
         for index in 0..50 {
             assert_eq!(run(&["SET", &format!("cli:{index}"), "v"]), "OK\n");
@@ -446,7 +510,11 @@ fn redis_cli_and_redis_py_work_without_cluster_mode() {
         for protocol in ["2", "3"] {
             let mut command = Command::new(&python);
             let finished = tool::run(command.arg(&script).args([&host, &port, protocol]), b"");
-            assert!(finished.stdout.contains("gateway: ok"), "{}", finished.all());
+            assert!(
+                finished.stdout.contains("gateway: ok"),
+                "{}",
+                finished.all()
+            );
         }
     }
 }
@@ -465,7 +533,9 @@ fn early_requests_and_disconnects_do_not_affect_other_clients() {
     // A client that closes its sending side still gets its last reply.
     let mut stream = std::net::TcpStream::connect(gateway(&cluster, 0)).expect("the gateway");
     stream.write_all(&encode(&["GET", &far])).expect("sent");
-    stream.shutdown(std::net::Shutdown::Write).expect("half closed");
+    stream
+        .shutdown(std::net::Shutdown::Write)
+        .expect("half closed");
     let mut reply = String::new();
     std::io::Read::read_to_string(&mut stream, &mut reply).expect("a reply");
     assert_eq!(reply, "$1\r\nx\r\n");
@@ -483,11 +553,21 @@ fn early_requests_and_disconnects_do_not_affect_other_clients() {
 fn a_reply_beyond_the_limit_leaves_the_shared_link_open() {
     let cluster = start(&["--maxmemory-clients", "8mb"]);
     let mut direct = cluster.connect(1);
-    let key = (0..).map(|number| format!("key:{number}")).find(|key| !direct.cmd(&["GET", key]).is_error());
+    let key = (0..)
+        .map(|number| format!("key:{number}"))
+        .find(|key| !direct.cmd(&["GET", key]).is_error());
     let key = key.expect("a key of this node");
     direct.check(&format!("SETRANGE {key} 3999 x"), "4000");
     let mut client = connect(&cluster, 0);
-    let mget: Vec<&str> = ["MGET"].into_iter().chain(std::iter::repeat_n(&*key, 5_000)).collect();
-    assert!(client.cmd(&mget).to_string().contains("its reply exceeds maxmemory-clients"));
+    let mget: Vec<&str> = ["MGET"]
+        .into_iter()
+        .chain(std::iter::repeat_n(&*key, 5_000))
+        .collect();
+    assert!(
+        client
+            .cmd(&mget)
+            .to_string()
+            .contains("its reply exceeds maxmemory-clients")
+    );
     client.check(&format!("STRLEN {key}"), "4000");
 }

@@ -30,7 +30,8 @@ fn key(client: usize, request: usize) -> String {
     format!("o:{client}:{}", request % KEYS)
 }
 
-/// Appends numbers to its keys until `stop`. One batch is always in flight behind the one being answered.
+/// Appends numbers to its keys until `stop`. One batch is always in flight behind the one being
+/// answered.
 fn append(address: SocketAddr, number: usize, stop: &AtomicBool) -> ClientHistory {
     let mut client = Client::connect(address).expect("the gateway");
     let mut history = ClientHistory::default();
@@ -39,17 +40,30 @@ fn append(address: SocketAddr, number: usize, stop: &AtomicBool) -> ClientHistor
         if goes_on {
             let batch = history.sent..history.sent + BATCH;
             let wire: Vec<u8> = batch
-                .flat_map(|request| encode(&["APPEND", &key(number, request), &format!("{request:>WIDTH$}")]))
+                .flat_map(|request| {
+                    encode(&[
+                        "APPEND",
+                        &key(number, request),
+                        &format!("{request:>WIDTH$}"),
+                    ])
+                })
                 .collect();
             client.send_raw(&wire);
             history.sent += BATCH;
         }
-        let until = if goes_on { history.sent.saturating_sub(BATCH) } else { history.sent };
+        let until = if goes_on {
+            history.sent.saturating_sub(BATCH)
+        } else {
+            history.sent
+        };
         while history.answered < until {
             let expected = (history.answered / KEYS + 1) * WIDTH;
             let reply = client.reply();
             if reply != Frame::Integer(expected as i64) {
-                history.wrong_replies.push(format!("request {}: {reply} for {expected}", history.answered));
+                history.wrong_replies.push(format!(
+                    "request {}: {reply} for {expected}",
+                    history.answered
+                ));
             }
             history.answered += 1;
         }
@@ -77,11 +91,18 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
         for leaves in [2, 3] {
             cluster.join();
             cluster.wait_ok();
-            assert_eq!(cluster.stop(leaves), Some(0), "a drained node exits with status 0");
+            assert_eq!(
+                cluster.stop(leaves),
+                Some(0),
+                "a drained node exits with status 0"
+            );
             cluster.wait_ok();
         }
         drop(running);
-        clients.into_iter().map(|client| client.join().expect("the client makes progress")).collect()
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("the client makes progress"))
+            .collect()
     });
     for (number, history) in histories.iter().enumerate() {
         let wrong_replies = &history.wrong_replies;
@@ -92,11 +113,17 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
             history.answered,
             &wrong_replies[..wrong_replies.len().min(5)]
         );
-        assert!(history.answered > 10 * BATCH, "client {number} has heard {} replies only", history.answered);
+        assert!(
+            history.answered > 10 * BATCH,
+            "client {number} has heard {} replies only",
+            history.answered
+        );
         let mut client = Client::connect(address).expect("the gateway");
         for first in 0..KEYS {
             let requests = (first..history.sent).step_by(KEYS);
-            let expected: String = requests.map(|request| format!("{request:>WIDTH$}")).collect();
+            let expected: String = requests
+                .map(|request| format!("{request:>WIDTH$}"))
+                .collect();
             assert_eq!(
                 client.cmd(&["GET", &key(number, first)]).text(),
                 expected,
@@ -118,7 +145,9 @@ fn messages_do_not_arrive_between_a_request_and_its_reply() {
     let mut control = cluster.connect(0);
     cluster.signal(1, "STOP");
     client.send_raw(&[encode(&["GET", &key]), encode(&["SUBSCRIBE", "news"])].concat());
-    cluster.wait("it is subscribed", || control.line("PUBLISH news hello").integer() == 1);
+    cluster.wait("it is subscribed", || {
+        control.line("PUBLISH news hello").integer() == 1
+    });
     // After this reply, the client that the message woke has been served.
     control.check("PING", "PONG");
     cluster.signal(1, "CONT");

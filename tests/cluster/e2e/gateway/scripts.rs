@@ -1,5 +1,5 @@
-//! Scripts, functions and transactions through the gateway. They run once, on the node with their keys, and
-//! do not block or affect other clients.
+//! Scripts, functions and transactions through the gateway. They run once, on the node with their
+//! keys, and do not block or affect other clients.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,16 +17,22 @@ const NEVER_BUSY: &[&str] = &["--busy-reply-threshold", "0"];
 /// Longer than a gateway retries a request.
 const LONGER_THAN_RETRIES: Duration = Duration::from_millis(700);
 
-/// Waits until a script that starts with [`UNTIL_GO`] blocks access to its keys. Until the script thread
-/// takes over, the node may still serve them.
+/// Waits until a script that starts with [`UNTIL_GO`] blocks access to its keys. Until the script
+/// thread takes over, the node may still serve them.
 fn wait_until_script_blocks_keys(cluster: &Cluster, number: usize) {
     let mut control = cluster.connect(number);
     cluster.wait("the script runs on the script thread", || {
-        control.line("INFO clients").text().contains("blocked_clients:1")
+        control
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1")
     });
     let mut asked = || {
         let stats = control.line("INFO commandstats").text();
-        stats.lines().find(|line| line.starts_with("cmdstat_pubsub|numsub:")).map(str::to_owned)
+        stats
+            .lines()
+            .find(|line| line.starts_with("cmdstat_pubsub|numsub:"))
+            .map(str::to_owned)
     };
     let before = asked();
     cluster.wait("the script continues", || asked() != before);
@@ -50,8 +56,14 @@ fn a_script_is_not_retried_after_a_lost_connection() {
     let cluster = start(NEVER_BUSY);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
-    send_script(&mut client, &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"), &key);
-    cluster.wait("the script runs", || connections_with_a_script(&cluster, 1).len() == 1);
+    send_script(
+        &mut client,
+        &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"),
+        &key,
+    );
+    cluster.wait("the script runs", || {
+        connections_with_a_script(&cluster, 1).len() == 1
+    });
     let mut control = cluster.connect(1);
     for link in connections_with_a_script(&cluster, 1) {
         control.check(&format!("CLIENT KILL ID {link}"), "1");
@@ -59,7 +71,12 @@ fn a_script_is_not_retried_after_a_lost_connection() {
     control.line("SUBSCRIBE go");
     assert_eq!(client.reply_or_close(), None);
     let mut operator = cluster.connect(1);
-    cluster.wait("no script runs", || operator.line("SCRIPT KILL").to_string().starts_with("-NOTBUSY"));
+    cluster.wait("no script runs", || {
+        operator
+            .line("SCRIPT KILL")
+            .to_string()
+            .starts_with("-NOTBUSY")
+    });
     // The connection may have closed before the script began.
     let runs = connect(&cluster, 0).line(&format!("GET {key}")).to_string();
     assert!(runs == "nil" || runs == r#""1""#, "it ran {runs} times");
@@ -71,7 +88,13 @@ fn transactions_do_not_change_the_shared_connection() {
     for number in 0..2 {
         let key = key_of(&cluster, number);
         for resp3 in [false, true] {
-            let connect = || if resp3 { connect(&cluster, 0).hello3() } else { connect(&cluster, 0) };
+            let connect = || {
+                if resp3 {
+                    connect(&cluster, 0).hello3()
+                } else {
+                    connect(&cluster, 0)
+                }
+            };
             let mut client = connect();
             let mut other = connect();
             for line in [
@@ -91,12 +114,22 @@ fn transactions_do_not_change_the_shared_connection() {
                     reply.contains("is not allowed in a transaction through the gateway"),
                     "{line}: {reply}"
                 );
-                client.check("EXEC", "-EXECABORT Transaction discarded because of previous errors.");
+                client.check(
+                    "EXEC",
+                    "-EXECABORT Transaction discarded because of previous errors.",
+                );
                 other.check(&format!("SET {key} 2"), "OK");
                 other.check(&format!("GET {key}"), r#""2""#);
             }
             client.check("MULTI", "OK");
-            for line in ["PING", "ECHO a", "SELECT 0", "PUBLISH a b", "UNWATCH", &format!("GET {key}")] {
+            for line in [
+                "PING",
+                "ECHO a",
+                "SELECT 0",
+                "PUBLISH a b",
+                "UNWATCH",
+                &format!("GET {key}"),
+            ] {
                 client.check(line, "QUEUED");
             }
             client.check("EXEC", r#"[PONG, "a", OK, 0, OK, "2"]"#);
@@ -113,14 +146,19 @@ fn script_kill_works_through_any_gateway() {
         let mut client = connect(&cluster, 0);
         let mut other = connect(&cluster, killer);
         other.check("SCRIPT KILL", "-NOTBUSY No scripts in execution right now.");
-        other.check("FUNCTION KILL", "-NOTBUSY No scripts in execution right now.");
+        other.check(
+            "FUNCTION KILL",
+            "-NOTBUSY No scripts in execution right now.",
+        );
         // The command before the script is answered, the one behind it waits.
         let mut wire = encode(&["SET", &key_of(&cluster, 1), "far"]);
         wire.extend(encode(&["EVAL", "while true do end", "1", &key]));
         wire.extend(encode(&["ECHO", "end"]));
         client.send_raw(&wire);
         client.expect("OK");
-        cluster.wait("the script is killed", || other.line("SCRIPT KILL").to_string() == "OK");
+        cluster.wait("the script is killed", || {
+            other.line("SCRIPT KILL").to_string() == "OK"
+        });
         let reply = client.reply().to_string();
         assert!(reply.contains("Script killed by user"), "{reply}");
         client.expect(r#""end""#);
@@ -161,8 +199,8 @@ fn free_key(cluster: &Cluster, number: usize) -> String {
         .expect("a key in another shard")
 }
 
-/// A slow script must not block the shared connection. Clients that need its keys wait until it ends, without
-/// a timeout.
+/// A slow script must not block the shared connection. Clients that need its keys wait until it
+/// ends, without a timeout.
 #[test]
 #[ignore = "nightly"]
 fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
@@ -174,7 +212,11 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     // Some of these clients share their worker thread with blocked ones.
     let mut others: Vec<Client> = (0..4).map(|_| connect(&cluster, 0)).collect();
     client.check(&format!("SET {key} 7"), "OK");
-    send_script(&mut client, &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"), &key);
+    send_script(
+        &mut client,
+        &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"),
+        &key,
+    );
     wait_until_script_blocks_keys(&cluster, 1);
     let free = free_key(&cluster, 1);
     for client in &mut waiting {
@@ -194,9 +236,9 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     }
 }
 
-/// A request refused because of a script is sent again. It must still precede later requests of its client,
-/// even if another client on the same connection has confirmed its own refusal. The node is kept busy in
-/// between.
+/// A request refused because of a script is sent again. It must still precede later requests of its
+/// client, even if another client on the same connection has confirmed its own refusal. The node is
+/// kept busy in between.
 #[test]
 #[ignore = "nightly"]
 fn requests_refused_during_a_script_keep_their_order() {
@@ -204,8 +246,13 @@ fn requests_refused_during_a_script_keep_their_order() {
     /// Number of reads that keep the node busy. Each exceeds what the node reads at once.
     const READS: usize = 150;
     const READ_BYTES: usize = 64 * 1024;
-    let cluster =
-        start_measured(&[NEVER_BUSY, &["--threads", "1", "--enable-debug-command", "yes"]].concat());
+    let cluster = start_measured(
+        &[
+            NEVER_BUSY,
+            &["--threads", "1", "--enable-debug-command", "yes"],
+        ]
+        .concat(),
+    );
     let key = key_of(&cluster, 1);
     let [mut client, mut other, mut scripts] = [0, 0, 2].map(|number| connect(&cluster, number));
     let [mut control, mut busy] = [1, 1].map(|number| cluster.connect(number));
@@ -250,8 +297,9 @@ fn every_gateway_gets_busy_while_a_script_exceeds_the_threshold() {
     let mut other = connect(&cluster, 2);
     send_script(&mut client, "while true do end", &key);
     let mut control = cluster.connect(1);
-    cluster
-        .wait("the script exceeds the threshold", || control.line("PING").to_string().starts_with("-BUSY"));
+    cluster.wait("the script exceeds the threshold", || {
+        control.line("PING").to_string().starts_with("-BUSY")
+    });
     for _ in 0..3 {
         send_script(&mut other, "return 1", &key);
         let reply = other.reply().to_string();
@@ -270,7 +318,11 @@ fn commands_for_all_nodes_wait_for_a_script() {
     let mut client = connect(&cluster, 0);
     let mut other = connect(&cluster, 0);
     let mut control = cluster.connect(0);
-    send_script(&mut client, &format!("{UNTIL_GO}return redis.call('SET', KEYS[1], 'script')"), &keys[0]);
+    send_script(
+        &mut client,
+        &format!("{UNTIL_GO}return redis.call('SET', KEYS[1], 'script')"),
+        &keys[0],
+    );
     wait_until_script_blocks_keys(&cluster, 0);
     other.send(&["MSET", &keys[0], "client", &keys[1], "client"]);
     // Longer than the gateway retries.
@@ -278,7 +330,10 @@ fn commands_for_all_nodes_wait_for_a_script() {
     control.line("SUBSCRIBE go");
     client.expect("OK");
     other.expect("OK");
-    other.check(&format!("MGET {} {}", keys[0], keys[1]), r#"["client", "client"]"#);
+    other.check(
+        &format!("MGET {} {}", keys[0], keys[1]),
+        r#"["client", "client"]"#,
+    );
 }
 
 #[test]
@@ -294,7 +349,9 @@ fn missing_scripts_are_loaded_on_demand() {
     cluster.join();
     cluster.wait_ok();
     client.check(&format!("EVALSHA {digest} 1 {}", key_of(&cluster, 3)), "7");
-    cluster.connect(3).check(&format!("SCRIPT EXISTS {digest}"), "[1]");
+    cluster
+        .connect(3)
+        .check(&format!("SCRIPT EXISTS {digest}"), "[1]");
 }
 
 #[test]
@@ -310,7 +367,12 @@ fn scripts_and_commands_in_a_pipeline_keep_their_order() {
             match index % 5 {
                 0 | 3 => wire.extend(encode(&["INCR", &key])),
                 4 => wire.extend(encode(&["FCALL", "none", "1", &key])),
-                _ => wire.extend(encode(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", &key])),
+                _ => wire.extend(encode(&[
+                    "EVAL",
+                    "return redis.call('INCR', KEYS[1])",
+                    "1",
+                    &key,
+                ])),
             }
         }
         client.send_raw(&wire);
@@ -323,8 +385,8 @@ fn scripts_and_commands_in_a_pipeline_keep_their_order() {
     }
 }
 
-/// A script that has written cannot leave its thread, so the others do. Those that wait for another node are
-/// disconnected, but a client that is blocked there stays.
+/// A script that has written cannot leave its thread, so the others do. Those that wait for another
+/// node are disconnected, but a client that is blocked there stays.
 #[test]
 #[ignore = "nightly"]
 fn clients_continue_when_a_script_holds_their_thread() {
@@ -334,16 +396,22 @@ fn clients_continue_when_a_script_holds_their_thread() {
     let cluster = start(&["--threads", "1", "--busy-reply-threshold", "20"]);
     let near = key_of(&cluster, 0);
     let far = key_of(&cluster, 1);
-    let [mut client, mut waiting, mut watching, mut blocked] = [0; 4].map(|number| connect(&cluster, number));
+    let [mut client, mut waiting, mut watching, mut blocked] =
+        [0; 4].map(|number| connect(&cluster, number));
     let mut subscriber = cluster.connect(0);
     let mut remote = cluster.connect(1);
     subscriber.line("SUBSCRIBE gate");
-    watching.check_all(&format!("WATCH {far} => OK\nMULTI => OK\nSET {far} 1 => QUEUED"));
+    watching.check_all(&format!(
+        "WATCH {far} => OK\nMULTI => OK\nSET {far} 1 => QUEUED"
+    ));
     blocked.send_line(&format!("BLPOP {{{far}}}list 0"));
     remote.check("CLIENT PAUSE 600000 WRITE", "OK");
     waiting.send_line(&format!("SET {far} 2"));
     cluster.wait("one client is blocked and one is paused", || {
-        remote.line("INFO clients").text().contains("blocked_clients:2\r\n")
+        remote
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:2\r\n")
     });
     client.send(&["EVAL", SCRIPT, "1", &near]);
     assert_eq!(waiting.reply_or_close(), None);

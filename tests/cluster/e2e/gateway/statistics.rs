@@ -1,4 +1,5 @@
-//! Each error that a client of the gateway gets counts once, at the client's node. No other error counts.
+//! Each error that a client of the gateway gets counts once, at the client's node. No other error
+//! counts.
 
 use super::{Cluster, GATEWAY_PORT, connect, key_of, metric, start_measured};
 use std::net::SocketAddr;
@@ -16,8 +17,16 @@ const SENTINEL_PORT: u16 = 26379;
 #[track_caller]
 fn assert_counted(cluster: &Cluster, expected: &ErrorStats, what: &str) {
     for number in cluster.running() {
-        let expected = if number == 0 { expected.clone() } else { ErrorStats::new() };
-        assert_eq!(error_stats(&mut cluster.connect(number)), expected, "node {number}: {what}");
+        let expected = if number == 0 {
+            expected.clone()
+        } else {
+            ErrorStats::new()
+        };
+        assert_eq!(
+            error_stats(&mut cluster.connect(number)),
+            expected,
+            "node {number}: {what}"
+        );
     }
 }
 
@@ -33,20 +42,38 @@ fn errors_count_at_the_node_of_the_client() {
     let cluster = start_measured(&["--sentinel-port", &SENTINEL_PORT.to_string()]);
     let [here, there, third] = [0, 1, 2].map(|number| key_of(&cluster, number));
     let mut client = connect(&cluster, 0);
-    client.check(&format!(r#"MSET {here} a {there} a {third} "a\r\n-FAKE error\r\n""#), "OK");
+    client.check(
+        &format!(r#"MSET {here} a {there} a {third} "a\r\n-FAKE error\r\n""#),
+        "OK",
+    );
     reset(&cluster);
     let eval = |script: &str| format!("EVAL \"{script}\" 1 {there}");
     let mut received = ErrorStats::new();
     for (requests, errors) in [
-        (format!("LPOP {here}; LPOP {there}; NOSUCH; SUNION {here} {there}"), 4),
-        (format!("GET {third}; MGET {third} {{{third}}}other; MGET {here} {third}; DBSIZE"), 0),
-        (format!("MULTI; INCR {there}; GET {there}; LPOP {there}; EXEC"), 2),
-        (format!("MULTI; INCR {here}; LPOP {there}; GET {third}; INCR {third}; EXEC"), 3),
+        (
+            format!("LPOP {here}; LPOP {there}; NOSUCH; SUNION {here} {there}"),
+            4,
+        ),
+        (
+            format!("GET {third}; MGET {third} {{{third}}}other; MGET {here} {third}; DBSIZE"),
+            0,
+        ),
+        (
+            format!("MULTI; INCR {there}; GET {there}; LPOP {there}; EXEC"),
+            2,
+        ),
+        (
+            format!("MULTI; INCR {here}; LPOP {there}; GET {third}; INCR {third}; EXEC"),
+            3,
+        ),
         (format!("MULTI; GET {there}; GET; EXEC"), 2),
         (format!("BLPOP {there} 0; RENAME {{{there}}}none {here}"), 2),
         (format!("EVALSHA {} 1 {there}", "0".repeat(40)), 1),
         (eval("return redis.call('LPOP', KEYS[1])"), 1),
-        (eval("return {('x'):rep(100000), {redis.pcall('LPOP', KEYS[1]), {err = 'OWN x'}}}"), 2),
+        (
+            eval("return {('x'):rep(100000), {redis.pcall('LPOP', KEYS[1]), {err = 'OWN x'}}}"),
+            2,
+        ),
     ] {
         let before: u64 = received.values().sum();
         // In a pipeline, the errors of this node wait behind those of others.
@@ -57,7 +84,11 @@ fn errors_count_at_the_node_of_the_client() {
         for _ in &lines {
             add_errors(&mut received, &client.reply());
         }
-        assert_eq!(received.values().sum::<u64>() - before, errors, "{requests}: {received:?}");
+        assert_eq!(
+            received.values().sum::<u64>() - before,
+            errors,
+            "{requests}: {received:?}"
+        );
         assert_counted(&cluster, &received, &requests);
     }
     client.send_raw(format!("CLIENT REPLY SKIP\r\nLPOP {there}\r\n").as_bytes());
@@ -67,7 +98,11 @@ fn errors_count_at_the_node_of_the_client() {
     let reply = sentinel.line("SENTINEL MASTER unknown");
     assert!(reply.is_error(), "{reply}");
     add_errors(&mut received, &reply);
-    assert_counted(&cluster, &received, "a dropped reply, and the Sentinel port");
+    assert_counted(
+        &cluster,
+        &received,
+        "a dropped reply, and the Sentinel port",
+    );
 }
 
 #[test]
@@ -81,7 +116,8 @@ fn a_failover_shows_the_errors_that_clients_have_got() {
     client.check("CONFIG SET gateway-hold-timeout 1", "OK");
     let redirects = metric(&cluster, "larder_cluster_redirects_total");
     reset(&cluster);
-    // The owner dies with a read in its socket that no replica answers. So its hold ends, however quick the failover is.
+    // The owner dies with a read in its socket that no replica answers. So its hold ends, however
+    // quick the failover is.
     let forwarded = r#"larder_gateway_requests_total{where="remote"}"#;
     let before = metric(&cluster, forwarded);
     cluster.signal(2, "STOP");
@@ -98,9 +134,18 @@ fn a_failover_shows_the_errors_that_clients_have_got() {
     let total: u64 = received.values().sum();
     assert!(total > 0);
     assert_counted(&cluster, &received, "after the failover");
-    assert_eq!(metric(&cluster, "larder_error_replies_total"), redirects + total as usize);
-    let down = metric(&cluster, r#"larder_cluster_errors_total{code="CLUSTERDOWN"}"#);
-    assert_eq!(down as u64, received.get("CLUSTERDOWN").copied().unwrap_or(0));
+    assert_eq!(
+        metric(&cluster, "larder_error_replies_total"),
+        redirects + total as usize
+    );
+    let down = metric(
+        &cluster,
+        r#"larder_cluster_errors_total{code="CLUSTERDOWN"}"#,
+    );
+    assert_eq!(
+        down as u64,
+        received.get("CLUSTERDOWN").copied().unwrap_or(0)
+    );
     overview_when(&mut client, "the chart has all errors", |overview| {
         overview.recent.errors.iter().sum::<u64>() == total
     });
@@ -136,8 +181,14 @@ fn the_start_of_a_cluster_and_its_status_cause_no_errors() {
 #[test]
 #[ignore = "nightly"]
 fn a_read_that_the_gateway_repeats_counts_once() {
-    let cluster =
-        start_measured(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    let cluster = start_measured(&[
+        "--guard",
+        "yes",
+        "--cluster-replicas",
+        "0",
+        "--enable-debug-command",
+        "yes",
+    ]);
     for number in cluster.running() {
         cluster.connect(number).advance_clock(0);
     }
@@ -146,16 +197,20 @@ fn a_read_that_the_gateway_repeats_counts_once() {
     let mut counts = || {
         let info = owner.line("INFO stats").text();
         ["keyspace_hits:", "keyspace_misses:"].map(|name| {
-            info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok()).expect("a count")
+            info.lines()
+                .find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+                .expect("a count")
         })
     };
     let mut loader = connect(&cluster, 0);
     loader.check(&format!("SET {{{key}}}present v"), "OK");
     loader.line(&format!("GETLEASE {key} LEASE 60000"));
     let mut readers = Vec::new();
-    for read in
-        [format!("GET {key}"), format!("MGET {{{key}}}present {key}"), format!("GETLEASE {key} WAIT 60000")]
-    {
+    for read in [
+        format!("GET {key}"),
+        format!("MGET {{{key}}}present {key}"),
+        format!("GETLEASE {key} WAIT 60000"),
+    ] {
         let mut reader = connect(&cluster, 0);
         reader.send_line(&read);
         readers.push(reader);

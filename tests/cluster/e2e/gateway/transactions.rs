@@ -35,7 +35,8 @@ fn transactions_are_split_by_slot() {
             &format!("UNLINK {a} {b} {c} {{{a}}}:queue"),
         ];
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        let expected = format!(r#"[0, 1, OK, PONG, 3, {wrong_type}, ["3", nil, "3", "1"], 1, 9, 3, 4]"#);
+        let expected =
+            format!(r#"[0, 1, OK, PONG, 3, {wrong_type}, ["3", nil, "3", "1"], 1, 9, 3, 4]"#);
         assert_eq!(exec(&mut client, &lines), expected);
         // A later request waits for the last wave.
         let wire = format!("MULTI\r\nRPUSH {a} x\r\nSET {b} 1\r\nEXEC\r\nLPOP {a}\r\n");
@@ -44,15 +45,30 @@ fn transactions_are_split_by_slot() {
             client.expect(expected);
         }
     }
-    assert_eq!(metric(&cluster, "larder_gateway_split_transactions_total"), 4);
+    assert_eq!(
+        metric(&cluster, "larder_gateway_split_transactions_total"),
+        4
+    );
 
     let mut client = connect(&cluster, 0);
     // Otherwise the first write would fail, too, if the full node is its replica.
-    cluster.connect(0).check("CONFIG SET cluster-write-acks none", "OK");
+    cluster
+        .connect(0)
+        .check("CONFIG SET cluster-write-acks none", "OK");
     let mut full = cluster.connect(1);
     full.check_all("CONFIG SET maxmemory-policy noeviction => OK\nCONFIG SET maxmemory 1 => OK");
-    let reply = exec(&mut client, &[&format!("SET {a} 1"), &format!("SET {b} 1"), &format!("RPUSH {c} 1")]);
-    assert!(reply.starts_with("[OK, -ERR ") && reply.contains("OOM") && reply.contains("skipped"), "{reply}");
+    let reply = exec(
+        &mut client,
+        &[
+            &format!("SET {a} 1"),
+            &format!("SET {b} 1"),
+            &format!("RPUSH {c} 1"),
+        ],
+    );
+    assert!(
+        reply.starts_with("[OK, -ERR ") && reply.contains("OOM") && reply.contains("skipped"),
+        "{reply}"
+    );
     client.check(&format!("EXISTS {c}"), "0");
 }
 
@@ -62,10 +78,20 @@ fn pushes_and_publications_wait_for_the_replicas_of_the_gateways_own_node() {
     let cluster = start(&[]);
     let mut direct = cluster.connect(0);
     let is_own = |key: &String| !direct.cmd(&["EXISTS", key]).is_error();
-    let keys: Vec<String> = (0..).map(|index| format!("key:{index}")).filter(is_own).take(4).collect();
+    let keys: Vec<String> = (0..)
+        .map(|index| format!("key:{index}"))
+        .filter(is_own)
+        .take(4)
+        .collect();
     let transactions = [
-        format!("MULTI\r\nHSET {} a 1\r\nRPUSH {} id\r\nEXEC\r\n", keys[0], keys[1]),
-        format!("MULTI\r\nHSET {} a 1\r\nHSET {} a 1\r\nPUBLISH news job\r\nEXEC\r\n", keys[2], keys[3]),
+        format!(
+            "MULTI\r\nHSET {} a 1\r\nRPUSH {} id\r\nEXEC\r\n",
+            keys[0], keys[1]
+        ),
+        format!(
+            "MULTI\r\nHSET {} a 1\r\nHSET {} a 1\r\nPUBLISH news job\r\nEXEC\r\n",
+            keys[2], keys[3]
+        ),
     ];
     let mut clients = [0, 0].map(|number| connect(&cluster, number));
     let mut subscriber = connect(&cluster, 0);
@@ -77,7 +103,9 @@ fn pushes_and_publications_wait_for_the_replicas_of_the_gateways_own_node() {
         client.send_raw(transaction.as_bytes());
     }
     cluster.wait("the first waves have run", || {
-        [0, 2, 3].into_iter().all(|at| direct.cmd(&["EXISTS", &keys[at]]).integer() == 1)
+        [0, 2, 3]
+            .into_iter()
+            .all(|at| direct.cmd(&["EXISTS", &keys[at]]).integer() == 1)
     });
     direct.check_all(&format!("LLEN {} => 0\nPUBLISH news earlier => 1", keys[1]));
     subscriber.expect(r#"["message", "news", "earlier"]"#);
@@ -109,7 +137,12 @@ fn requests_that_need_one_node_are_rejected_with_the_way_out() {
         );
     };
     let on_all_keys = ["KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY", "FLUSHDB"];
-    let on_two_slots = ["SINTER # @", "RENAME # @", "MSETEX 2 # 1 @ 1 NX", "EVAL return 2 # @"];
+    let on_two_slots = [
+        "SINTER # @",
+        "RENAME # @",
+        "MSETEX 2 # 1 @ 1 NX",
+        "EVAL return 2 # @",
+    ];
     for line in on_all_keys.iter().chain(&on_two_slots) {
         client.check_all(&format!("MULTI => OK\n{} => QUEUED", writes[0]));
         assert_way_out(&mut client, &line.replace('#', &a).replace('@', &b));
@@ -117,12 +150,23 @@ fn requests_that_need_one_node_are_rejected_with_the_way_out() {
     }
     for line in on_all_keys {
         for keys in ["0".to_owned(), format!("1 {a}"), format!("1 {b}")] {
-            assert_way_out(&mut client, &format!("EVAL \"return redis.call(unpack(ARGV))\" {keys} {line}"));
+            assert_way_out(
+                &mut client,
+                &format!("EVAL \"return redis.call(unpack(ARGV))\" {keys} {line}"),
+            );
         }
     }
-    assert_way_out(&mut client, &format!("EVAL \"return redis.call('GET', ARGV[1])\" 1 {b} {a}"));
-    let reply = client.line("EVAL \"return redis.call('FLUSHALL')\" 0").to_string();
-    assert!(reply.contains("or use FLUSHDB in a database from 1 to 15"), "{reply}");
+    assert_way_out(
+        &mut client,
+        &format!("EVAL \"return redis.call('GET', ARGV[1])\" 1 {b} {a}"),
+    );
+    let reply = client
+        .line("EVAL \"return redis.call('FLUSHALL')\" 0")
+        .to_string();
+    assert!(
+        reply.contains("or use FLUSHDB in a database from 1 to 15"),
+        "{reply}"
+    );
     assert_way_out(&mut client, &format!("SORT {b} BY weight:*"));
     assert_way_out(&mut client, &format!("WATCH {a} {b}"));
     for key in [&a, &b] {

@@ -17,9 +17,16 @@ fn keys_are_renamed_and_copied_between_all_nodes() {
     let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
     // A key in another slot of node 1.
     let mut names = (0..).map(|index| format!("near:{index}"));
-    let near = names.find(|key| owner(&cluster, key) == cluster.address(1)).expect("every node has slots");
-    let pairs = keys.iter().flat_map(|from| keys.iter().map(move |to| (from, to)));
-    for (from, to) in pairs.filter(|(from, to)| from != to).chain([(&keys[1], &near)]) {
+    let near = names
+        .find(|key| owner(&cluster, key) == cluster.address(1))
+        .expect("every node has slots");
+    let pairs = keys
+        .iter()
+        .flat_map(|from| keys.iter().map(move |to| (from, to)));
+    for (from, to) in pairs
+        .filter(|(from, to)| from != to)
+        .chain([(&keys[1], &near)])
+    {
         client.check_all(&format!(
             "RENAME {from} {to} => -ERR no such key
              RENAMENX {from} {to} => -ERR no such key
@@ -48,7 +55,8 @@ fn keys_are_renamed_and_copied_between_all_nodes() {
     }
 }
 
-/// Makes a key of each kind that has times: a string, a hash with a field TTL, and a stream with a pending entry.
+/// Makes a key of each kind that has times: a string, a hash with a field TTL, and a stream with a
+/// pending entry.
 fn write_timed_keys(client: &mut Client, tag: &str) {
     client.check_all(&format!(
         "SET {tag}string v EX 1800 STALE 1800 => OK
@@ -57,10 +65,17 @@ fn write_timed_keys(client: &mut Client, tag: &str) {
          XADD {tag}stream 1-1 f v             => \"1-1\"
          XGROUP CREATE {tag}stream group 0    => OK"
     ));
-    assert!(!client.line(&format!("XREADGROUP GROUP group worker STREAMS {tag}stream >")).is_error());
+    assert!(
+        !client
+            .line(&format!(
+                "XREADGROUP GROUP group worker STREAMS {tag}stream >"
+            ))
+            .is_error()
+    );
 }
 
-/// The times of these keys must be those of [`write_timed_keys`], within a small part of the clocks' difference.
+/// The times of these keys must be those of [`write_timed_keys`], within a small part of the
+/// clocks' difference.
 #[track_caller]
 fn check_timed_keys(client: &mut Client, tag: &str) {
     let key_ttl = client.line(&format!("TTL {tag}string")).integer();
@@ -68,7 +83,10 @@ fn check_timed_keys(client: &mut Client, tag: &str) {
     let pending = client.line(&format!("XPENDING {tag}stream group - + 1"));
     let idle = pending.items()[0].items()[2].integer() / 1000;
     let errors = [key_ttl - 1800, field_ttl - 1800, idle];
-    assert!(errors.iter().all(|seconds| seconds.abs() < 600), "the times are wrong by {errors:?} s");
+    assert!(
+        errors.iter().all(|seconds| seconds.abs() < 600),
+        "the times are wrong by {errors:?} s"
+    );
 }
 
 #[test]
@@ -76,7 +94,9 @@ fn check_timed_keys(client: &mut Client, tag: &str) {
 fn times_are_converted_between_the_clocks_of_two_nodes() {
     let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     move_database(&cluster, 1, 1);
-    cluster.connect(1).check("DEBUG ADVANCE-CLOCK 3600000", "OK");
+    cluster
+        .connect(1)
+        .check("DEBUG ADVANCE-CLOCK 3600000", "OK");
     let [ahead, behind] = [1, 2].map(|number| format!("{{{}}}", key_of(&cluster, number)));
     let kinds = ["string", "hash", "stream"];
     let mut client = connect(&cluster, 0);
@@ -90,14 +110,21 @@ fn times_are_converted_between_the_clocks_of_two_nodes() {
         }
     }
     for kind in kinds {
-        client.check_all(&format!("COPY {behind}{kind} {ahead}{kind} => 1\nMOVE {behind}{kind} 1 => 1"));
+        client.check_all(&format!(
+            "COPY {behind}{kind} {ahead}{kind} => 1\nMOVE {behind}{kind} 1 => 1"
+        ));
     }
     check_timed_keys(&mut client, &ahead);
     client.check("SELECT 1", "OK");
     check_timed_keys(&mut client, &behind);
     for state in ["stale", "miss"] {
-        cluster.connect(1).check("DEBUG ADVANCE-CLOCK 2400000", "OK");
-        assert_eq!(client.line(&format!("GETLEASE {behind}string")).items()[0].text(), state);
+        cluster
+            .connect(1)
+            .check("DEBUG ADVANCE-CLOCK 2400000", "OK");
+        assert_eq!(
+            client.line(&format!("GETLEASE {behind}string")).items()[0].text(),
+            state
+        );
     }
 }
 
@@ -117,7 +144,10 @@ fn one_of_two_clients_that_rename_a_key_succeeds() {
                     scope.spawn(move || client.cmd(&["RENAME", source, target]).to_string())
                 })
                 .collect();
-            running.into_iter().map(|thread| thread.join().expect("a reply")).collect::<Vec<_>>()
+            running
+                .into_iter()
+                .map(|thread| thread.join().expect("a reply"))
+                .collect::<Vec<_>>()
         });
         replies.sort();
         assert_eq!(replies, ["-ERR no such key", "OK"]);
@@ -140,7 +170,10 @@ fn no_write_is_lost_while_its_key_is_renamed() {
             found.extend(list(&consumer.cmd(&["LRANGE", &target, "0", "-1"])));
             consumer.check(&format!("DEL {target}"), "1");
         } else {
-            assert!(reply.starts_with("-TRYAGAIN ") || reply == "-ERR no such key", "{reply}");
+            assert!(
+                reply.starts_with("-TRYAGAIN ") || reply == "-ERR no such key",
+                "{reply}"
+            );
         }
         reply
     };
@@ -181,5 +214,7 @@ fn a_held_rename_ends_when_its_client_leaves() {
     client.send(&["RENAME", &source, &destination]);
     client.shutdown_write();
     assert_eq!(client.reply_or_close(), None);
-    cluster.connect(0).check(&format!("GET {source}"), "\"old\"");
+    cluster
+        .connect(0)
+        .check(&format!("GET {source}"), "\"old\"");
 }

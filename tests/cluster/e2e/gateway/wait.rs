@@ -47,11 +47,16 @@ fn it_does_not_count_a_replica_without_the_writes() {
         ("slots_under_replicated", "0"),
         ("slots_misplaced", "0"),
     ];
-    let is_settled =
-        |node| settled.iter().all(|(field, value)| cluster.info(node, &format!("cluster_{field}")) == *value);
+    let is_settled = |node| {
+        settled
+            .iter()
+            .all(|(field, value)| cluster.info(node, &format!("cluster_{field}")) == *value)
+    };
     cluster.wait("two nodes remain", || is_settled(0) && is_settled(1));
     let mut direct = cluster.connect(0);
-    let key = (0..).map(|number| format!("key:{number}")).find(|key| !direct.cmd(&["GET", key]).is_error());
+    let key = (0..)
+        .map(|number| format!("key:{number}"))
+        .find(|key| !direct.cmd(&["GET", key]).is_error());
     let key = key.expect("a key of this node");
     cluster.signal(1, "STOP");
     client.check(&format!("SET {key} a"), "OK");

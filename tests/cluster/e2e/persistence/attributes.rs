@@ -12,10 +12,22 @@ const GATEWAY_PORT: u16 = 6380;
 fn attributes_stay_while_a_cluster_changes() {
     // With this many keys, each node has some of each form.
     let samples = samples(12);
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}", "--gateway-port", &GATEWAY_PORT.to_string()]);
+    let mut cluster = Cluster::start(
+        3,
+        &[
+            "--dir",
+            "{dir}",
+            "--gateway-port",
+            &GATEWAY_PORT.to_string(),
+        ],
+    );
     cluster.wait_ok();
     let gateway = SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT);
-    arrive_by(&mut Client::connect(gateway).expect("the gateway listens"), &samples, "RENAME");
+    arrive_by(
+        &mut Client::connect(gateway).expect("the gateway listens"),
+        &samples,
+        "RENAME",
+    );
     let check_cluster = |cluster: &Cluster, step| {
         cluster.wait_ok();
         let mut client = cluster.client();

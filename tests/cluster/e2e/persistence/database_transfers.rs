@@ -27,42 +27,63 @@ fn start_cluster() -> Cluster {
 
 /// Runs commands that semicolons separate.
 fn run(client: &mut Client, commands: &str) {
-    pipeline(client, commands.split(';').map(|command| command.trim().to_owned()));
+    pipeline(
+        client,
+        commands.split(';').map(|command| command.trim().to_owned()),
+    );
 }
 
 /// The source's user may not read keys, so the import fails if it does not replay a command.
 #[test]
 #[ignore = "nightly"]
 fn an_import_replays_commands_on_any_keys_of_a_database() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
     let cluster = start_cluster();
     let mut source = redis.connect();
     source.check(REPLICATION_USER, "OK");
     run(&mut source, "SET a 0; SELECT 1; SET a 1; SET flushed 1");
-    let mut import =
-        RunningImport::start(cluster.address(0), &[&replication_url(redis.address()), "--pause", "0"]);
+    let mut import = RunningImport::start(
+        cluster.address(0),
+        &[&replication_url(redis.address()), "--pause", "0"],
+    );
     import.wait_for("following its changes");
     // The stream is the first to use these two databases, and each node gets one of them.
     for db in [2, 3] {
         run(
             &mut source,
-            &format!("SELECT {db}; RPUSH a 1 2 {db}; MULTI; LMOVE a b LEFT LEFT; INCR c; EXEC; RENAME c d"),
+            &format!(
+                "SELECT {db}; RPUSH a 1 2 {db}; MULTI; LMOVE a b LEFT LEFT; INCR c; EXEC; RENAME c d"
+            ),
         );
     }
-    run(&mut source, "SELECT 0; FLUSHDB; SET b 0; SELECT 1; FLUSHDB; SET b 1");
+    run(
+        &mut source,
+        "SELECT 0; FLUSHDB; SET b 0; SELECT 1; FLUSHDB; SET b 1",
+    );
     import.finish();
-    assert_equal(&contents(&mut gateway(&cluster), DATABASES), &contents(&mut source, DATABASES));
+    assert_equal(
+        &contents(&mut gateway(&cluster), DATABASES),
+        &contents(&mut source, DATABASES),
+    );
 }
 
 #[test]
 #[ignore = "nightly"]
 fn an_import_follows_commands_on_several_databases_or_says_why_not() {
-    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &["--databases", "20"]].concat()) else { return };
+    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &["--databases", "20"]].concat()) else {
+        return;
+    };
     let cluster = start_cluster();
     let mut source = redis.connect();
-    run(&mut source, "SET flushed 0; SELECT 1; SET flushed 1; SELECT 2; SET flushed 2");
+    run(
+        &mut source,
+        "SET flushed 0; SELECT 1; SET flushed 1; SELECT 2; SET flushed 2",
+    );
     let start_import = || {
-        let mut import = RunningImport::start(cluster.address(0), &[&url(redis.address()), "--pause", "0"]);
+        let mut import =
+            RunningImport::start(cluster.address(0), &[&url(redis.address()), "--pause", "0"]);
         import.wait_for("following its changes");
         import
     };
@@ -75,24 +96,35 @@ fn an_import_follows_commands_on_several_databases_or_says_why_not() {
     let output = import.cut_over();
     assert_eq!(output.status.code(), Some(2), "{}", output.all());
     assert!(
-        output.stdout.contains("skipped keys: 1 (database 17, which the target lacks)"),
+        output
+            .stdout
+            .contains("skipped keys: 1 (database 17, which the target lacks)"),
         "{}",
         output.all()
     );
-    assert_equal(&contents(&mut gateway(&cluster), DATABASES), &contents(&mut source, DATABASES));
+    assert_equal(
+        &contents(&mut gateway(&cluster), DATABASES),
+        &contents(&mut source, DATABASES),
+    );
     let used = cluster.connect(0).line("CLUSTER DATABASES");
     assert_eq!(used.items().len(), DATABASES - 1, "{used}");
 
     let import = start_import();
     source.check("SWAPDB 1 2", "OK");
     let output = import.cut_over();
-    assert!(!output.status.success() && output.stderr.contains("the source ran SWAPDB"), "{}", output.all());
+    assert!(
+        !output.status.success() && output.stderr.contains("the source ran SWAPDB"),
+        "{}",
+        output.all()
+    );
 }
 
 #[test]
 fn databases_go_from_a_file_into_a_cluster_and_back_to_redis() {
     let (_source_dir, source_dir) = directory();
-    let Some(redis) = Server::start_redis(&["--dir", &source_dir]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", &source_dir]) else {
+        return;
+    };
     let cluster = start_cluster();
     let mut source = redis.connect();
     run(
@@ -101,24 +133,39 @@ fn databases_go_from_a_file_into_a_cluster_and_back_to_redis() {
     );
     source.check("SAVE", "OK");
     let expected = contents(&mut source, DATABASES);
-    let imported = larder(cluster.address(0), &["import", &format!("{source_dir}/dump.rdb")]);
+    let imported = larder(
+        cluster.address(0),
+        &["import", &format!("{source_dir}/dump.rdb")],
+    );
     assert!(imported.status.success(), "{}", imported.all());
     assert_equal(&contents(&mut gateway(&cluster), DATABASES), &expected);
 
     let (_dir, dir) = directory();
     let exported = larder(cluster.address(1), &["export", &format!("{dir}/dump.rdb")]);
     assert!(exported.status.success(), "{}", exported.all());
-    let Some(loaded) = Server::start_redis(&["--dir", &dir]) else { return };
+    let Some(loaded) = Server::start_redis(&["--dir", &dir]) else {
+        return;
+    };
     wait_for_info(&mut loaded.connect(), "loading", "0");
     assert_equal(&contents(&mut loaded.connect(), DATABASES), &expected);
 
     // Each replica has the slots and the database that its node owns.
-    let mut replicas = [follow(&redis, cluster.address(0)), follow(&loaded, cluster.address(1))];
+    let mut replicas = [
+        follow(&redis, cluster.address(0)),
+        follow(&loaded, cluster.address(1)),
+    ];
     let mut client = gateway(&cluster);
-    run(&mut client, "SET a new; SELECT 1; DEL a; SET c new; SELECT 3; SET d new");
+    run(
+        &mut client,
+        "SET a new; SELECT 1; DEL a; SET c new; SELECT 3; SET d new",
+    );
     let expected = contents(&mut client, DATABASES);
     wait_until("the replicas have each key once", || {
-        let mut found = Vec::from_iter(replicas.iter_mut().flat_map(|replica| contents(replica, DATABASES)));
+        let mut found = Vec::from_iter(
+            replicas
+                .iter_mut()
+                .flat_map(|replica| contents(replica, DATABASES)),
+        );
         found.sort();
         found == Vec::from_iter(expected.clone())
     });

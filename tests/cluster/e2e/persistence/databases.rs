@@ -15,7 +15,10 @@ const GATEWAY_PORT: u16 = 6380;
 
 fn start(nodes: usize, flags: &[&str]) -> Cluster {
     let port = GATEWAY_PORT.to_string();
-    let cluster = Cluster::start(nodes, &[&["--dir", "{dir}", "--gateway-port", &port], flags].concat());
+    let cluster = Cluster::start(
+        nodes,
+        &[&["--dir", "{dir}", "--gateway-port", &port], flags].concat(),
+    );
     cluster.wait_ok();
     cluster
 }
@@ -35,7 +38,10 @@ fn fill(client: &mut Client, databases: usize) {
 
 /// Each node is the primary of at least one database.
 fn restart_one_and_all(replicas: &str, databases: usize) {
-    let mut cluster = start(3, &["--cluster-replicas", replicas, "--cluster-linger", "1"]);
+    let mut cluster = start(
+        3,
+        &["--cluster-replicas", replicas, "--cluster-linger", "1"],
+    );
     fill(&mut gateway(&cluster), databases);
     let expected = contents(&mut gateway(&cluster), databases);
     assert_eq!(expected.len(), 21 * databases);
@@ -76,13 +82,21 @@ fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
     let mut client = gateway(&cluster);
     let mut rng = Rng::seeded(1);
     client.check("SELECT 3", "OK");
-    pipeline(&mut client, (0..ACCOUNTS).map(|number| format!("SET account:{number} 100")));
+    pipeline(
+        &mut client,
+        (0..ACCOUNTS).map(|number| format!("SET account:{number} 100")),
+    );
     client.check("BGSAVE", "Background saving started");
     while info(&mut client, "rdb_bgsave_in_progress") == "1" {
         let transfer = |_| {
             let [from, to] = [rng.below(ACCOUNTS), rng.below(ACCOUNTS)];
-            ["MULTI", &format!("DECR account:{from}"), &format!("INCR account:{to}"), "EXEC"]
-                .map(String::from)
+            [
+                "MULTI",
+                &format!("DECR account:{from}"),
+                &format!("INCR account:{to}"),
+                "EXEC",
+            ]
+            .map(String::from)
         };
         pipeline(&mut client, (0..20).flat_map(transfer));
     }
@@ -96,21 +110,39 @@ fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
     let names = (0..ACCOUNTS).map(|number| format!("account:{number}"));
     let request: Vec<String> = ["MGET".to_owned()].into_iter().chain(names).collect();
     let balance = |value: &Frame| value.text().parse::<i64>().expect("a number");
-    assert_eq!(client.cmd(&request).items().iter().map(balance).sum::<i64>(), 100 * ACCOUNTS as i64);
+    assert_eq!(
+        client
+            .cmd(&request)
+            .items()
+            .iter()
+            .map(balance)
+            .sum::<i64>(),
+        100 * ACCOUNTS as i64
+    );
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_node_keeps_a_snapshot_of_redis_for_an_import() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     fill(&mut redis.connect(), 3);
     redis.connect().check("SAVE", "OK");
     let mut cluster = start(1, &[]);
     cluster.kill(0);
-    fs::copy(redis.dir().join("dump.rdb"), cluster.dir(0).join("dump.rdb")).expect("a snapshot");
+    fs::copy(
+        redis.dir().join("dump.rdb"),
+        cluster.dir(0).join("dump.rdb"),
+    )
+    .expect("a snapshot");
     cluster.run(0, 1);
     cluster.wait_ok();
     assert!(contents(&mut gateway(&cluster), 3).is_empty());
-    assert!(cluster.output().contains("`larder import` loads them"), "{}", cluster.output());
+    assert!(
+        cluster.output().contains("`larder import` loads them"),
+        "{}",
+        cluster.output()
+    );
     assert!(cluster.dir(0).join("dump.rdb.original").exists());
 }

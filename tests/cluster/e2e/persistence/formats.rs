@@ -10,8 +10,14 @@ use support::formats::{ADVICE, check_data, copy_files, file_names, fill, frozen}
 use support::sample_data::check_user;
 
 const NODES: usize = 3;
-const CLUSTER_FLAGS: &[&str] =
-    &["--dir", "{dir}/data", "--gateway-port", "6380", "--cluster-name", "samples"];
+const CLUSTER_FLAGS: &[&str] = &[
+    "--dir",
+    "{dir}/data",
+    "--gateway-port",
+    "6380",
+    "--cluster-name",
+    "samples",
+];
 
 fn gateway(cluster: &Cluster) -> Client {
     cluster.wait_ok();
@@ -26,7 +32,10 @@ fn a_cluster_starts_from_its_frozen_directories() {
         cluster.wait_ok();
         cluster.stop_together(&cluster.running());
         for node in 0..NODES {
-            copy_files(&cluster.dir(node).join("data"), &sample.join(format!("node-{node}")));
+            copy_files(
+                &cluster.dir(node).join("data"),
+                &sample.join(format!("node-{node}")),
+            );
         }
     };
     let samples = frozen("cluster", write);
@@ -34,7 +43,10 @@ fn a_cluster_starts_from_its_frozen_directories() {
         let mut cluster = Cluster::prepare(CLUSTER_FLAGS);
         for node in 0..NODES {
             cluster.add_address();
-            copy_files(&sample.join(format!("node-{node}")), &cluster.dir(node).join("data"));
+            copy_files(
+                &sample.join(format!("node-{node}")),
+                &cluster.dir(node).join("data"),
+            );
         }
         for node in 0..NODES {
             cluster.run(node, NODES);
@@ -48,8 +60,9 @@ fn a_cluster_starts_from_its_frozen_directories() {
             (0..NODES).flat_map(|node| file_names(&own_level.join(format!("node-{node}")))),
         );
         // The state file may be about to be replaced.
-        let kept =
-            file_names(&cluster.dir(0).join("data")).into_iter().filter(|name| !name.ends_with(".new"));
+        let kept = file_names(&cluster.dir(0).join("data"))
+            .into_iter()
+            .filter(|name| !name.ends_with(".new"));
         assert!(
             BTreeSet::from_iter(kept).is_subset(&known),
             "a node keeps a file without a sample\n{ADVICE}"

@@ -31,9 +31,20 @@ impl Disks {
         let (dir, path) = directory();
         let mount = "for node in node-0 node-1 node-2; do mkdir $node && mount -t tmpfs -o size=6m none $node || exit; done";
         let mut command = Command::new("unshare");
-        command.args(["-rm", "sh", "-c", &format!("{mount}; echo; exec cat")]).current_dir(&path);
-        let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("unshare runs");
-        holder.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the disks are mounted");
+        command
+            .args(["-rm", "sh", "-c", &format!("{mount}; echo; exec cat")])
+            .current_dir(&path);
+        let mut holder = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("unshare runs");
+        holder
+            .stdout
+            .as_mut()
+            .expect("a pipe")
+            .read_exact(&mut [0])
+            .expect("the disks are mounted");
         // A node's working directory has the name of its disk.
         let enter = format!("nsenter -t {} -U -m --preserve-credentials", holder.id());
         let script = format!(
@@ -57,13 +68,21 @@ impl Disks {
 
     /// The files that take the free space, as this process reaches them.
     fn ballast(&self) -> [PathBuf; 3] {
-        let root = format!("/proc/{}/root{}", self.holder.id(), self.dir.path().display());
+        let root = format!(
+            "/proc/{}/root{}",
+            self.holder.id(),
+            self.dir.path().display()
+        );
         [0, 1, 2].map(|node| Path::new(&root).join(format!("node-{node}/ballast")))
     }
 
     fn fill(&self) {
         for path in self.ballast() {
-            let mut file = File::options().create(true).append(true).open(path).expect("a file");
+            let mut file = File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .expect("a file");
             let error = io::copy(&mut io::repeat(0), &mut file).expect_err("the disk is finite");
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         }
@@ -87,7 +106,9 @@ fn a_cluster_outlasts_full_disks() {
     disks.fill();
     let paused = (cluster.leader() + 1) % 3;
     cluster.signal(paused, "STOP");
-    cluster.wait("the node is absent", || cluster.present_count((paused + 1) % 3) == 2);
+    cluster.wait("the node is absent", || {
+        cluster.present_count((paused + 1) % 3) == 2
+    });
     cluster.signal(paused, "CONT");
     cluster.wait_ok();
 
@@ -95,12 +116,18 @@ fn a_cluster_outlasts_full_disks() {
     disks.fill();
     let paused = (cluster.leader() + 1) % 3;
     cluster.signal(paused, "STOP");
-    cluster.wait("a node cannot vote", || cluster.output().contains("cannot vote until it can write"));
+    cluster.wait("a node cannot vote", || {
+        cluster.output().contains("cannot vote until it can write")
+    });
     cluster.signal(paused, "CONT");
     for path in disks.ballast() {
         fs::remove_file(path).expect("the file");
     }
-    cluster.wait("it votes again", || cluster.output().contains("can write its state file and vote again"));
+    cluster.wait("it votes again", || {
+        cluster
+            .output()
+            .contains("can write its state file and vote again")
+    });
     cluster.wait_ok();
     assert_eq!(cluster.key_count(), KEYS as i64, "{}", cluster.output());
 }

@@ -9,11 +9,14 @@ const KEYS: usize = 900;
 const NO_SEEDS: &[&str] = &["--cluster-seeds", "{ip}:1"];
 
 fn filled(count: usize, flags: &[&str]) -> Cluster {
-    let cluster =
-        Cluster::start(count, &[&["--dir", "{dir}", "--cluster-write-acks", "all"], flags].concat());
+    let cluster = Cluster::start(
+        count,
+        &[&["--dir", "{dir}", "--cluster-write-acks", "all"], flags].concat(),
+    );
     cluster.wait_ok();
-    cluster
-        .wait("the ids are saved", || (0..count).all(|node| cluster.dir(node).join("cluster.id").exists()));
+    cluster.wait("the ids are saved", || {
+        (0..count).all(|node| cluster.dir(node).join("cluster.id").exists())
+    });
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "value".to_owned())));
     cluster
 }
@@ -22,7 +25,8 @@ fn filled(count: usize, flags: &[&str]) -> Cluster {
 fn assert_all_keys(cluster: &Cluster) {
     cluster.wait_ok();
     let mut client = cluster.client();
-    let found = (0..KEYS).filter(|number| client.cmd(&["EXISTS", &format!("key:{number}")]).integer() == 1);
+    let found =
+        (0..KEYS).filter(|number| client.cmd(&["EXISTS", &format!("key:{number}")]).integer() == 1);
     assert_eq!(found.count(), KEYS, "{}", cluster.output());
 }
 
@@ -43,8 +47,17 @@ fn copy_of(cluster: &mut Cluster, original: usize) -> usize {
 fn assert_exit(cluster: &mut Cluster, node: usize, duplicate: usize) {
     assert_eq!(cluster.wait_exit(node), Some(1), "{}", cluster.output());
     let output = fs::read_to_string(cluster.dir(node).join("output-0")).expect("its output");
-    let expected = format!("runs already at {}:{PEER_PORT}", cluster.address(duplicate).ip());
-    assert!(output.lines().last().is_some_and(|line| line.contains(&expected)), "{output}");
+    let expected = format!(
+        "runs already at {}:{PEER_PORT}",
+        cluster.address(duplicate).ip()
+    );
+    assert!(
+        output
+            .lines()
+            .last()
+            .is_some_and(|line| line.contains(&expected)),
+        "{output}"
+    );
 }
 
 #[test]
@@ -55,17 +68,26 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let host = cluster.address(follower).ip().to_string();
-    let other_ports = [NO_SEEDS, &["--bind", &host, "--port", "7001", "--gateway-port", "0"]].concat();
-    for (original, flags) in
-        [(follower, NO_SEEDS), (leader, NO_SEEDS), (leader, &[][..]), (follower, &other_ports[..])]
-    {
+    let other_ports = [
+        NO_SEEDS,
+        &["--bind", &host, "--port", "7001", "--gateway-port", "0"],
+    ]
+    .concat();
+    for (original, flags) in [
+        (follower, NO_SEEDS),
+        (leader, NO_SEEDS),
+        (leader, &[][..]),
+        (follower, &other_ports[..]),
+    ] {
         let copy = copy_of(&mut cluster, original);
         cluster.run_with_flags(copy, 3, flags);
         assert_exit(&mut cluster, copy, original);
     }
 
     let copies = [0, 1, 2].map(|original| copy_of(&mut cluster, original));
-    let seeds = copies.map(|copy| format!("{}:{PEER_PORT}", cluster.address(copy).ip())).join(" ");
+    let seeds = copies
+        .map(|copy| format!("{}:{PEER_PORT}", cluster.address(copy).ip()))
+        .join(" ");
     for copy in copies {
         cluster.run_with_flags(copy, 3, &["--cluster-seeds", &seeds]);
     }
@@ -76,8 +98,8 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
     assert_eq!(cluster.members(0), members);
 }
 
-/// A cluster of two nodes has one voter, so a process with a copy of that node's directory is a quorum on its own.
-/// The directory of the other node has no slot table.
+/// A cluster of two nodes has one voter, so a process with a copy of that node's directory is a
+/// quorum on its own. The directory of the other node has no slot table.
 #[test]
 #[ignore = "nightly"]
 fn copies_of_the_only_voter_and_of_a_node_without_a_vote_exit() {
@@ -116,10 +138,16 @@ fn a_crashed_node_returns_at_any_address_before_its_lease_has_expired() {
         cluster.run(follower, 3);
         assert_all_keys(&cluster);
     }
-    assert_eq!(cluster.info(leader, "cluster_stats_nodes_failed"), "0", "{}", cluster.output());
+    assert_eq!(
+        cluster.info(leader, "cluster_stats_nodes_failed"),
+        "0",
+        "{}",
+        cluster.output()
+    );
 }
 
-/// Damages the state file of a stopped node. Its start must fail with advice that names these files, which are removed.
+/// Damages the state file of a stopped node. Its start must fail with advice that names these
+/// files, which are removed.
 fn follow_advice(cluster: &mut Cluster, node: usize, names: &[&str]) {
     let path = cluster.dir(node).join("cluster.state");
     let mut bytes = fs::read(&path).expect("the state");
@@ -130,7 +158,12 @@ fn follow_advice(cluster: &mut Cluster, node: usize, names: &[&str]) {
     assert_eq!(cluster.wait_exit(node), Some(1));
     let output = cluster.output();
     for name in names {
-        assert!(output.lines().any(|line| line.contains("it is damaged") && line.contains(name)), "{output}");
+        assert!(
+            output
+                .lines()
+                .any(|line| line.contains("it is damaged") && line.contains(name)),
+            "{output}"
+        );
         fs::remove_file(cluster.dir(node).join(name)).expect("the file exists");
     }
     cluster.run(node, cluster.len());
@@ -155,7 +188,11 @@ fn the_advice_for_a_damaged_state_file_keeps_the_keys() {
 fn the_advice_for_a_damaged_state_file_leads_to_a_new_cluster_after_a_crash() {
     let mut cluster = filled(1, &[]);
     cluster.kill(0);
-    follow_advice(&mut cluster, 0, &["cluster.state", "cluster.id", "cluster.promise"]);
+    follow_advice(
+        &mut cluster,
+        0,
+        &["cluster.state", "cluster.id", "cluster.promise"],
+    );
     cluster.wait_ok();
     cluster.connect(0).check("SET key value", "OK");
 }

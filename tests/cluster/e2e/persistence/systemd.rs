@@ -13,5 +13,10 @@ fn the_first_node_is_ready_without_the_others() {
     cluster.run(first, 3);
     supervisor.wait_for(1, "READY=1");
     supervisor.wait_for(1, "STATUS=discovering");
-    assert_eq!(supervisor.count("STATUS=running"), 0, "{:?}", supervisor.received);
+    assert_eq!(
+        supervisor.count("STATUS=running"),
+        0,
+        "{:?}",
+        supervisor.received
+    );
 }

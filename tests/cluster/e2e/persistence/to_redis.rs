@@ -22,7 +22,9 @@ fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
     cluster.join();
     let output = larder(cluster.address(0), &["export", &format!("{dir}/dump.rdb")]).all();
     assert!(output.contains("exported 20,000 keys"), "{output}");
-    let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
+    let Some(redis) = Server::start_redis(&["--dir", &dir]) else {
+        return;
+    };
     wait_for_info(&mut redis.connect(), "loading", "0");
     assert_equal(&contents(&mut redis.connect(), 1), &expected);
 }
@@ -35,13 +37,26 @@ fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
     cluster.wait_ok();
     cluster.fill((0..20_000).map(|number| (format!("key:{number}"), format!("{number:050}"))));
     let seed = cluster.address(0);
-    let export = std::thread::spawn(move || larder(seed, &["export", &format!("{dir}/dump.rdb")]).all());
-    let is_exported = |node: &usize| cluster.connect(*node).line("CLIENT LIST").text().contains("sync ");
-    cluster.wait("the export has begun", || (0..3).any(|node| is_exported(&node)));
-    let leaving = (0..3).find(|node| !is_exported(node)).expect("one node at a time");
+    let export =
+        std::thread::spawn(move || larder(seed, &["export", &format!("{dir}/dump.rdb")]).all());
+    let is_exported = |node: &usize| {
+        cluster
+            .connect(*node)
+            .line("CLIENT LIST")
+            .text()
+            .contains("sync ")
+    };
+    cluster.wait("the export has begun", || {
+        (0..3).any(|node| is_exported(&node))
+    });
+    let leaving = (0..3)
+        .find(|node| !is_exported(node))
+        .expect("one node at a time");
     assert_eq!(cluster.stop(leaving), Some(0));
     for node in cluster.running() {
-        cluster.connect(node).check("CONFIG SET save-max-rate 0", "OK");
+        cluster
+            .connect(node)
+            .check("CONFIG SET save-max-rate 0", "OK");
     }
     let output = export.join().expect("the export ends");
     assert!(output.contains("exported 20,000 keys"), "{output}");
@@ -50,7 +65,9 @@ fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_of_a_cluster_node_counts_in_wait_and_gets_the_messages_of_all_nodes() {
-    let Some(redis) = Server::start_redis(&[]) else { return };
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
     let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
     follow(&redis, cluster.address(0));
@@ -73,7 +90,17 @@ fn an_export_at_the_gateway_names_the_client_port() {
     let (_dir, dir) = directory();
     cluster.wait_ok();
     let node = cluster.address(0);
-    let refused = larder(SocketAddr::new(node.ip(), 6380), &["export", &format!("{dir}/dump.rdb")]);
-    let advice = format!("connect to the client port of a node, which is {} on this one", node.port());
-    assert!(!refused.status.success() && refused.stderr.contains(&advice), "{}", refused.all());
+    let refused = larder(
+        SocketAddr::new(node.ip(), 6380),
+        &["export", &format!("{dir}/dump.rdb")],
+    );
+    let advice = format!(
+        "connect to the client port of a node, which is {} on this one",
+        node.port()
+    );
+    assert!(
+        !refused.status.success() && refused.stderr.contains(&advice),
+        "{}",
+        refused.all()
+    );
 }

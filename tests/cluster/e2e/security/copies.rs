@@ -10,7 +10,10 @@ use crate::e2e::security::limits::GATEWAY_PORT;
 
 fn start_cluster() -> (Cluster, SocketAddr) {
     let port = GATEWAY_PORT.to_string();
-    let cluster = Cluster::start(3, &[&FLAGS[..], &NEVER[..], &["--gateway-port", &port]].concat());
+    let cluster = Cluster::start(
+        3,
+        &[&FLAGS[..], &NEVER[..], &["--gateway-port", &port]].concat(),
+    );
     cluster.wait_ok();
     let gateway = SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT);
     (cluster, gateway)

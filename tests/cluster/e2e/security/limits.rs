@@ -16,12 +16,20 @@ const GATEWAY_PORT: u16 = 6380;
 fn tag(cluster: &Cluster) -> String {
     let mut client = cluster.connect(0);
     let mut tags = (0..).map(|number| format!("t{number}"));
-    tags.find(|tag| !client.cmd(&["EXISTS", tag]).is_error()).expect("both nodes have slots")
+    tags.find(|tag| !client.cmd(&["EXISTS", tag]).is_error())
+        .expect("both nodes have slots")
 }
 
 fn start_cluster(replicas: &str) -> Cluster {
     let port = GATEWAY_PORT.to_string();
-    let flags = ["--maxmemory", MAXMEMORY, "--gateway-port", &port, "--cluster-replicas", replicas];
+    let flags = [
+        "--maxmemory",
+        MAXMEMORY,
+        "--gateway-port",
+        &port,
+        "--cluster-replicas",
+        replicas,
+    ];
     // With one worker, the quiet client shares its links with the hostile ones.
     let cluster = Cluster::start(2, &[&flags[..], &["--threads", "1"]].concat());
     cluster.wait_ok();
@@ -30,17 +38,31 @@ fn start_cluster(replicas: &str) -> Cluster {
 
 fn check_cluster(replicas: &str, ways: &[Way], entrances: fn(&Cluster) -> Vec<Entrance>) {
     let cluster = start_cluster(replicas);
-    check_ways(ways, &entrances(&cluster), &[cluster.pid(0), cluster.pid(1)]);
+    check_ways(
+        ways,
+        &entrances(&cluster),
+        &[cluster.pid(0), cluster.pid(1)],
+    );
 }
 
 fn gateway(name: &'static str, cluster: &Cluster, node: usize) -> Entrance {
     let address = SocketAddr::new(cluster.address(node).ip(), GATEWAY_PORT);
-    Entrance { name, address, database: 0, tag: tag(cluster), spans_slots: true }
+    Entrance {
+        name,
+        address,
+        database: 0,
+        tag: tag(cluster),
+        spans_slots: true,
+    }
 }
 
 fn hash_slot_entrances(cluster: &Cluster) -> Vec<Entrance> {
     vec![
-        Entrance { address: cluster.address(0), spans_slots: false, ..gateway("cluster port", cluster, 0) },
+        Entrance {
+            address: cluster.address(0),
+            spans_slots: false,
+            ..gateway("cluster port", cluster, 0)
+        },
         gateway("gateway, local keys", cluster, 0),
         gateway("gateway, remote keys", cluster, 1),
     ]
@@ -49,8 +71,14 @@ fn hash_slot_entrances(cluster: &Cluster) -> Vec<Entrance> {
 /// One of the two nodes owns the database.
 fn database_entrances(cluster: &Cluster) -> Vec<Entrance> {
     vec![
-        Entrance { database: 1, ..gateway("first gateway, database 1", cluster, 0) },
-        Entrance { database: 1, ..gateway("second gateway, database 1", cluster, 1) },
+        Entrance {
+            database: 1,
+            ..gateway("first gateway, database 1", cluster, 0)
+        },
+        Entrance {
+            database: 1,
+            ..gateway("second gateway, database 1", cluster, 1)
+        },
     ]
 }
 
@@ -90,7 +118,10 @@ fn the_requests_that_a_failover_holds_are_bounded() {
     );
     cluster.wait_ok();
     let entrance = gateway("held requests", &cluster, 1);
-    let keys = Keys { in_slot: format!("{{{}}}", entrance.tag), anywhere: "any:".to_owned() };
+    let keys = Keys {
+        in_slot: format!("{{{}}}", entrance.tag),
+        anywhere: "any:".to_owned(),
+    };
     cluster.fill((0..30_000).map(|number| (format!("fill:{number}"), noise(number, 2000))));
     cluster.wait_ok();
     let clients: Vec<Client> = (0..HELD.connections).map(|_| entrance.connect()).collect();
@@ -104,14 +135,22 @@ fn the_requests_that_a_failover_holds_are_bounded() {
                 client.send_raw(requests);
                 for _ in 0..HELD.repeats {
                     let reply = client.try_receive().map(|reply| reply.to_string());
-                    assert!(matches!(reply.as_deref(), Ok("OK")), "{reply:?}\n{}", cluster.output());
+                    assert!(
+                        matches!(reply.as_deref(), Ok("OK")),
+                        "{reply:?}\n{}",
+                        cluster.output()
+                    );
                 }
             });
         }
     });
     for node in [1, 2] {
         let bytes = peak_bytes(cluster.pid(node));
-        assert!(bytes <= PEAK_MAX_BYTES, "node {node} has a peak of {} MB", bytes / MEGABYTE);
+        assert!(
+            bytes <= PEAK_MAX_BYTES,
+            "node {node} has a peak of {} MB",
+            bytes / MEGABYTE
+        );
     }
 }
 

@@ -23,23 +23,32 @@ pub fn connect_gateway(cluster: &Cluster, number: usize) -> Client {
 pub fn key_of(cluster: &Cluster, number: usize) -> String {
     let mut client = cluster.connect(number);
     let mut keys = (0..).map(|index| format!("cart:{{{index}}}"));
-    keys.find(|key| !client.cmd(&["EXISTS", key]).is_error()).expect("every node has slots")
+    keys.find(|key| !client.cmd(&["EXISTS", key]).is_error())
+        .expect("every node has slots")
 }
 
 /// Waits until a node has a blocked client.
 pub fn wait_until_blocked(cluster: &Cluster, number: usize) {
     cluster.wait("a client is blocked", || {
-        cluster.connect(number).line("INFO clients").text().contains("blocked_clients:1\r")
+        cluster
+            .connect(number)
+            .line("INFO clients")
+            .text()
+            .contains("blocked_clients:1\r")
     });
 }
 
-/// Starts two nodes with the security guide's user `shop`. Returns a client of that user at the first node's gateway, and a key
-/// of the second node.
+/// Starts two nodes with the security guide's user `shop`. Returns a client of that user at the
+/// first node's gateway, and a key of the second node.
 fn start_with_shop(flags: &[&str]) -> (Cluster, Client, String) {
     let cluster = Cluster::start(2, &[GATEWAY, flags].concat());
     cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER shop on >pw ~cart:* +@all -@dangerous", "OK");
-    cluster.wait("both nodes have the user", || !cluster.connect(1).line("AUTH shop pw").is_error());
+    cluster
+        .connect(0)
+        .check("ACL SETUSER shop on >pw ~cart:* +@all -@dangerous", "OK");
+    cluster.wait("both nodes have the user", || {
+        !cluster.connect(1).line("AUTH shop pw").is_error()
+    });
     let mut shop = connect_gateway(&cluster, 0);
     shop.check("AUTH shop pw", "OK");
     let key = key_of(&cluster, 1);
@@ -49,12 +58,23 @@ fn start_with_shop(flags: &[&str]) -> (Cluster, Client, String) {
 #[test]
 fn errors_of_scripts_reach_the_client_after_one_run() {
     let (cluster, mut shop, key) = start_with_shop(&[]);
-    let library =
-        format!("#!lua name=failing\nredis.register_function('fail', function(KEYS, ARGV) {FAILING} end)");
-    assert_eq!(cluster.connect(1).cmd(&["FUNCTION", "LOAD", &library]).text(), "failing");
+    let library = format!(
+        "#!lua name=failing\nredis.register_function('fail', function(KEYS, ARGV) {FAILING} end)"
+    );
+    assert_eq!(
+        cluster
+            .connect(1)
+            .cmd(&["FUNCTION", "LOAD", &library])
+            .text(),
+        "failing"
+    );
     let stranger = TcpListener::bind("127.0.0.1:0").expect("a port");
     let own_gateway = SocketAddr::new(cluster.address(0).ip(), 6380);
-    let addresses = [stranger.local_addr().expect("an address"), own_gateway, cluster.address(1)];
+    let addresses = [
+        stranger.local_addr().expect("an address"),
+        own_gateway,
+        cluster.address(1),
+    ];
     let redirects = addresses.map(|address| format!("MOVED 1 {address}"));
     let others = [
         "CLUSTERDOWN The cluster is down",
@@ -71,7 +91,10 @@ fn errors_of_scripts_reach_the_client_after_one_run() {
     ];
     for text in redirects.iter().map(String::as_str).chain(others) {
         let error = Frame::Error(text.replace(['\r', '\n'], " "));
-        for request in [["EVAL", FAILING, "1", &key, text], ["FCALL", "fail", "1", &key, text]] {
+        for request in [
+            ["EVAL", FAILING, "1", &key, text],
+            ["FCALL", "fail", "1", &key, text],
+        ] {
             assert_eq!(shop.cmd(&request), error);
             for first in ["PING".to_owned(), format!("WATCH {key}")] {
                 shop.line(&first);
@@ -83,7 +106,10 @@ fn errors_of_scripts_reach_the_client_after_one_run() {
         }
     }
     stranger.set_nonblocking(true).expect("an option");
-    assert!(stranger.accept().is_err(), "the gateway has connected to a script's address");
+    assert!(
+        stranger.accept().is_err(),
+        "the gateway has connected to a script's address"
+    );
 }
 
 /// The link is shared, so its end would fail the scripts of other clients.
@@ -93,7 +119,9 @@ fn a_long_error_of_a_script_does_not_end_the_link() {
     let (cluster, _, key) = start_with_shop(&[]);
     let mut client = TcpStream::connect((cluster.address(0).ip(), 6380)).expect("the gateway");
     let request = format!("EVAL \"return {{err = string.rep('x', {BYTES})}}\" 1 {key}\r\nQUIT\r\n");
-    client.write_all(request.as_bytes()).expect("the request is sent");
+    client
+        .write_all(request.as_bytes())
+        .expect("the request is sent");
     let mut replies = String::new();
     client.read_to_string(&mut replies).expect("the replies");
     assert!(replies.matches('x').count() == BYTES, "{replies:.200}");
@@ -106,25 +134,53 @@ fn denials_and_flushes_are_logged_with_the_client_that_caused_them() {
     owner.check("AUTH shop pw", "OK");
     // No client can name another user, as a link does.
     let mut message = Vec::new();
-    LinkMessage::Caller { user: "forged", address: "forged", is_restricted: true }.encode_into(&mut message);
+    LinkMessage::Caller {
+        user: "forged",
+        address: "forged",
+        is_restricted: true,
+    }
+    .encode_into(&mut message);
     for client in [&mut shop, &mut owner] {
         client.check("CLIENT CAPA larder-gateway-user forged", "OK");
         client.send_raw(&message);
-        assert!(client.receive().to_string().starts_with("-ERR unknown command"));
-        let reply = client.cmd(&["EVAL", "return redis.call('GET', 'secret' .. KEYS[1])", "1", &key]);
-        assert!(reply.to_string().contains("No permissions to access a key"), "{reply}");
+        assert!(
+            client
+                .receive()
+                .to_string()
+                .starts_with("-ERR unknown command")
+        );
+        let reply = client.cmd(&[
+            "EVAL",
+            "return redis.call('GET', 'secret' .. KEYS[1])",
+            "1",
+            &key,
+        ]);
+        assert!(
+            reply.to_string().contains("No permissions to access a key"),
+            "{reply}"
+        );
     }
     let denials = cluster.connect(1).line("ACL LOG").to_string();
-    assert!(denials.contains(r#""username", "shop""#) && !denials.contains("forged"), "{denials}");
+    assert!(
+        denials.contains(r#""username", "shop""#) && !denials.contains("forged"),
+        "{denials}"
+    );
 
     cluster.connect(0).check("ACL SETUSER shop +flushall", "OK");
     shop.check("FLUSHALL", "OK");
     let info = shop.line("CLIENT INFO").text();
-    let address = info.split(' ').find_map(|field| field.strip_prefix("addr=")).expect("an address");
+    let address = info
+        .split(' ')
+        .find_map(|field| field.strip_prefix("addr="))
+        .expect("an address");
     let caller = format!("client={address} user=shop ");
     for (event, nodes) in [("denied the key", 1), ("ran FLUSHALL", 2)] {
         cluster.wait(event, || {
-            cluster.output().lines().filter(|line| line.contains(event) && line.contains(&caller)).count()
+            cluster
+                .output()
+                .lines()
+                .filter(|line| line.contains(event) && line.contains(&caller))
+                .count()
                 == nodes
         });
     }
@@ -155,7 +211,9 @@ fn relay(from: SocketAddr, to: SocketAddr, recordings: &Arc<Mutex<Vec<Vec<u8>>>>
     let recordings = Arc::clone(recordings);
     thread::spawn(move || {
         for near in listener.incoming().flatten() {
-            let Ok(far) = TcpStream::connect(to) else { continue };
+            let Ok(far) = TcpStream::connect(to) else {
+                continue;
+            };
             let [near, far] = [near, far].map(Arc::new);
             for (input, output) in [(Arc::clone(&near), Arc::clone(&far)), (far, near)] {
                 let recordings = Arc::clone(&recordings);
@@ -184,8 +242,18 @@ fn record(mut input: &TcpStream, mut output: &TcpStream, recordings: &Mutex<Vec<
 #[test]
 fn the_traffic_between_nodes_shows_no_key_value_or_password() {
     const READS: usize = 10;
-    let announced = ["--cluster-announce-port", "6381", "--cluster-announce-bus-port", "16381"];
-    let others = ["--cluster-seeds", "{first}:16381", "--requirepass", "hush-password"];
+    let announced = [
+        "--cluster-announce-port",
+        "6381",
+        "--cluster-announce-bus-port",
+        "16381",
+    ];
+    let others = [
+        "--cluster-seeds",
+        "{first}:16381",
+        "--requirepass",
+        "hush-password",
+    ];
     let mut cluster = Cluster::prepare(&[GATEWAY, &announced, &others].concat());
     cluster.password = Some("hush-password".to_owned());
     cluster.bootstrap(2);
@@ -207,8 +275,14 @@ fn the_traffic_between_nodes_shows_no_key_value_or_password() {
     client.cmd(&["EVAL", "return 'hush-script'", "1", &key]);
     let recordings = recordings.lock().expect("no panic");
     assert!(
-        recordings.iter().any(|bytes| bytes.len() > READS * value.len()),
+        recordings
+            .iter()
+            .any(|bytes| bytes.len() > READS * value.len()),
         "the relay has missed the link"
     );
-    assert!(!recordings.iter().any(|bytes| String::from_utf8_lossy(bytes).contains("hush-")));
+    assert!(
+        !recordings
+            .iter()
+            .any(|bytes| String::from_utf8_lossy(bytes).contains("hush-"))
+    );
 }

@@ -46,11 +46,18 @@ fn a_restarted_node_trusts_its_users_only_for_diagnosis_until_it_has_joined() {
     cluster.run(other, 2);
 
     let mut operator = first_connection(&cluster, other);
-    operator.check_all(&format!("AUTH old => {WRONG_PASSWORD}\nAUTH new => OK\nPING => PONG"));
+    operator.check_all(&format!(
+        "AUTH old => {WRONG_PASSWORD}\nAUTH new => OK\nPING => PONG"
+    ));
     for line in ["INFO health", "CLUSTER INFO", "CONFIG GET port"] {
         assert!(!operator.line(line).is_error(), "{line}");
     }
-    assert!(operator.line("CLUSTER RECOVER").to_string().contains("use CLUSTER RECOVER FORCE"));
+    assert!(
+        operator
+            .line("CLUSTER RECOVER")
+            .to_string()
+            .contains("use CLUSTER RECOVER FORCE")
+    );
     let requests = [
         ("ann", "CONFIG SET timeout 1000"),
         ("ann", "MONITOR"),
@@ -65,15 +72,26 @@ fn a_restarted_node_trusts_its_users_only_for_diagnosis_until_it_has_joined() {
     });
     for client in &mut revoked {
         let reply = client.reply().to_string();
-        assert!(reply.starts_with("-CLUSTERDOWN This node has not joined"), "{reply}");
+        assert!(
+            reply.starts_with("-CLUSTERDOWN This node has not joined"),
+            "{reply}"
+        );
     }
 
     cluster.signal(leader, "CONT");
     assert!(revoked.iter_mut().all(Client::is_closed_by_server));
-    cluster.wait("the operator's session goes on", || !operator.line("ACL USERS").is_error());
+    cluster.wait("the operator's session goes on", || {
+        !operator.line("ACL USERS").is_error()
+    });
     // A confirmed session outlives its password, as in Redis.
-    cluster.wait("the password changes", || !admin.line("ACL SETUSER default >newer <new").is_error());
-    cluster.wait("the change arrives", || !first_connection(&cluster, other).line("AUTH newer").is_error());
+    cluster.wait("the password changes", || {
+        !admin.line("ACL SETUSER default >newer <new").is_error()
+    });
+    cluster.wait("the change arrives", || {
+        !first_connection(&cluster, other)
+            .line("AUTH newer")
+            .is_error()
+    });
     operator.check("CONFIG GET timeout", r#"["timeout", "0"]"#);
 }
 
@@ -90,7 +108,9 @@ fn a_new_node_without_a_password_cannot_be_changed_before_it_knows_the_users() {
     stranger.send_line("CONFIG SET requirepass mine");
     cluster.signal(0, "CONT");
     assert!(stranger.is_closed_by_server());
-    cluster.connect(new).check("CONFIG GET requirepass", r#"["requirepass", ""]"#);
+    cluster
+        .connect(new)
+        .check("CONFIG GET requirepass", r#"["requirepass", ""]"#);
     let warnings = || cluster.output().matches("set cluster-secret").count();
     cluster.wait("both nodes warn of their cluster port", || warnings() == 2);
 }

@@ -10,13 +10,17 @@ use support::nightly::assert_at_least;
 const CLIENTS: usize = 100;
 
 fn load_library(client: &mut Client, number: usize) {
-    let source =
-        format!("#!lua name=l{number}\nredis.register_function('f{number}', function() return 1 end)");
+    let source = format!(
+        "#!lua name=l{number}\nredis.register_function('f{number}', function() return 1 end)"
+    );
     client.send(&["FUNCTION", "LOAD", &source]);
 }
 
 fn shop_clients(cluster: &Cluster, node: usize) -> Vec<Client> {
-    cluster.connect(node).check("ACL SETUSER shop on >secret ~cart:* +@all -@dangerous", "OK");
+    cluster.connect(node).check(
+        "ACL SETUSER shop on >secret ~cart:* +@all -@dangerous",
+        "OK",
+    );
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         let mut client = cluster.connect(node);
@@ -99,7 +103,8 @@ fn changes_that_wait_fail_together_without_a_leader() {
     for other in others {
         cluster.signal(other, "CONT");
     }
-    cluster.wait("a client whose change has failed makes the next one", || {
-        clients[0].line("FUNCTION FLUSH").to_string() == "OK"
-    });
+    cluster.wait(
+        "a client whose change has failed makes the next one",
+        || clients[0].line("FUNCTION FLUSH").to_string() == "OK",
+    );
 }

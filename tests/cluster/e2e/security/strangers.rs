@@ -32,7 +32,9 @@ fn silent_connections_keep_no_node_out() {
 fn only_the_owner_reads_the_files_of_a_node() {
     let cluster = Cluster::start(1, &["--dir", "{dir}/data", "--logfile", "{dir}/log"]);
     cluster.wait_ok();
-    cluster.connect(0).check_all("ACL SETUSER ann on >pw => OK\nSAVE => OK");
+    cluster
+        .connect(0)
+        .check_all("ACL SETUSER ann on >pw => OK\nSAVE => OK");
     let data = cluster.dir(0).join("data");
     assert_eq!(mode(&data), 0o700);
     assert_eq!(mode(cluster.dir(0).join("log")), 0o600);

@@ -11,19 +11,26 @@ use crate::e2e::security::links::{GATEWAY, connect_gateway};
 fn each_node_audits_a_purge_with_its_user() {
     let cluster = Cluster::start(2, &[GATEWAY, &["--audit-log", "yes"]].concat());
     cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER ann on >pw ~* +@all", "OK");
+    cluster
+        .connect(0)
+        .check("ACL SETUSER ann on >pw ~* +@all", "OK");
     assert!(
-        cluster.output().contains("began ACL SETUSER ann on (redacted) ~* +@all"),
+        cluster
+            .output()
+            .contains("began ACL SETUSER ann on (redacted) ~* +@all"),
         "{}",
         cluster.output()
     );
-    for (mut client, prefix) in [(cluster.connect(0), "direct:"), (connect_gateway(&cluster, 0), "gateway:")]
-    {
+    for (mut client, prefix) in [
+        (cluster.connect(0), "direct:"),
+        (connect_gateway(&cluster, 0), "gateway:"),
+    ] {
         client.check("AUTH ann pw", "OK");
         client.check(&format!("PURGE PREFIX {prefix}"), "0");
         let output = cluster.output();
-        let is_meant =
-            |line: &&str| line.contains(&format!("ran PURGE PREFIX {prefix}")) && line.contains("user=ann");
+        let is_meant = |line: &&str| {
+            line.contains(&format!("ran PURGE PREFIX {prefix}")) && line.contains("user=ann")
+        };
         assert_eq!(output.lines().filter(is_meant).count(), 2, "{output}");
     }
 }
@@ -31,17 +38,28 @@ fn each_node_audits_a_purge_with_its_user() {
 #[test]
 fn an_overridden_requirepass_is_reported() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(&["--aclfile", &write(dir.path(), "users", ""), "--requirepass", "old"]);
+    let server = Server::start(&[
+        "--aclfile",
+        &write(dir.path(), "users", ""),
+        "--requirepass",
+        "old",
+    ]);
     let mut client = server.connect();
     client.check_all("AUTH old => OK\nACL SAVE => OK\nCONFIG SET requirepass new => OK");
-    wait_until("the saved password is reported", || server.output().contains("run ACL SAVE"));
+    wait_until("the saved password is reported", || {
+        server.output().contains("run ACL SAVE")
+    });
     assert!(!server.output().contains("has no effect"));
     client.check("ACL LOAD", "OK");
-    wait_until("the file is named", || server.output().contains("has no effect, because aclfile"));
+    wait_until("the file is named", || {
+        server.output().contains("has no effect, because aclfile")
+    });
 
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
-    cluster.connect(0).check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
+    cluster
+        .connect(0)
+        .check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
     let mut client = cluster.connect(0);
     assert!(client.line("SET key value").to_string().contains("NOAUTH"));
     client.check_all(
@@ -53,23 +71,39 @@ fn an_overridden_requirepass_is_reported() {
             .to_string()
             .contains("the cluster defines the user default")
     );
-    assert!(client.line("ACL SETUSER default nopass").to_string().contains("while requirepass is set"));
-    cluster.wait("the old password is reported", || cluster.output().contains("remove the old one"));
+    assert!(
+        client
+            .line("ACL SETUSER default nopass")
+            .to_string()
+            .contains("while requirepass is set")
+    );
+    cluster.wait("the old password is reported", || {
+        cluster.output().contains("remove the old one")
+    });
 }
 
 #[test]
 fn the_audit_log_has_logins_and_cluster_changes_as_json() {
     let cluster = Cluster::start(1, &["--audit-log", "yes", "--logformat", "json"]);
     cluster.wait_ok();
-    cluster
-        .connect(0)
-        .check_all("ACL SETUSER ann on >pw +@all => OK\nAUTH ann pw => OK\nCLUSTER SET-REPLICAS 2 => OK");
+    cluster.connect(0).check_all(
+        "ACL SETUSER ann on >pw +@all => OK\nAUTH ann pw => OK\nCLUSTER SET-REPLICAS 2 => OK",
+    );
     for event in ["audit: authenticated", "audit: ran CLUSTER SET-REPLICAS 2"] {
         cluster.wait(event, || cluster.output().contains(event));
         let output = cluster.output();
-        let line = output.lines().find(|line| line.contains(event)).unwrap_or_default();
-        assert!(serde_json::from_str::<serde_json::Value>(line).is_ok(), "{line}");
-        assert!(line.contains(r#""user":"ann""#) && line.contains(r#""client":"127."#), "{line}");
+        let line = output
+            .lines()
+            .find(|line| line.contains(event))
+            .unwrap_or_default();
+        assert!(
+            serde_json::from_str::<serde_json::Value>(line).is_ok(),
+            "{line}"
+        );
+        assert!(
+            line.contains(r#""user":"ann""#) && line.contains(r#""client":"127."#),
+            "{line}"
+        );
     }
 }
 
@@ -80,14 +114,22 @@ fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
     std::thread::scope(|scope| {
         for node in 0..3 {
             let mut client = cluster.connect(node);
-            scope.spawn(move || client.check(&format!("ACL SETUSER ann on >pw{node} +acl|whoami"), "OK"));
+            scope.spawn(move || {
+                client.check(&format!("ACL SETUSER ann on >pw{node} +acl|whoami"), "OK")
+            });
         }
     });
     let accepts = |cluster: &Cluster, node, password: usize| {
-        !cluster.connect(node).line(&format!("AUTH ann pw{password}")).is_error()
+        !cluster
+            .connect(node)
+            .line(&format!("AUTH ann pw{password}"))
+            .is_error()
     };
     let has_ann = |cluster: &Cluster| {
-        cluster.running().into_iter().all(|node| (0..3).all(|password| accepts(cluster, node, password)))
+        cluster
+            .running()
+            .into_iter()
+            .all(|node| (0..3).all(|password| accepts(cluster, node, password)))
     };
     cluster.wait("no concurrent change is lost", || has_ann(&cluster));
     for node in 0..3 {
@@ -110,17 +152,23 @@ fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
 fn the_gateway_checks_the_keys_of_other_nodes() {
     let cluster = Cluster::start(3, &["--gateway-port", "6380"]);
     cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
-    let [mut ann, mut admin] =
-        [(); 2].map(|()| Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway"));
+    cluster
+        .connect(0)
+        .check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
+    let [mut ann, mut admin] = [(); 2]
+        .map(|()| Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway"));
     cluster.wait("all nodes have the user", || {
         (1..3).all(|node| !cluster.connect(node).line("AUTH ann pw").is_error())
     });
     ann.check("AUTH ann pw", "OK");
     for number in 0..20 {
         ann.check(&format!("SET own:{number} a"), "OK");
-        ann.check(&format!("MGET own:{number} other:{number}"), "-NOPERM No permissions to access a key");
-        let script = |key: &str| format!("EVAL \"return redis.pcall('strlen', '{key}')\" 1 own:{number}");
+        ann.check(
+            &format!("MGET own:{number} other:{number}"),
+            "-NOPERM No permissions to access a key",
+        );
+        let script =
+            |key: &str| format!("EVAL \"return redis.pcall('strlen', '{key}')\" 1 own:{number}");
         let allowed = script(&format!("own:{number}"));
         let denied = script(&format!("{{own:{number}}}"));
         let error = "-ERR ACL failure in script: No permissions to access a key";
@@ -128,11 +176,15 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
         admin.check(&denied, "0");
         for watch in ["PING".to_owned(), format!("WATCH own:{number}")] {
             ann.line(&watch);
-            ann.check_all(&format!("MULTI => OK\n{denied} => QUEUED\nEXEC => [{error}]"));
+            ann.check_all(&format!(
+                "MULTI => OK\n{denied} => QUEUED\nEXEC => [{error}]"
+            ));
         }
     }
     for number in 0..6 {
-        ann.check_all(&format!("ACL SETUSER ann ~own:* => OK\nMULTI => OK\nSET own:{number} b => QUEUED"));
+        ann.check_all(&format!(
+            "ACL SETUSER ann ~own:* => OK\nMULTI => OK\nSET own:{number} b => QUEUED"
+        ));
         cluster.connect(0).check("ACL SETUSER ann resetkeys", "OK");
         assert!(ann.line("EXEC").to_string().contains("NOPERM"));
     }
@@ -159,12 +211,20 @@ fn revoking_a_permission_unblocks_gateway_clients() {
     assert!(!remote.is_empty());
     for (node, count) in [(0, CLIENTS), (1, remote.len())] {
         let blocked = format!("blocked_clients:{count}\r");
-        cluster.wait("all wait", || cluster.connect(node).line("INFO clients").text().contains(&blocked));
+        cluster.wait("all wait", || {
+            cluster
+                .connect(node)
+                .line("INFO clients")
+                .text()
+                .contains(&blocked)
+        });
     }
     admin.check("ACL SETUSER ann resetkeys", "OK");
     for number in remote {
         waiting[number].expect("-NOPERM No permissions to access a key");
-        gateway().check_all(&format!("RPUSH queue:{number} job => 1\nLLEN queue:{number} => 1"));
+        gateway().check_all(&format!(
+            "RPUSH queue:{number} job => 1\nLLEN queue:{number} => 1"
+        ));
         waiting[number].check("PING", "PONG");
     }
 }

@@ -1,4 +1,5 @@
-//! The clients of the long soak: a cache of strings and hashes, a queue, and some keys whose history is checked.
+//! The clients of the long soak: a cache of strings and hashes, a queue, and some keys whose
+//! history is checked.
 
 use std::f64::consts::TAU;
 use std::io;
@@ -18,7 +19,8 @@ use support::frame::Frame;
 
 /// Several times as many as fit.
 const CACHE_KEYS: u64 = 100_000;
-/// The mean length of the part of a value that does not shrink. It drifts by half of that in both directions.
+/// The mean length of the part of a value that does not shrink. It drifts by half of that in both
+/// directions.
 const NOISE_BYTES: f64 = 3_000.0;
 const TTLS: [&str; 4] = ["2", "60", "3600", "86400"];
 /// The pause of a client between two rounds.
@@ -44,11 +46,17 @@ struct Visitor<'a> {
 }
 
 impl Application {
-    /// Uses a gateway until the end, and returns the history of this client's own keys. No other client has these, because with the
-    /// default settings it could read a write before that is acknowledged.
+    /// Uses a gateway until the end, and returns the history of this client's own keys. No other
+    /// client has these, because with the default settings it could read a write before that is
+    /// acknowledged.
     pub fn run(&self, node: usize, gateway: SocketAddr) -> Vec<Observation> {
-        let mut visitor =
-            Visitor { application: self, node, rng: Rng::seeded(node as u64), round: 0, history: Vec::new() };
+        let mut visitor = Visitor {
+            application: self,
+            node,
+            rng: Rng::seeded(node as u64),
+            round: 0,
+            history: Vec::new(),
+        };
         let mut connection = None;
         while !self.is_over.load(Ordering::Relaxed) {
             if let Some(mut client) = connection.take().or_else(|| Client::connect(gateway).ok())
@@ -61,14 +69,23 @@ impl Application {
         visitor.history
     }
 
-    /// Sends a request. Those errors that a fault may cause end the connection, and any other one ends the test.
+    /// Sends a request. Those errors that a fault may cause end the connection, and any other one
+    /// ends the test.
     fn call(&self, client: &mut Client, request: &[u8]) -> io::Result<Frame> {
         let sent = Instant::now();
         client.try_send_raw(request)?;
         let reply = client.try_receive()?;
-        self.latencies.lock().expect("no client panicked").push(sent.elapsed());
-        let Frame::Error(text) = reply else { return Ok(reply) };
-        assert!(text.starts_with("CLUSTERDOWN") || text.starts_with("LOADING"), "{text}");
+        self.latencies
+            .lock()
+            .expect("no client panicked")
+            .push(sent.elapsed());
+        let Frame::Error(text) = reply else {
+            return Ok(reply);
+        };
+        assert!(
+            text.starts_with("CLUSTERDOWN") || text.starts_with("LOADING"),
+            "{text}"
+        );
         Err(io::Error::other(text))
     }
 }
@@ -79,8 +96,11 @@ impl Visitor<'_> {
         self.use_cache(client)?;
         let job = Kind::Order.value(self.round as usize);
         // The queue grows and shrinks by turns.
-        let step: &[&str] =
-            if self.round % 1_000 < 480 { &["RPUSH", "jobs", &job] } else { &["LPOP", "jobs"] };
+        let step: &[&str] = if self.round % 1_000 < 480 {
+            &["RPUSH", "jobs", &job]
+        } else {
+            &["LPOP", "jobs"]
+        };
         for words in [&["SELECT", "1"], step, &["SELECT", "0"]] {
             self.application.call(client, &encode(words))?;
         }
@@ -91,7 +111,11 @@ impl Visitor<'_> {
     fn use_cache(&mut self, client: &mut Client) -> io::Result<()> {
         let application = self.application;
         let mut call = |words: &[&str]| application.call(client, &encode(words));
-        let phase = application.began.elapsed().div_duration_f64(application.period) * TAU;
+        let phase = application
+            .began
+            .elapsed()
+            .div_duration_f64(application.period)
+            * TAU;
         let length = self.rng.below((NOISE_BYTES * (2.0 + phase.sin())) as u64) as usize;
         let most = 1 + self.rng.below(CACHE_KEYS);
         let number = self.rng.below(most) as usize;
@@ -99,11 +123,24 @@ impl Visitor<'_> {
         let key = Kind::Page.key(number);
         let page = Kind::Page.value(number);
         match call(&["GET", &key])? {
-            Frame::Null => drop(call(&["SET", &key, &(page + &noise(number, length)), "EX", ttl])?),
+            Frame::Null => drop(call(&[
+                "SET",
+                &key,
+                &(page + &noise(number, length)),
+                "EX",
+                ttl,
+            ])?),
             found => assert!(found.text().starts_with(&page), "{key} has another value"),
         }
         let key = Kind::Order.key(number);
-        call(&["HSET", &key, "order", &Kind::Order.value(number), "note", &noise(number, length / 4)])?;
+        call(&[
+            "HSET",
+            &key,
+            "order",
+            &Kind::Order.value(number),
+            "note",
+            &noise(number, length / 4),
+        ])?;
         call(&["EXPIRE", &key, ttl]).map(drop)
     }
 
@@ -122,7 +159,11 @@ impl Visitor<'_> {
         let reply = self.application.call(client, &request.encode(key));
         if let Ok(reply) = &reply {
             let value = request.check_reply(reply).expect("a valid reply").flatten();
-            self.history.push(Observation { value, answered_ns: now_ns(), ..unanswered });
+            self.history.push(Observation {
+                value,
+                answered_ns: now_ns(),
+                ..unanswered
+            });
         } else if wrote {
             self.history.push(unanswered);
         }

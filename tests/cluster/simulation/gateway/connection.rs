@@ -14,7 +14,8 @@ use tokio::task::{LocalSet, spawn_local};
 
 use support::frame::Frame;
 
-/// The limits of the kernel: connections that wait to be accepted, and unread bytes in each direction.
+/// The limits of the kernel: connections that wait to be accepted, and unread bytes in each
+/// direction.
 const BACKLOG: usize = 511;
 const SOCKET_BYTES: usize = 64 * 1024;
 
@@ -41,7 +42,10 @@ impl Gateway {
                 }
             }
         });
-        Self { backlog, is_suspended }
+        Self {
+            backlog,
+            is_suspended,
+        }
     }
 
     /// Stops or continues all tasks of the worker.
@@ -53,7 +57,10 @@ impl Gateway {
     pub fn connect(&self) -> Option<Connection> {
         let (stream, accepted) = duplex(SOCKET_BYTES);
         self.backlog.try_send(Box::new(accepted)).ok()?;
-        Some(Connection { stream, input: Vec::new() })
+        Some(Connection {
+            stream,
+            input: Vec::new(),
+        })
     }
 }
 
@@ -64,19 +71,26 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends each line as a request, all in one write. If the gateway has closed the connection, the next read shows that.
+    /// Sends each line as a request, all in one write. If the gateway has closed the connection,
+    /// the next read shows that.
     pub fn send(&mut self, lines: &str) {
         let bytes = format!("{lines}\n").replace('\n', "\r\n").into_bytes();
-        match Pin::new(&mut self.stream).poll_write(&mut Context::from_waker(Waker::noop()), &bytes) {
+        match Pin::new(&mut self.stream).poll_write(&mut Context::from_waker(Waker::noop()), &bytes)
+        {
             Poll::Ready(Ok(length)) if length == bytes.len() => {}
             Poll::Ready(Err(_)) => {}
             _ => panic!("the socket is full"),
         }
     }
 
-    /// Closes only the sending side. With TCP, a whole close looks the same to the gateway until it has written a reply.
+    /// Closes only the sending side. With TCP, a whole close looks the same to the gateway until it
+    /// has written a reply.
     pub fn close_sending(&mut self) {
-        assert!(Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop())).is_ready());
+        assert!(
+            Pin::new(&mut self.stream)
+                .poll_shutdown(&mut Context::from_waker(Waker::noop()))
+                .is_ready()
+        );
     }
 
     /// Takes the next reply; `None` if the gateway has closed the connection instead.
@@ -87,7 +101,9 @@ impl Connection {
                 self.input.drain(..used.len());
                 return Poll::Ready(Some(reply));
             }
-            match pin!(self.stream.read_buf(&mut self.input)).poll(&mut Context::from_waker(Waker::noop())) {
+            match pin!(self.stream.read_buf(&mut self.input))
+                .poll(&mut Context::from_waker(Waker::noop()))
+            {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(None),
                 Poll::Ready(Ok(_)) => {}

@@ -5,7 +5,10 @@ use crate::case_of;
 use crate::host::NODE_TIMEOUT_MS;
 
 pub fn a_gateway_that_wakes_up_executes_no_old_input(seed: u64) {
-    let mut scenario = Scenario { kills: false, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(seed)
+    };
     let tag = scenario.tag_of(scenario.survivors[0]);
     let own_tag = scenario.tag_of(scenario.victim);
     let requests = [
@@ -17,7 +20,9 @@ pub fn a_gateway_that_wakes_up_executes_no_old_input(seed: u64) {
         format!("COPY {tag}lock copy"),
         format!("DEL {tag}lock"),
     ];
-    let mut clients = requests.each_ref().map(|_| scenario.connect(scenario.victim));
+    let mut clients = requests
+        .each_ref()
+        .map(|_| scenario.connect(scenario.victim));
     scenario.check(&mut clients[0], &format!("GET {tag}a"), &["nil"]);
     scenario.fail();
     for (client, request) in clients.iter_mut().zip(&requests) {
@@ -31,16 +36,29 @@ pub fn a_gateway_that_wakes_up_executes_no_old_input(seed: u64) {
     scenario.wait_for_return();
     scenario.check_at_survivor("KEYS *", &[&format!("[\"{tag}lock\"]")]);
     assert_eq!(scenario.reply(&mut clients[0]), CLOSED);
-    scenario.check(&mut scenario.connect(scenario.victim), &format!("INCR {tag}new"), &["1"]);
+    scenario.check(
+        &mut scenario.connect(scenario.victim),
+        &format!("INCR {tag}new"),
+        &["1"],
+    );
 }
 
 pub fn the_workers_of_a_dead_gateway_take_no_jobs(seed: u64) {
-    let mut scenario = Scenario { kills: false, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(seed)
+    };
     let queue = scenario.tag_of(scenario.survivors[0]);
     let mut worker = scenario.connect(scenario.victim);
     worker.send(&format!("BRPOP {queue} 0"));
-    let owner = scenario.world.hosts[scenario.survivors[0]].node().expect("the process runs");
-    scenario.world.wait(NODE_TIMEOUT_MS, "the worker waits", |_| owner.hub().clients.blocked_count() == 1);
+    let owner = scenario.world.hosts[scenario.survivors[0]]
+        .node()
+        .expect("the process runs");
+    scenario
+        .world
+        .wait(NODE_TIMEOUT_MS, "the worker waits", |_| {
+            owner.hub().clients.blocked_count() == 1
+        });
     scenario.fail();
     scenario.wait_for_failover();
     scenario.check_at_survivor(&format!("LPUSH {queue} job"), &["1"]);
@@ -92,9 +110,16 @@ pub fn elements_that_a_suspended_gateway_has_not_taken_return(seed: u64) {
             format!("RPUSH {key} a b c")
         });
     }
-    let owner = scenario.world.hosts[scenario.survivors[0]].node().expect("the process runs");
-    scenario.world.wait(NODE_TIMEOUT_MS, "all wait", |_| owner.hub().clients.blocked_count() == 8);
-    scenario.world.freeze(scenario.victim, case_of(seed / 2, &[FREEZE_MS, NODE_TIMEOUT_MS / 4]));
+    let owner = scenario.world.hosts[scenario.survivors[0]]
+        .node()
+        .expect("the process runs");
+    scenario.world.wait(NODE_TIMEOUT_MS, "all wait", |_| {
+        owner.hub().clients.blocked_count() == 8
+    });
+    scenario.world.freeze(
+        scenario.victim,
+        case_of(seed / 2, &[FREEZE_MS, NODE_TIMEOUT_MS / 4]),
+    );
     let mut producer = scenario.connect(scenario.survivors[0]);
     producer.send(&pushes.join("\n"));
     drop(workers);
@@ -104,7 +129,10 @@ pub fn elements_that_a_suspended_gateway_has_not_taken_return(seed: u64) {
         if pop.contains("BZ") {
             scenario.check_at_survivor(&format!("ZRANGE {key} 0 -1 WITHSCORES"), &[ZSET]);
         } else {
-            scenario.check_at_survivor(&format!("LRANGE {key} 0 -1\nEXISTS {key}moved"), &[LIST, "0"]);
+            scenario.check_at_survivor(
+                &format!("LRANGE {key} 0 -1\nEXISTS {key}moved"),
+                &[LIST, "0"],
+            );
         }
     }
 }

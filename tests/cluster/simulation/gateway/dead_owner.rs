@@ -1,4 +1,5 @@
-//! The failure of an owner reaches the clients of other gateways as a pause or a closed connection, never as an error.
+//! The failure of an owner reaches the clients of other gateways as a pause or a closed connection,
+//! never as an error.
 
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -18,10 +19,14 @@ pub fn a_blocked_command_blocks_again_at_the_next_owner(seed: u64) {
     scenario.fail();
     assert_eq!(scenario.reply(&mut timed), "nil");
     scenario.check_at_survivor(&format!("LPUSH {queue} job"), &["1"]);
-    assert_eq!(scenario.reply(&mut worker), format!(r#"["{queue}", "job"]"#));
+    assert_eq!(
+        scenario.reply(&mut worker),
+        format!(r#"["{queue}", "job"]"#)
+    );
 }
 
-/// The owner returns before it is declared dead. Its old kernel has acknowledged the requests, so no reset ends their links.
+/// The owner returns before it is declared dead. Its old kernel has acknowledged the requests, so
+/// no reset ends their links.
 pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let tag = scenario.tag_of(scenario.victim);
@@ -37,14 +42,20 @@ pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
     scenario.restart();
     let began_ms = scenario.world.now_ms();
     assert_eq!(scenario.reply(&mut writer), "OK");
-    scenario.check_at_survivor(&format!("GET {tag}page\nLPUSH {tag} job"), &[r#""new""#, "1"]);
+    scenario.check_at_survivor(
+        &format!("GET {tag}page\nLPUSH {tag} job"),
+        &[r#""new""#, "1"],
+    );
     assert_eq!(scenario.reply(&mut worker), format!(r#"["{tag}", "job"]"#));
     let took_ms = scenario.world.now_ms() - began_ms;
-    assert!(took_ms < FREEZE_MS, "the clients have waited for {took_ms} ms");
+    assert!(
+        took_ms < FREEZE_MS,
+        "the clients have waited for {took_ms} ms"
+    );
 }
 
-/// Lets the victim fail with each pipeline in flight, on a connection of its own, and compares the replies. `@` is a hash
-/// tag of the victim, and `%` one of the gateway's node.
+/// Lets the victim fail with each pipeline in flight, on a connection of its own, and compares the
+/// replies. `@` is a hash tag of the victim, and `%` one of the gateway's node.
 fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {
     let far = scenario.tag_of(scenario.victim);
     let near = scenario.tag_of(scenario.survivors[0]);
@@ -71,10 +82,16 @@ pub fn idempotent_writes_are_repeated_in_order(seed: u64) {
     fail_in_flight(
         &mut Scenario::new(seed),
         &[
-            ("SET @x 1\nDEL @x\nSET @x 2 EX 100\nGET @x", &["OK", "1", "OK", r#""2""#]),
+            (
+                "SET @x 1\nDEL @x\nSET @x 2 EX 100\nGET @x",
+                &["OK", "1", "OK", r#""2""#],
+            ),
             ("GET @a\nUNLINK @b", &[r#""1""#, "1"]),
             ("MSET @y 1 %y 2\nMGET @y %y", &["OK", r#"["1", "2"]"#]),
-            ("EXPIRE @c 100\nPERSIST @c\nGETEX @c EX 100", &["1", "1", r#""1""#]),
+            (
+                "EXPIRE @c 100\nPERSIST @c\nGETEX @c EX 100",
+                &["1", "1", r#""1""#],
+            ),
         ],
     );
 }
@@ -107,12 +124,22 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
 pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {
     let mut scenario = Scenario::new(seed);
     scenario.check_at_survivor("CONFIG SET cluster-write-acks all", &["OK"]);
-    fail_in_flight(&mut scenario, &[("GET @a", &[r#""1""#]), ("SET @x 1", &[CLOSED]), ("DEL @b", &[CLOSED])]);
+    fail_in_flight(
+        &mut scenario,
+        &[
+            ("GET @a", &[r#""1""#]),
+            ("SET @x 1", &[CLOSED]),
+            ("DEL @b", &[CLOSED]),
+        ],
+    );
 }
 
 /// An error would say that the write has not run.
 pub fn a_lost_write_closes_the_connection_when_its_hold_ends(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     scenario.check_at_survivor("CONFIG SET gateway-hold-timeout 500", &["OK"]);
     fail_in_flight(&mut scenario, &[("SET @x 1", &[CLOSED])]);
 }
@@ -124,7 +151,8 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
     for tag in &tags {
         scenario.check_at_survivor(&format!("HSET {tag}read field value"), &["1"]);
         for gateway in &scenario.survivors {
-            let lines = format!("HGETALL {tag}read\nSET {tag}{gateway} 1\nDEL {tag}none {tag}other");
+            let lines =
+                format!("HGETALL {tag}read\nSET {tag}{gateway} 1\nDEL {tag}none {tag}other");
             clients.push((scenario.connect(*gateway), lines, Vec::new()));
         }
     }
@@ -134,7 +162,11 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
     while scenario.world.now_ms() < began_ms + FREEZE_MS + NODE_TIMEOUT_MS {
         for (client, lines, missing) in &mut clients {
             while let Poll::Ready(reply) = client.poll_reply() {
-                assert_eq!(reply.map(|reply| reply.to_string()).as_deref(), missing.pop(), "{lines}");
+                assert_eq!(
+                    reply.map(|reply| reply.to_string()).as_deref(),
+                    missing.pop(),
+                    "{lines}"
+                );
             }
             if missing.is_empty() {
                 client.send(lines);
@@ -142,7 +174,10 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
             }
         }
         scenario.world.step();
-        if failure_ms.take_if(|at_ms| scenario.world.now_ms() >= *at_ms).is_some() {
+        if failure_ms
+            .take_if(|at_ms| scenario.world.now_ms() >= *at_ms)
+            .is_some()
+        {
             scenario.fail();
         }
     }
@@ -153,7 +188,8 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
     }
 }
 
-/// Each client writes 1, 2, 3 and so on. After a timeout, it sends the next number to the other gateway.
+/// Each client writes 1, 2, 3 and so on. After a timeout, it sends the next number to the other
+/// gateway.
 pub fn the_last_acknowledged_write_of_a_client_that_retries_stays(seed: u64) {
     const CLIENTS: usize = 10;
     let mut scenario = Scenario::new(seed);
@@ -188,7 +224,13 @@ pub fn the_input_behind_a_held_request_is_dropped_when_its_client_leaves(seed: u
     scenario.check_at_survivor(&format!("MSETNX {far} 1 {far}purged 1"), &["1"]);
     scenario.fail();
     let mut clients = Vec::new();
-    for held in ["DBSIZE", "PURGE MATCH *purged", "PUBSUB NUMPAT", "RENAME @ other", "WATCH @"] {
+    for held in [
+        "DBSIZE",
+        "PURGE MATCH *purged",
+        "PUBSUB NUMPAT",
+        "RENAME @ other",
+        "WATCH @",
+    ] {
         let lines = format!("{}\nSADD {near} '{held}'", held.replace('@', &far));
         let mut client = scenario.connect(scenario.survivors[0]);
         client.send(&lines);
@@ -198,7 +240,10 @@ pub fn the_input_behind_a_held_request_is_dropped_when_its_client_leaves(seed: u
     scenario.wait_for_failover();
     scenario.wait_for_return();
     // The purge itself goes on, because a late one causes only misses.
-    scenario.check_at_survivor(&format!("SMEMBERS {near}\nKEYS *"), &["[]", &format!(r#"["{far}"]"#)]);
+    scenario.check_at_survivor(
+        &format!("SMEMBERS {near}\nKEYS *"),
+        &["[]", &format!(r#"["{far}"]"#)],
+    );
 }
 
 /// The first use of a database waits for its placement, which is no outage.
@@ -211,7 +256,10 @@ pub fn a_client_that_leaves_can_move_a_key_to_a_new_database(seed: u64) {
 }
 
 pub fn a_held_request_needs_the_present_permissions(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     let key = scenario.tag_of(scenario.victim);
     scenario.check_at_survivor("ACL SETUSER shop on nopass ~* +@all", &["OK"]);
     let mut single = scenario.connect(scenario.survivors[0]);
@@ -232,12 +280,22 @@ pub fn a_held_request_needs_the_present_permissions(seed: u64) {
     scenario.check_at_survivor(&format!("GET {key}"), &["nil"]);
 }
 
-/// A replica may lack the last SET of the reader, so it must not answer while the primary's node responds.
+/// A replica may lack the last SET of the reader, so it must not answer while the primary's node
+/// responds.
 pub fn a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let key = scenario.tag_of(scenario.victim);
-    let gateway = scenario.world.hosts[scenario.survivors[0]].node().expect("the process runs");
-    let replica_reads = || gateway.hub().cluster.gateway.replica_reads.load(Ordering::Relaxed);
+    let gateway = scenario.world.hosts[scenario.survivors[0]]
+        .node()
+        .expect("the process runs");
+    let replica_reads = || {
+        gateway
+            .hub()
+            .cluster
+            .gateway
+            .replica_reads
+            .load(Ordering::Relaxed)
+    };
     let mut client = scenario.connect(scenario.survivors[0]);
     scenario.check(&mut client, &format!("SADD {key} member"), &["1"]);
     scenario.world.hosts[scenario.victim].is_busy = true;

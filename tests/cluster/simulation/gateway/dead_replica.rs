@@ -9,22 +9,34 @@ use super::{DELIVERY_MS, Scenario};
 impl Scenario {
     /// Hash tags of this primary, whose slots have their replica at the victim.
     fn replicated_tags<const N: usize>(&self, primary: usize) -> [String; N] {
-        let served = self.world.hosts[primary].served().expect("the node has a lease");
-        let replica = self.world.hosts[self.victim].node().expect("the process runs");
+        let served = self.world.hosts[primary]
+            .served()
+            .expect("the node has a lease");
+        let replica = self.world.hosts[self.victim]
+            .node()
+            .expect("the process runs");
         let is_wanted = |tag: &String| {
             let slot = slot_of(tag.as_bytes());
             served.contains(slot) && replica.hub().cluster.router.has_copy(slot)
         };
-        let mut tags = (0..10_000).map(|tag| format!("{{{tag}}}")).filter(is_wanted);
+        let mut tags = (0..10_000)
+            .map(|tag| format!("{{{tag}}}"))
+            .filter(is_wanted);
         [(); N].map(|()| tags.next().expect("the victim has copies"))
     }
 }
 
 pub fn only_a_write_that_creates_its_key_is_acknowledged_without_the_replica(seed: u64) {
-    let mut scenario = Scenario { kills: false, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(seed)
+    };
     let primary = scenario.survivors[0];
     let [new, existing, deleted] = scenario.replicated_tags(primary);
-    scenario.check_at_survivor(&format!("SETNX {existing} 1\nSETNX {deleted} 1"), &["1", "1"]);
+    scenario.check_at_survivor(
+        &format!("SETNX {existing} 1\nSETNX {deleted} 1"),
+        &["1", "1"],
+    );
     scenario.fail();
     let mut clients = Vec::new();
     for (lines, waits) in [
@@ -44,7 +56,10 @@ pub fn only_a_write_that_creates_its_key_is_acknowledged_without_the_replica(see
 
 /// Like redis-py, each client repeats its request on a new connection after a timeout.
 pub fn a_client_that_retries_counts_once_when_a_replica_dies(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     let [tag] = scenario.replicated_tags(scenario.survivors[0]);
     scenario.fail();
     scenario.world.pass(10);
@@ -59,7 +74,9 @@ pub fn a_client_that_retries_counts_once_when_a_replica_dies(seed: u64) {
         scenario.world.pass(5 * DELIVERY_MS);
         for (gateway, mut client) in clients {
             match client.poll_reply() {
-                Poll::Ready(reply) => assert_eq!(reply.expect("an open connection").to_string(), "1"),
+                Poll::Ready(reply) => {
+                    assert_eq!(reply.expect("an open connection").to_string(), "1")
+                }
                 Poll::Pending => gateways.push(gateway),
             }
         }

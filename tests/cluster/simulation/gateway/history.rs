@@ -1,11 +1,13 @@
 //! The history checker for impatient cache clients, with the default `cluster-write-acks`.
 //!
-//! Each client has a key of its own, and sends one request at a time to any gateway. After a timeout or a closed connection,
-//! it goes on at another one. Its values count upwards. One node after the other is killed, loses power or is frozen.
+//! Each client has a key of its own, and sends one request at a time to any gateway. After a
+//! timeout or a closed connection, it goes on at another one. Its values count upwards. One node
+//! after the other is killed, loses power or is frozen.
 //!
-//! - G1: no read returns a value from before an acknowledged overwrite or deletion. So no crash undoes such a write, and no
-//!   write of a dead gateway or of a client that has left overtakes it.
-//! - G2: after the failover, no read returns a value from before a write that was abandoned at a surviving gateway.
+//! - G1: no read returns a value from before an acknowledged overwrite or deletion. So no crash
+//!   undoes such a write, and no write of a dead gateway or of a client that has left overtakes it.
+//! - G2: after the failover, no read returns a value from before a write that was abandoned at a
+//!   surviving gateway.
 //! - G3: no request gets an error.
 
 use std::task::Poll;
@@ -20,7 +22,8 @@ use support::frame::Frame;
 
 const CLIENTS: u64 = 48;
 const FAULTS: usize = 2;
-/// Time before a crash from which the messages of the victim wait until its restart, or are lost with its power.
+/// Time before a crash from which the messages of the victim wait until its restart, or are lost
+/// with its power.
 const UNSENT_MS: u64 = 30;
 
 /// A request without a reply.
@@ -33,7 +36,8 @@ struct InFlight {
 struct CacheClient {
     key: String,
     timeout_ms: u64,
-    /// It writes no more once a node has failed and it has given up, so that no later write hides a lost one.
+    /// It writes no more once a node has failed and it has given up, so that no later write hides a
+    /// lost one.
     quits: bool,
     has_quit: bool,
     rng: Rng,
@@ -41,11 +45,13 @@ struct CacheClient {
     connection: Option<Connection>,
     /// Whether the gateway has answered on this connection.
     has_reply: bool,
-    /// Whether the victim never learns that this client has given up, and the connections that stay open for that.
+    /// Whether the victim never learns that this client has given up, and the connections that stay
+    /// open for that.
     leaves_silently: bool,
     left_open: Vec<Connection>,
     request: Option<InFlight>,
-    /// The numbers of its last write, of the last acknowledged one, and of the last one that a surviving gateway has read.
+    /// The numbers of its last write, of the last acknowledged one, and of the last one that a
+    /// surviving gateway has read.
     sent: u64,
     acknowledged: u64,
     abandoned: u64,
@@ -69,15 +75,19 @@ impl CacheClient {
             };
             self.sent += u64::from(choice != 0);
             connection.send(&line);
-            self.request =
-                Some(InFlight { writes: choice != 0, deadline_ms: world.now_ms() + self.timeout_ms });
+            self.request = Some(InFlight {
+                writes: choice != 0,
+                deadline_ms: world.now_ms() + self.timeout_ms,
+            });
             return;
         };
         match connection.poll_reply() {
             Poll::Pending if world.now_ms() < request.deadline_ms => return,
             Poll::Pending | Poll::Ready(None) => {
-                let stays_open = std::mem::take(&mut self.leaves_silently) && self.gateway == victim;
-                self.left_open.extend(self.connection.take().filter(|_| stays_open));
+                let stays_open =
+                    std::mem::take(&mut self.leaves_silently) && self.gateway == victim;
+                self.left_open
+                    .extend(self.connection.take().filter(|_| stays_open));
                 self.has_quit |= self.quits && self.left_open.is_empty();
                 if request.writes && self.gateway != victim {
                     self.abandoned = self.sent;
@@ -94,7 +104,8 @@ impl CacheClient {
         assert!(!reply.starts_with('-'), "G3, {}: {reply}", self.key);
         if writes {
             self.acknowledged = self.sent;
-            // The request at the frozen gateway now has a write to undo. Further ones would hide that.
+            // The request at the frozen gateway now has a write to undo. Further ones would hide
+            // that.
             self.has_quit |= !self.left_open.is_empty();
         } else {
             self.check_value(&reply, self.acknowledged, "G1");
@@ -104,7 +115,11 @@ impl CacheClient {
     fn check_value(&self, reply: &str, oldest: u64, rule: &str) {
         if reply != "nil" {
             let value: u64 = reply.trim_matches('"').parse().expect("a number");
-            assert!(value >= oldest, "{rule}, {}: the value {value} is read after write {oldest}", self.key);
+            assert!(
+                value >= oldest,
+                "{rule}, {}: the value {value} is read after write {oldest}",
+                self.key
+            );
         }
     }
 }
@@ -123,13 +138,15 @@ fn run_clients(scenario: &mut Scenario, clients: &mut [CacheClient], for_ms: u64
 fn crash(scenario: &mut Scenario, clients: &mut [CacheClient]) {
     let loses_power = scenario.world.rng.below(2) == 0;
     if loses_power {
-        // Gateways stop writing to a worker that hangs. TCP then has nothing to repeat, and gets no reset after the restart.
+        // Gateways stop writing to a worker that hangs. TCP then has nothing to repeat, and gets no
+        // reset after the restart.
         let hang_ms = scenario.world.rng.below(2 * DELIVERY_MS);
         scenario.world.hosts[scenario.victim].is_busy = true;
         run_clients(scenario, clients, hang_ms);
         scenario.world.hosts[scenario.victim].is_busy = false;
     }
-    // Otherwise the replicas would get all that the victim has sent, and no crash could undo a write.
+    // Otherwise the replicas would get all that the victim has sent, and no crash could undo a
+    // write.
     scenario.hold_messages();
     run_clients(scenario, clients, UNSENT_MS);
     if loses_power {
@@ -169,7 +186,8 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
         if scenario.kills {
             crash(&mut scenario, &mut clients);
         } else {
-            // Only a node that is declared dead can know that such clients have left. A suspended machine accepts no new ones.
+            // Only a node that is declared dead can know that such clients have left. A suspended
+            // machine accepts no new ones.
             for client in &mut clients {
                 client.leaves_silently = outage_ms > 3 * NODE_TIMEOUT_MS && client.has_reply;
             }

@@ -1,4 +1,5 @@
-//! A write that has waited never overtakes a later one, and an invalidation is not lost with its client.
+//! A write that has waited never overtakes a later one, and an invalidation is not lost with its
+//! client.
 
 use larder::base::limits::GATEWAY_ABANDONED_BYTES;
 
@@ -10,7 +11,8 @@ use crate::{SETTLE_MS, case_of};
 const STALL_MS: u64 = 700;
 
 impl Scenario {
-    /// Sends each pipeline to a gateway on a connection of its own, and gives them all up after a short timeout.
+    /// Sends each pipeline to a gateway on a connection of its own, and gives them all up after a
+    /// short timeout.
     fn abandon(&mut self, gateway: usize, tag: &str, pipelines: &[&str]) {
         let mut clients = Vec::new();
         for lines in pipelines {
@@ -32,7 +34,11 @@ pub fn an_abandoned_invalidation_removes_the_old_value(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let far = scenario.tag_of(scenario.victim);
     let near = scenario.tag_of(scenario.survivors[0]);
-    scenario.check_tagged(&far, "MSETNX @a 1 @b 1 @c 1 @d 1 @e 1 @f 1 @g 1 @h 1 @i 1", &["1"]);
+    scenario.check_tagged(
+        &far,
+        "MSETNX @a 1 @b 1 @c 1 @d 1 @e 1 @f 1 @g 1 @h 1 @i 1",
+        &["1"],
+    );
     scenario.check_tagged(&near, "SETNX @ 1", &["1"]);
     scenario.fail();
     let behind_held = format!("DBSIZE\nUNLINK @c {near}");
@@ -78,10 +84,17 @@ pub fn an_abandoned_invalidation_waits_for_the_lease(seed: u64) {
 
 /// The first gateway is slow to notice the new owner, so the later writes reach it first.
 pub fn a_held_write_does_not_undo_a_later_one(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     let [slow, quick] = case_of(seed / 2, &[[0, 1], [1, 0]]).map(|at| scenario.survivors[at]);
     let tag = scenario.tag_of(scenario.victim);
-    scenario.check_tagged(&tag, "MSETNX @a 1 @b 1 @lock 1 @taken 1\nPEXPIRE @lock 500", &["1", "1"]);
+    scenario.check_tagged(
+        &tag,
+        "MSETNX @a 1 @b 1 @lock 1 @taken 1\nPEXPIRE @lock 500",
+        &["1", "1"],
+    );
     scenario.fail();
     scenario.abandon(slow, &tag, &["SET @a 2", "DEL @b", "DEL @lock"]);
     let mut fills = Vec::new();
@@ -113,7 +126,11 @@ pub fn a_held_write_does_not_undo_a_later_one(seed: u64) {
     }
     scenario.world.pass(STALL_MS);
     let replies = [r#"["3", "3", "3", "1", "2"]"#, "0"];
-    scenario.check_tagged(&tag, "MGET @a @b @lock @kept @own\nEXISTS @c @d @e @f @g @taken", &replies);
+    scenario.check_tagged(
+        &tag,
+        "MGET @a @b @lock @kept @own\nEXISTS @c @d @e @f @g @taken",
+        &replies,
+    );
 }
 
 /// The writes wait in the link to their owner, or in the socket of a suspended gateway.
@@ -122,7 +139,11 @@ pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
     let gateway = scenario.victim;
     let owner = scenario.survivors[0];
     let tag = scenario.tag_of(owner);
-    scenario.check(&mut scenario.connect(gateway), &format!("SETNX {tag}old 1"), &["1"]);
+    scenario.check(
+        &mut scenario.connect(gateway),
+        &format!("SETNX {tag}old 1"),
+        &["1"],
+    );
     scenario.world.pass(2 * DELIVERY_MS);
     let [one, other] = [gateway, owner].map(|number| scenario.world.hosts[number].name.clone());
     let is_in_link = case_of(seed / 2, &[true, false]);
@@ -131,7 +152,11 @@ pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
     } else {
         scenario.world.hosts[gateway].is_busy = true;
     }
-    scenario.abandon(gateway, &tag, &["HSET @hash field 1", "SET @a 1", "DEL @b", "DEL @old"]);
+    scenario.abandon(
+        gateway,
+        &tag,
+        &["HSET @hash field 1", "SET @a 1", "DEL @b", "DEL @old"],
+    );
     let mut later = scenario.connect(owner);
     later.send(&"HSET @hash field 2\nMSET @a 2 @b 2".replace('@', &tag));
     scenario.world.pass(STALL_MS);
@@ -139,11 +164,20 @@ pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
     scenario.world.hosts[gateway].is_busy = false;
     scenario.world.pass(STALL_MS);
     // A stalled gateway cannot know when its input has arrived, so the order is unknown.
-    let values = if is_in_link { r#"["2", "2", nil]"# } else { "[nil, nil, nil]" };
-    scenario.check_tagged(&tag, "HGET @hash field\nMGET @a @b @old", &[r#""2""#, values]);
+    let values = if is_in_link {
+        r#"["2", "2", nil]"#
+    } else {
+        "[nil, nil, nil]"
+    };
+    scenario.check_tagged(
+        &tag,
+        "HGET @hash field\nMGET @a @b @old",
+        &[r#""2""#, values],
+    );
 }
 
-/// The first write waits in a stalled gateway, which reads it only after the second has arrived at another one.
+/// The first write waits in a stalled gateway, which reads it only after the second has arrived at
+/// another one.
 pub fn no_write_is_skipped_for_the_old_input_of_a_stalled_gateway(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let stalled = scenario.victim;
@@ -167,7 +201,11 @@ pub fn no_write_is_skipped_for_the_old_input_of_a_stalled_gateway(seed: u64) {
     scenario.world.pass(DELIVERY_MS);
     scenario.world.hosts[stalled].is_busy = false;
     scenario.world.pass(DELIVERY_MS);
-    scenario.check(&mut scenario.connect(owner), &format!("GET {key}"), &[r#""1""#]);
+    scenario.check(
+        &mut scenario.connect(owner),
+        &format!("GET {key}"),
+        &[r#""1""#],
+    );
     scenario.world.sim.release(one.as_str(), other.as_str());
     assert_eq!(scenario.reply(&mut second), "OK");
     scenario.check(&mut second, &format!("GET {key}"), &[r#""2""#]);
@@ -175,13 +213,24 @@ pub fn no_write_is_skipped_for_the_old_input_of_a_stalled_gateway(seed: u64) {
 
 /// The gateway has not noticed yet that the first client has left.
 pub fn a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     let key = scenario.tag_of(scenario.survivors[0]);
     scenario.fail();
     scenario.wait_for_failover();
-    let Scenario { world, victim, survivors, .. } = &mut scenario;
+    let Scenario {
+        world,
+        victim,
+        survivors,
+        ..
+    } = &mut scenario;
     let joining = world.hosts[*victim].name.clone();
-    let others: Vec<String> = survivors.iter().map(|number| world.hosts[*number].name.clone()).collect();
+    let others: Vec<String> = survivors
+        .iter()
+        .map(|number| world.hosts[*number].name.clone())
+        .collect();
     for other in &others {
         world.sim.hold(joining.as_str(), other.as_str());
     }
@@ -199,7 +248,10 @@ pub fn a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one(seed: u
 }
 
 pub fn too_many_abandoned_invalidations_cost_no_other_key(seed: u64) {
-    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let mut scenario = Scenario {
+        kills: true,
+        ..Scenario::new(seed)
+    };
     let [tag, filler] = scenario.tags_of(scenario.victim);
     scenario.check_tagged(&tag, "MSETNX @late 1 @neighbour 1", &["1"]);
     scenario.check_tagged(&filler, "MSETNX @early 1 @neighbour 1", &["1"]);
@@ -207,7 +259,10 @@ pub fn too_many_abandoned_invalidations_cost_no_other_key(seed: u64) {
     scenario.abandon(scenario.survivors[0], &filler, &["DEL @early"]);
     let long = format!("DEL @{}", "k".repeat(60_000));
     let short = ["DEL @"; 200].join("\n");
-    for flood in [vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()], vec![&short]] {
+    for flood in [
+        vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()],
+        vec![&short],
+    ] {
         scenario.abandon(scenario.survivors[0], &filler, &flood);
         scenario.world.pass(DELIVERY_MS);
     }
@@ -219,14 +274,19 @@ pub fn too_many_abandoned_invalidations_cost_no_other_key(seed: u64) {
     scenario.check_tagged(&tag, "MGET @late @neighbour", &[r#"["1", "1"]"#]);
 }
 
-/// Without a failure, the replies have an order that one server could have given them, and no write is lost.
+/// Without a failure, the replies have an order that one server could have given them, and no write
+/// is lost.
 pub fn a_slow_link_changes_no_reply(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let gateway = scenario.victim;
     let owner = scenario.survivors[0];
     let tag = scenario.tag_of(owner);
     let [mut ordered, mut watching, mut closing] = [(); 3].map(|()| scenario.connect(gateway));
-    scenario.check(&mut watching, &format!("GET {tag}\nWATCH {tag}w"), &["nil", "OK"]);
+    scenario.check(
+        &mut watching,
+        &format!("GET {tag}\nWATCH {tag}w"),
+        &["nil", "OK"],
+    );
     let [one, other] = [gateway, owner].map(|number| scenario.world.hosts[number].name.clone());
     scenario.world.sim.hold(one.as_str(), other.as_str());
     closing.send(&format!("RPUSH {tag}queue job"));
@@ -248,7 +308,11 @@ pub fn no_late_write_evicts_a_queue_of_another_database(seed: u64) {
     scenario.check_at_survivor("SELECT 1\nRPUSH jobs 1\nSET page old", &["OK", "1", "OK"]);
     scenario.world.settle(SETTLE_MS);
     scenario.end_lease(2 * NODE_TIMEOUT_MS);
-    scenario.abandon(scenario.survivors[0], "", &["SELECT 1\nRENAME jobs taken\nDEL jobs page"]);
+    scenario.abandon(
+        scenario.survivors[0],
+        "",
+        &["SELECT 1\nRENAME jobs taken\nDEL jobs page"],
+    );
     scenario.world.settle(SETTLE_MS);
     scenario.world.pass(DELIVERY_MS);
     scenario.check_at_survivor("SELECT 1\nKEYS *", &["OK", r#"["jobs"]"#]);

@@ -1,4 +1,5 @@
-//! The gateway in a failure, with clients that pipeline, block, time out, leave and retry at another node.
+//! The gateway in a failure, with clients that pipeline, block, time out, leave and retry at
+//! another node.
 //!
 //! - `connection`: runs the production worker of each node, and connects clients to it.
 //! - `dead_gateway`: the node of the clients' gateway fails.
@@ -44,7 +45,8 @@ const DELIVERY_MS: u64 = 100;
 /// Duration of a freeze, which outlasts the failover.
 const FREEZE_MS: u64 = 4 * NODE_TIMEOUT_MS;
 
-/// A healthy cluster of three nodes, of which one will fail. By the seed, that is the leader or a follower.
+/// A healthy cluster of three nodes, of which one will fail. By the seed, that is the leader or a
+/// follower.
 struct Scenario {
     world: World,
     victim: usize,
@@ -57,7 +59,8 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut world = World::empty(seed, false);
         world.has_gateways = true;
-        // Writes from different gateways are ordered by their ages, which are only as exact as the rates of the clocks.
+        // Writes from different gateways are ordered by their ages, which are only as exact as the
+        // rates of the clocks.
         world.has_exact_clocks = true;
         world.sim.set_max_message_latency(Duration::from_millis(1));
         let mut world = world.with_hosts(&[true; 3], 1);
@@ -75,7 +78,9 @@ impl Scenario {
     }
 
     fn connect(&self, number: usize) -> Connection {
-        self.world.hosts[number].connect().expect("the gateway runs")
+        self.world.hosts[number]
+            .connect()
+            .expect("the gateway runs")
     }
 
     /// A hash tag, with its braces, whose slot this machine serves.
@@ -86,10 +91,14 @@ impl Scenario {
 
     /// As [`Self::tag_of`], for several slots.
     fn tags_of<const N: usize>(&self, number: usize) -> [String; N] {
-        let served = self.world.hosts[number].served().expect("the node has a lease");
+        let served = self.world.hosts[number]
+            .served()
+            .expect("the node has a lease");
         let mut tags = (0..).map(|tag| format!("{{{tag}}}"));
-        [(); N]
-            .map(|()| tags.find(|tag| served.contains(slot_of(tag.as_bytes()))).expect("the node has slots"))
+        [(); N].map(|()| {
+            tags.find(|tag| served.contains(slot_of(tag.as_bytes())))
+                .expect("the node has slots")
+        })
     }
 
     /// Waits for the next reply, and returns its printed form, or [`CLOSED`].
@@ -97,7 +106,9 @@ impl Scenario {
     fn reply(&mut self, client: &mut Connection) -> String {
         let mut printed = String::new();
         self.world.wait(SETTLE_MS, "a client gets its reply", |_| {
-            let Poll::Ready(reply) = client.poll_reply() else { return false };
+            let Poll::Ready(reply) = client.poll_reply() else {
+                return false;
+            };
             printed = reply.map_or(CLOSED.to_owned(), |reply| reply.to_string());
             true
         });
@@ -132,14 +143,18 @@ impl Scenario {
     fn hold_messages(&mut self) {
         let World { sim, hosts, .. } = &mut self.world;
         for other in &self.survivors {
-            sim.hold(hosts[self.victim].name.as_str(), hosts[*other].name.as_str());
+            sim.hold(
+                hosts[self.victim].name.as_str(),
+                hosts[*other].name.as_str(),
+            );
         }
     }
 
-    /// Kills the victim with its kernel: its waiting messages are lost, and it closes no connection.
+    /// Kills the victim with its kernel: its waiting messages are lost, and it closes no
+    /// connection.
     ///
-    /// The messages of the others only wait, because TCP repeats them until the new kernel answers with a reset. A connection
-    /// whose bytes have all arrived learns nothing.
+    /// The messages of the others only wait, because TCP repeats them until the new kernel answers
+    /// with a reset. A connection whose bytes have all arrived learns nothing.
     fn cut_power(&mut self) {
         self.hold_messages();
         self.world.hosts[self.victim].crash(&mut self.world.sim);
@@ -150,20 +165,28 @@ impl Scenario {
     fn restart(&mut self) {
         let World { sim, hosts, .. } = &mut self.world;
         for other in &self.survivors {
-            sim.release(hosts[self.victim].name.as_str(), hosts[*other].name.as_str());
+            sim.release(
+                hosts[self.victim].name.as_str(),
+                hosts[*other].name.as_str(),
+            );
         }
         hosts[self.victim].restart(sim);
     }
 
     fn wait_for_failover(&mut self) {
-        self.world.wait(FREEZE_MS, "the survivors serve all slots", |world| world.serve_all(&self.survivors));
+        self.world
+            .wait(FREEZE_MS, "the survivors serve all slots", |world| {
+                world.serve_all(&self.survivors)
+            });
     }
 
     /// Waits until a frozen victim is a member again, and has had the time to act on its old input.
     fn wait_for_return(&mut self) {
         if !self.kills {
             self.world
-                .wait(SETTLE_MS, "the victim has a lease", |world| world.hosts[self.victim].is_leased());
+                .wait(SETTLE_MS, "the victim has a lease", |world| {
+                    world.hosts[self.victim].is_leased()
+                });
         }
         self.world.pass(NODE_TIMEOUT_MS);
     }

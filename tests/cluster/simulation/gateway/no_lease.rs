@@ -14,7 +14,9 @@ impl Scenario {
         for other in self.world.all_except(&[gateway]) {
             self.world.freeze(other, for_ms);
         }
-        self.world.wait(SETTLE_MS, "the lease ends", |world| !world.hosts[gateway].is_leased());
+        self.world.wait(SETTLE_MS, "the lease ends", |world| {
+            !world.hosts[gateway].is_leased()
+        });
     }
 }
 
@@ -27,9 +29,18 @@ pub fn requests_wait_until_their_node_has_a_lease_again(seed: u64) {
     for (lines, replies) in [
         ("INCR @n\nGET @n", &["1", r#""1""#][..]),
         ("PING", &["PONG"]),
-        ("WATCH @w\nMULTI\nINCR @w\nEXEC", &["OK", "OK", "QUEUED", "[1]"]),
-        ("BLMOVE @queue @taken LEFT LEFT 0\nLLEN @taken", &[r#""job""#, "1"]),
-        ("EVAL \"return redis.call('incr', KEYS[1])\" 1 @s\nINCR @s", &["1", "2"]),
+        (
+            "WATCH @w\nMULTI\nINCR @w\nEXEC",
+            &["OK", "OK", "QUEUED", "[1]"],
+        ),
+        (
+            "BLMOVE @queue @taken LEFT LEFT 0\nLLEN @taken",
+            &[r#""job""#, "1"],
+        ),
+        (
+            "EVAL \"return redis.call('incr', KEYS[1])\" 1 @s\nINCR @s",
+            &["1", "2"],
+        ),
     ] {
         let mut client = scenario.connect(scenario.survivors[0]);
         client.send(&lines.replace('@', &tag));
@@ -50,10 +61,20 @@ pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
     let tag = scenario.tag_of(gateway);
     let hold_ms = Config::default().gateway_hold_ms();
     scenario.end_lease(4 * hold_ms);
-    let node = scenario.world.hosts[gateway].node().expect("the process runs");
-    let name = node.ownership().table().member(node.id()).expect("a member").name.clone();
+    let node = scenario.world.hosts[gateway]
+        .node()
+        .expect("the process runs");
+    let name = node
+        .ownership()
+        .table()
+        .member(node.id())
+        .expect("a member")
+        .name
+        .clone();
     let error = |subject: &str| {
-        format!("-CLUSTERDOWN {subject} waits for node {name}, which has no lease; see larder cluster status")
+        format!(
+            "-CLUSTERDOWN {subject} waits for node {name}, which has no lease; see larder cluster status"
+        )
     };
     let of_slot = error(&format!("Slot {}", slot_of(tag.as_bytes()).number()));
     let mut unplaced = scenario.connect(gateway);
@@ -72,10 +93,12 @@ pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
             &[&of_slot, &of_slot, &error("The command")],
         );
         let waited_ms = scenario.world.now_ms() - began_ms;
-        assert!((hold_ms..hold_ms + DELIVERY_MS).contains(&waited_ms), "{waited_ms} ms");
+        assert!(
+            (hold_ms..hold_ms + DELIVERY_MS).contains(&waited_ms),
+            "{waited_ms} ms"
+        );
         scenario.world.pass(NODE_TIMEOUT_MS);
     }
-    let not_placed =
-        "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status";
+    let not_placed = "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status";
     assert_eq!(scenario.reply(&mut unplaced), not_placed);
 }

@@ -1,7 +1,8 @@
-//! Impatient clients under random faults. Each appends numbers to a list of its own, and goes to another gateway after a
-//! timeout or a closed connection.
+//! Impatient clients under random faults. Each appends numbers to a list of its own, and goes to
+//! another gateway after a timeout or a closed connection.
 //!
-//! No write may run twice or after its error, and the only error is `CLUSTERDOWN`. The faults overlap, so they may lose keys.
+//! No write may run twice or after its error, and the only error is `CLUSTERDOWN`. The faults
+//! overlap, so they may lose keys.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -52,7 +53,11 @@ impl ImpatientClient {
             Poll::Pending | Poll::Ready(None) => self.connection = None,
             Poll::Ready(Some(Frame::Integer(_))) => self.acknowledged += 1,
             Poll::Ready(Some(reply)) => {
-                assert!(reply.to_string().starts_with("-CLUSTERDOWN "), "{}: {reply}", self.key);
+                assert!(
+                    reply.to_string().starts_with("-CLUSTERDOWN "),
+                    "{}: {reply}",
+                    self.key
+                );
                 self.refused.insert(self.number);
             }
         }
@@ -61,13 +66,22 @@ impl ImpatientClient {
 
     fn check_list(&self, hosts: &[Host]) {
         let running = hosts.iter().position(Host::is_up).expect("a node runs");
-        let (reply, _) = clients::ask(hosts, running, &["LRANGE", &self.key, "0", "-1"]).expect("an owner");
+        let (reply, _) =
+            clients::ask(hosts, running, &["LRANGE", &self.key, "0", "-1"]).expect("an owner");
         let list = Frame::read(&mut reply.as_bytes(), &mut Vec::new()).expect("a reply");
         let mut seen = BTreeSet::new();
         for element in list.items() {
             let number = element.text().parse().expect("a number");
-            assert!(seen.insert(number), "{}: {number} was written twice", self.key);
-            assert!(!self.refused.contains(&number), "{}: {number} was written despite its error", self.key);
+            assert!(
+                seen.insert(number),
+                "{}: {number} was written twice",
+                self.key
+            );
+            assert!(
+                !self.refused.contains(&number),
+                "{}: {number} was written despite its error",
+                self.key
+            );
         }
     }
 }
@@ -90,7 +104,10 @@ pub fn no_write_runs_twice_or_despite_an_error_under_random_faults(seed: u64) {
         });
     }
     world.wait(FORM_MS, "each client has written", |world| {
-        world.gateway_clients.iter().all(|client| client.acknowledged > 0)
+        world
+            .gateway_clients
+            .iter()
+            .all(|client| client.acknowledged > 0)
     });
     let mut faults = Faults::new(seed);
     let until_ms = world.now_ms() + TROUBLE_MS;
@@ -102,7 +119,10 @@ pub fn no_write_runs_twice_or_despite_an_error_under_random_faults(seed: u64) {
         client.acknowledged = 0;
     }
     world.wait(SETTLE_MS, "each client writes again", |world| {
-        world.gateway_clients.iter().all(|client| client.acknowledged > 0)
+        world
+            .gateway_clients
+            .iter()
+            .all(|client| client.acknowledged > 0)
     });
     world.settle(SETTLE_MS);
     for client in &world.gateway_clients {

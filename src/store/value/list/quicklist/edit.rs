@@ -1,10 +1,11 @@
 //! Changes of a quicklist, for another node that has a copy of it.
 //!
-//! Some ranges of chunks count as unchanged, and the chunks between them are sent. An edit refers to numbers of
-//! elements only. So it applies to any list with the same elements, however they are distributed over chunks.
+//! Some ranges of chunks count as unchanged, and the chunks between them are sent. An edit refers
+//! to numbers of elements only. So it applies to any list with the same elements, however they are
+//! distributed over chunks.
 //!
-//! An edit may carry only some of the new chunks. The copy then lacks the others until a later edit brings them. A
-//! migration sends a large list in this way.
+//! An edit may carry only some of the new chunks. The copy then lacks the others until a later edit
+//! brings them. A migration sends a large list in this way.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -26,7 +27,8 @@ pub(crate) enum EditStep<'a> {
     Add(Pack<'a>),
 }
 
-/// The trackers of a list; usually none, so that a change costs one branch. Cloning a list resets them.
+/// The trackers of a list; usually none, so that a change costs one branch. Cloning a list resets
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct ListTrackers(Option<Box<[Option<CopyState>; Tracker::ALL.len()]>>);
 
@@ -38,7 +40,9 @@ impl Clone for ListTrackers {
 
 impl ListTrackers {
     fn iter_mut(&mut self) -> impl Iterator<Item = &mut CopyState> {
-        self.0.iter_mut().flat_map(|states| states.iter_mut().flatten())
+        self.0
+            .iter_mut()
+            .flat_map(|states| states.iter_mut().flatten())
     }
 }
 
@@ -64,7 +68,11 @@ struct CopyState {
 
 impl CopyState {
     fn empty(id: TrackerId) -> Self {
-        Self { id, len: 0, kept: Vec::new() }
+        Self {
+            id,
+            len: 0,
+            kept: Vec::new(),
+        }
     }
 
     /// Notes that the copy continues with these chunks.
@@ -75,7 +83,11 @@ impl CopyState {
                 last.chunks.end = chunks.end;
                 last.elements += elements;
             }
-            _ => self.kept.push(KeptRange { chunks, first: self.len, elements }),
+            _ => self.kept.push(KeptRange {
+                chunks,
+                first: self.len,
+                elements,
+            }),
         }
         self.len += elements;
     }
@@ -117,21 +129,33 @@ impl CopyState {
         if let Some(at) = self.range_of(number) {
             self.split(chunks, at, number..number);
         }
-        for kept in self.kept.iter_mut().filter(|kept| kept.chunks.start >= number) {
+        for kept in self
+            .kept
+            .iter_mut()
+            .filter(|kept| kept.chunks.start >= number)
+        {
             kept.chunks = kept.chunks.start + 1..kept.chunks.end + 1;
         }
     }
 
     /// Adapts the ranges before an excluded chunk is removed.
     fn remove(&mut self, number: usize) {
-        for kept in self.kept.iter_mut().filter(|kept| kept.chunks.start > number) {
+        for kept in self
+            .kept
+            .iter_mut()
+            .filter(|kept| kept.chunks.start > number)
+        {
             kept.chunks = kept.chunks.start - 1..kept.chunks.end - 1;
         }
     }
 
     /// Removes `cut` from the range at `at`.
     fn split(&mut self, chunks: &VecDeque<ListChunk>, at: usize, cut: Range<usize>) {
-        let KeptRange { chunks: Range { start, end }, first, elements } = self.kept[at].clone();
+        let KeptRange {
+            chunks: Range { start, end },
+            first,
+            elements,
+        } = self.kept[at].clone();
         let count = |range: Range<usize>| chunks.range(range).map(ListChunk::count).sum::<usize>();
         let removed = count(cut.clone());
         // Only the shorter side is counted: most lists change at their ends.
@@ -142,10 +166,19 @@ impl CopyState {
         };
         let behind = elements - removed - before;
         let parts = [
-            KeptRange { chunks: start..cut.start, first, elements: before },
-            KeptRange { chunks: cut.end..end, first: first + before + removed, elements: behind },
+            KeptRange {
+                chunks: start..cut.start,
+                first,
+                elements: before,
+            },
+            KeptRange {
+                chunks: cut.end..end,
+                first: first + before + removed,
+                elements: behind,
+            },
         ];
-        self.kept.splice(at..=at, parts.into_iter().filter(|part| part.elements > 0));
+        self.kept
+            .splice(at..=at, parts.into_iter().filter(|part| part.elements > 0));
         while self.kept.len() > RANGES_MAX
             && let Some(shortest) = (0..self.kept.len()).min_by_key(|&at| self.kept[at].elements)
         {
@@ -185,7 +218,8 @@ impl QuickList {
         }
     }
 
-    /// Starts tracking for a copy that has the whole list. This replaces the previous tracker with the same purpose.
+    /// Starts tracking for a copy that has the whole list. This replaces the previous tracker with
+    /// the same purpose.
     pub fn track_changes(&mut self, tracker: Tracker) -> TrackerId {
         let id = TrackerId::unique();
         let mut copy = CopyState::empty(id);
@@ -196,7 +230,9 @@ impl QuickList {
 
     /// Ends a tracker, and forgets the changes that were not sent.
     pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
-        let Some(states) = &mut self.trackers.0 else { return };
+        let Some(states) = &mut self.trackers.0 else {
+            return;
+        };
         states[tracker as usize] = None;
         if states.iter().all(Option::is_none) {
             self.trackers.0 = None;
@@ -208,8 +244,8 @@ impl QuickList {
         Some(self.trackers.0.as_ref()?[tracker as usize].as_ref()?.id)
     }
 
-    /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk. `None` if there is no
-    /// such tracker.
+    /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk.
+    /// `None` if there is no such tracker.
     pub fn begin_copy(&mut self) -> Option<Pack<'_>> {
         let copy = self.trackers.0.as_mut()?[Tracker::Copy as usize].as_mut()?;
         let first = self.chunks.front()?;
@@ -218,18 +254,24 @@ impl QuickList {
         Some(first.pack.as_pack())
     }
 
-    /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the tracker does not track
-    /// this list.
+    /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the
+    /// tracker does not track this list.
     pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
-        let copy = self.trackers.0.as_ref()?.iter().flatten().find(|copy| copy.id == id)?;
+        let copy = self
+            .trackers
+            .0
+            .as_ref()?
+            .iter()
+            .flatten()
+            .find(|copy| copy.id == id)?;
         let kept_chunks: usize = copy.kept.iter().map(|kept| kept.chunks.len()).sum();
         let kept_elements: usize = copy.kept.iter().map(|kept| kept.elements).sum();
         Some(self.chunks.len() - kept_chunks + usize::from(kept_elements < copy.len))
     }
 
-    /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most. Elements behind the last
-    /// step are dropped. Returns the length of the copy before this edit, or `None` if the tracker does not track this
-    /// list.
+    /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most.
+    /// Elements behind the last step are dropped. Returns the length of the copy before this edit,
+    /// or `None` if the tracker does not track this list.
     pub(crate) fn take_edit(
         &mut self,
         id: TrackerId,
@@ -240,8 +282,18 @@ impl QuickList {
         let old = std::mem::replace(copy, CopyState::empty(id));
         let mut next_chunk = 0;
         let mut next_element = 0;
-        for KeptRange { chunks, first, elements } in old.kept {
-            copy.add(&self.chunks, next_chunk..chunks.start, &mut bytes, &mut visit);
+        for KeptRange {
+            chunks,
+            first,
+            elements,
+        } in old.kept
+        {
+            copy.add(
+                &self.chunks,
+                next_chunk..chunks.start,
+                &mut bytes,
+                &mut visit,
+            );
             if first > next_element {
                 visit(EditStep::Skip(first - next_element));
             }
@@ -250,20 +302,33 @@ impl QuickList {
             next_element = first + elements;
             copy.append(chunks, elements);
         }
-        copy.add(&self.chunks, next_chunk..self.chunks.len(), &mut bytes, &mut visit);
+        copy.add(
+            &self.chunks,
+            next_chunk..self.chunks.len(),
+            &mut bytes,
+            &mut visit,
+        );
         Some(old.len)
     }
 
-    /// Starts applying an edit. Returns `None`, and changes nothing, if the list has another length than the
-    /// source expects.
+    /// Starts applying an edit. Returns `None`, and changes nothing, if the list has another length
+    /// than the source expects.
     pub(crate) fn begin_edit(&mut self, old_len: usize) -> Option<EditApplier<'_>> {
-        (self.len == old_len).then_some(EditApplier { list: self, position: 0 })
+        (self.len == old_len).then_some(EditApplier {
+            list: self,
+            position: 0,
+        })
     }
 
     /// The chunk that begins with the element at `index`. Splits a chunk if necessary.
     fn boundary(&mut self, index: usize) -> usize {
-        let Some((number, inner)) = self.locate(index) else { return self.chunks.len() };
-        let offset = self.chunks.get(number).and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
+        let Some((number, inner)) = self.locate(index) else {
+            return self.chunks.len();
+        };
+        let offset = self
+            .chunks
+            .get(number)
+            .and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
         let Some(offset) = offset else { return number };
         if inner == 0 {
             return number;

@@ -1,10 +1,11 @@
-//! Quicklist: a long list as a sequence of listpacks, each within the limit of `list-max-listpack-size`.
+//! Quicklist: a long list as a sequence of listpacks, each within the limit of
+//! `list-max-listpack-size`.
 //!
-//! An element too large for the limit gets a chunk of its own. Index access walks the chunk counts from the nearer
-//! end, then the elements of one chunk.
+//! An element too large for the limit gets a chunk of its own. Index access walks the chunk counts
+//! from the nearer end, then the elements of one chunk.
 //!
-//! Invariants: no chunk is empty; `len` and `pack_bytes` are sums over all chunks; `count` is the number of
-//! elements in its pack.
+//! Invariants: no chunk is empty; `len` and `pack_bytes` are sums over all chunks; `count` is the
+//! number of elements in its pack.
 
 mod edit;
 
@@ -46,7 +47,11 @@ impl ListChunk {
     /// Whether an element of `len` bytes may be added.
     #[inline]
     fn fits(&self, len: usize, limit: ChunkLimit) -> bool {
-        let bytes = self.pack.bytes_len().saturating_add(len).saturating_add(ELEMENT_OVERHEAD_BYTES);
+        let bytes = self
+            .pack
+            .bytes_len()
+            .saturating_add(len)
+            .saturating_add(ELEMENT_OVERHEAD_BYTES);
         limit.allows_chunk(bytes, self.count() + 1, self.pack.capacity())
     }
 }
@@ -91,7 +96,8 @@ impl QuickList {
         self.chunks.iter().map(|chunk| chunk.pack.as_pack())
     }
 
-    /// Removes and returns the only chunk if it is within `limit`. Returns an empty pack if there is no chunk.
+    /// Removes and returns the only chunk if it is within `limit`. Returns an empty pack if there
+    /// is no chunk.
     pub(super) fn take_single_chunk(&mut self, limit: ChunkLimit) -> Option<PackBuf> {
         match self.chunks.len() {
             0 => Some(PackBuf::new()),
@@ -106,7 +112,8 @@ impl QuickList {
         }
     }
 
-    /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it returns false.
+    /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it
+    /// returns false.
     #[inline]
     pub(super) fn prefetch_ends(&self, step: usize) -> bool {
         let front = self.chunks.front();
@@ -162,12 +169,21 @@ impl QuickList {
 
     /// Calls `visit` for up to `count` elements from index `start` on.
     #[inline]
-    pub(super) fn visit<'a>(&'a self, start: usize, count: usize, visit: &mut impl FnMut(Element<'a>)) {
-        let Some((number, mut inner)) = self.locate(start) else { return };
+    pub(super) fn visit<'a>(
+        &'a self,
+        start: usize,
+        count: usize,
+        visit: &mut impl FnMut(Element<'a>),
+    ) {
+        let Some((number, mut inner)) = self.locate(start) else {
+            return;
+        };
         let mut left = count;
         for chunk in self.chunks.range(number..) {
             let pack = chunk.pack.as_pack();
-            let Some(at) = pack.seek(inner as i64) else { return };
+            let Some(at) = pack.seek(inner as i64) else {
+                return;
+            };
             left -= pack.visit(at, left.min(chunk.count() - inner), &mut *visit);
             if left == 0 {
                 return;
@@ -194,7 +210,11 @@ impl QuickList {
         if added == Some(true) {
             self.len += 1;
         } else {
-            let at = if end == ListEnd::Left { 0 } else { self.chunks.len() };
+            let at = if end == ListEnd::Left {
+                0
+            } else {
+                self.chunks.len()
+            };
             self.put_chunk(at, ListChunk::single(text));
         }
     }
@@ -207,8 +227,14 @@ impl QuickList {
     }
 
     fn resolve(&self, index: i64) -> Option<usize> {
-        let index = if index < 0 { index.checked_add_unsigned(self.len as u64)? } else { index };
-        usize::try_from(index).ok().filter(|index| *index < self.len)
+        let index = if index < 0 {
+            index.checked_add_unsigned(self.len as u64)?
+        } else {
+            index
+        };
+        usize::try_from(index)
+            .ok()
+            .filter(|index| *index < self.len)
     }
 
     /// Finds the chunk that holds an index, and the index within it.
@@ -255,7 +281,9 @@ impl QuickList {
         {
             let pack = chunk.pack.as_pack();
             iter.next = number + 1;
-            iter.front = pack.seek(inner as i64).map_or(iter.front, |at| pack.iter_from(at));
+            iter.front = pack
+                .seek(inner as i64)
+                .map_or(iter.front, |at| pack.iter_from(at));
         } else {
             iter.next = iter.end;
         }
@@ -282,7 +310,10 @@ impl QuickList {
             Some(true) => {}
             Some(false) => {
                 self.len -= 1;
-                let at = self.chunks.get(number).and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
+                let at = self
+                    .chunks
+                    .get(number)
+                    .and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
                 self.insert_into(number, at, text, limit);
             }
         }
@@ -290,11 +321,24 @@ impl QuickList {
     }
 
     /// Inserts `text` next to the first element equal to `pivot`. Returns false if there is none.
-    pub(super) fn insert(&mut self, pivot: &[u8], side: ListEnd, text: &[u8], limit: ChunkLimit) -> bool {
+    pub(super) fn insert(
+        &mut self,
+        pivot: &[u8],
+        side: ListEnd,
+        text: &[u8],
+        limit: ChunkLimit,
+    ) -> bool {
         let found = self.chunks.iter().enumerate().find_map(|(number, chunk)| {
             let pack = chunk.pack.as_pack();
             let at = pack.find(pack.first()?, pivot, 0)?;
-            Some((number, if side == ListEnd::Left { Some(at) } else { pack.next(at) }))
+            Some((
+                number,
+                if side == ListEnd::Left {
+                    Some(at)
+                } else {
+                    pack.next(at)
+                },
+            ))
         });
         match found {
             Some((number, at)) => {
@@ -305,29 +349,46 @@ impl QuickList {
         }
     }
 
-    /// Removes up to `count` elements equal to `text`, starting from one end. Returns how many were removed.
-    pub(super) fn remove(&mut self, text: &[u8], from: ListEnd, count: usize, limit: ChunkLimit) -> usize {
+    /// Removes up to `count` elements equal to `text`, starting from one end. Returns how many were
+    /// removed.
+    pub(super) fn remove(
+        &mut self,
+        text: &[u8],
+        from: ListEnd,
+        count: usize,
+        limit: ChunkLimit,
+    ) -> usize {
         let wanted = Needle::of(text);
         let mut removed = 0;
         let mut left = self.chunks.len();
-        let mut number = if from == ListEnd::Left { 0 } else { left.wrapping_sub(1) };
+        let mut number = if from == ListEnd::Left {
+            0
+        } else {
+            left.wrapping_sub(1)
+        };
         while left > 0 && removed < count {
             left -= 1;
             // An edit counts as a change of the chunk, which would then be sent to the replicas.
             let has_match = self.chunks.get(number).is_some_and(|chunk| {
                 let pack = chunk.pack.as_pack();
-                pack.first().is_some_and(|first| pack.find(first, text, 0).is_some())
+                pack.first()
+                    .is_some_and(|first| pack.find(first, text, 0).is_some())
             });
             let remove_matches = |chunk: &mut ListChunk| {
                 let here = remove_from(&mut chunk.pack, wanted, from, count - removed);
                 chunk.count -= here as u32;
                 here
             };
-            let here = if has_match { self.edit_chunk(number, remove_matches).unwrap_or(0) } else { 0 };
+            let here = if has_match {
+                self.edit_chunk(number, remove_matches).unwrap_or(0)
+            } else {
+                0
+            };
             removed += here;
             self.len -= here;
             let gone = here > 0 && self.drop_if_empty(number);
-            // Chunks that lost elements may merge. The neighbour that takes part was searched before.
+            // Chunks that lost elements may merge. The neighbour that takes part was searched
+            // before.
             let joined = here > 0
                 && !gone
                 && match from {
@@ -373,9 +434,21 @@ impl QuickList {
     }
 
     /// Inserts an element before the one at `at` in a chunk, or at the chunk's end.
-    fn insert_into(&mut self, number: usize, at: Option<PackOffset>, text: &[u8], limit: ChunkLimit) {
-        let first = self.chunks.get(number).and_then(|chunk| chunk.pack.as_pack().first());
-        let here = self.chunks.get(number).is_some_and(|chunk| chunk.fits(text.len(), limit));
+    fn insert_into(
+        &mut self,
+        number: usize,
+        at: Option<PackOffset>,
+        text: &[u8],
+        limit: ChunkLimit,
+    ) {
+        let first = self
+            .chunks
+            .get(number)
+            .and_then(|chunk| chunk.pack.as_pack().first());
+        let here = self
+            .chunks
+            .get(number)
+            .is_some_and(|chunk| chunk.fits(text.len(), limit));
         match at {
             Some(at) if here => {
                 self.add_element(number, |pack| {
@@ -399,9 +472,11 @@ impl QuickList {
         }
     }
 
-    /// Inserts an element at the start of chunk `number`: into it, into the chunk before, or as a new chunk.
+    /// Inserts an element at the start of chunk `number`: into it, into the chunk before, or as a
+    /// new chunk.
     fn insert_between(&mut self, number: usize, text: &[u8], limit: ChunkLimit) {
-        let fits = |chunk: Option<&ListChunk>| chunk.is_some_and(|chunk| chunk.fits(text.len(), limit));
+        let fits =
+            |chunk: Option<&ListChunk>| chunk.is_some_and(|chunk| chunk.fits(text.len(), limit));
         let before = number.wrapping_sub(1);
         if fits(self.chunks.get(before)) {
             self.add_element(before, |pack| pack.push_back(text));
@@ -414,7 +489,8 @@ impl QuickList {
 
     /// Merges a chunk with the next one if both fit the limit together.
     fn join(&mut self, number: usize, limit: ChunkLimit) -> bool {
-        let (Some(one), Some(other)) = (self.chunks.get(number), self.chunks.get(number + 1)) else {
+        let (Some(one), Some(other)) = (self.chunks.get(number), self.chunks.get(number + 1))
+        else {
             return false;
         };
         let bytes = one.pack.bytes_len().saturating_add(other.pack.bytes_len());
@@ -462,7 +538,10 @@ impl QuickList {
     }
 
     fn drop_if_empty(&mut self, number: usize) -> bool {
-        let empty = self.chunks.get(number).is_some_and(|chunk| chunk.count == 0);
+        let empty = self
+            .chunks
+            .get(number)
+            .is_some_and(|chunk| chunk.count == 0);
         if empty {
             self.take_chunk(number);
         }
@@ -500,9 +579,15 @@ impl QuickList {
             assert_eq!(chunk.pack.as_pack().len(), chunk.count());
             assert!(chunk.count > 0, "an empty chunk");
         }
-        assert_eq!(self.chunks.iter().map(ListChunk::count).sum::<usize>(), self.len);
         assert_eq!(
-            self.chunks.iter().map(|chunk| chunk.pack.capacity_bytes()).sum::<usize>(),
+            self.chunks.iter().map(ListChunk::count).sum::<usize>(),
+            self.len
+        );
+        assert_eq!(
+            self.chunks
+                .iter()
+                .map(|chunk| chunk.pack.capacity_bytes())
+                .sum::<usize>(),
             self.pack_bytes
         );
     }
@@ -520,7 +605,8 @@ impl ListChunk {
 #[derive(Clone, Debug)]
 pub struct QuickListIter<'a> {
     chunks: &'a VecDeque<ListChunk>,
-    /// Chunks in `next..end` are not iterated yet. `front` and `back` hold the rest of the chunks around them.
+    /// Chunks in `next..end` are not iterated yet. `front` and `back` hold the rest of the chunks
+    /// around them.
     next: usize,
     end: usize,
     front: listpack::PackIter<'a>,

@@ -1,11 +1,12 @@
 //! The members of a large sorted set with their scores, addressed by number.
 //!
-//! Members lie in pages, so growing copies at most one page. New members reuse the numbers of removed ones. If too
-//! many slots are vacant, the last members move into them ([`MemberPool::next_compaction`]), so memory shrinks
-//! with the set. The caller then updates tree and index, which refer to members by number.
+//! Members lie in pages, so growing copies at most one page. New members reuse the numbers of
+//! removed ones. If too many slots are vacant, the last members move into them
+//! ([`MemberPool::next_compaction`]), so memory shrinks with the set. The caller then updates tree
+//! and index, which refer to members by number.
 //!
-//! A vacant slot has the score NaN, which no member has. Its text holds the numbers of the previous and next
-//! vacant slot. The last slot is never vacant.
+//! A vacant slot has the score NaN, which no member has. Its text holds the numbers of the previous
+//! and next vacant slot. The last slot is never vacant.
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
@@ -40,7 +41,12 @@ pub(crate) struct MemberPool {
 
 impl Default for MemberPool {
     fn default() -> Self {
-        Self { pages: Vec::new(), bytes: 0, vacant: 0, first_vacant: NONE }
+        Self {
+            pages: Vec::new(),
+            bytes: 0,
+            vacant: 0,
+            first_vacant: NONE,
+        }
     }
 }
 
@@ -49,10 +55,17 @@ impl Clone for MemberPool {
         let pages = self.pages.clone();
         // Clones have no spare capacity.
         let bytes_of = |pages: &[Vec<ScoredMember>]| -> usize {
-            pages.iter().map(|page| size_class(page.capacity() * size_of::<ScoredMember>())).sum()
+            pages
+                .iter()
+                .map(|page| size_class(page.capacity() * size_of::<ScoredMember>()))
+                .sum()
         };
         let bytes = self.bytes - bytes_of(&self.pages) + bytes_of(&pages);
-        Self { pages, bytes, ..*self }
+        Self {
+            pages,
+            bytes,
+            ..*self
+        }
     }
 }
 
@@ -96,7 +109,8 @@ impl MemberPool {
     /// The bytes of a member.
     ///
     /// # Panics
-    /// This and the functions below panic if no member has this number. Tree and index hold only valid numbers.
+    /// This and the functions below panic if no member has this number. Tree and index hold only
+    /// valid numbers.
     #[inline]
     pub(crate) fn text(&self, id: u32) -> &[u8] {
         &self.at(id).text
@@ -147,7 +161,11 @@ impl MemberPool {
                 }
             }
             full => {
-                let room = if full.is_some() { PAGE_MEMBERS } else { FIRST_ROOM };
+                let room = if full.is_some() {
+                    PAGE_MEMBERS
+                } else {
+                    FIRST_ROOM
+                };
                 let page = Vec::with_capacity(room);
                 self.bytes += page_bytes(page.capacity());
                 self.pages.push(page);
@@ -164,7 +182,10 @@ impl MemberPool {
             let (_, behind) = self.link(next);
             self.set_link(next, id, behind);
         }
-        let vacant = ScoredMember { text: link_text(NONE, next), score: f64::NAN };
+        let vacant = ScoredMember {
+            text: link_text(NONE, next),
+            score: f64::NAN,
+        };
         let removed = std::mem::replace(self.at_mut(id), vacant);
         self.first_vacant = id;
         self.vacant += 1;
@@ -175,7 +196,8 @@ impl MemberPool {
 
     /// If too many slots are vacant: the number of the last member, and a vacant slot for it.
     pub(crate) fn next_compaction(&self) -> Option<(u32, u32)> {
-        (self.vacant > VACANT_MIN + self.len() / 2).then(|| ((self.places() - 1) as u32, self.first_vacant))
+        (self.vacant > VACANT_MIN + self.len() / 2)
+            .then(|| ((self.places() - 1) as u32, self.first_vacant))
     }
 
     /// Moves the last member to a vacant slot.
@@ -211,7 +233,10 @@ impl MemberPool {
     /// The previous and the next vacant slot.
     fn link(&self, id: u32) -> (u32, u32) {
         match *self.text(id) {
-            [a, b, c, d, e, f, g, h] => (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h])),
+            [a, b, c, d, e, f, g, h] => (
+                u32::from_le_bytes([a, b, c, d]),
+                u32::from_le_bytes([e, f, g, h]),
+            ),
             _ => (NONE, NONE),
         }
     }
@@ -240,7 +265,9 @@ impl MemberPool {
     pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
         relocator.vec(&mut self.pages);
         relocator.each(self.pages.len(), |relocator, at| {
-            relocator.items(&mut self.pages[at], |member, relocator| member.text.relocate(relocator))
+            relocator.items(&mut self.pages[at], |member, relocator| {
+                member.text.relocate(relocator)
+            })
         })
     }
 
@@ -251,8 +278,16 @@ impl MemberPool {
             let is_last = number + 1 == self.pages.len();
             assert!(page.len() == PAGE_MEMBERS || is_last && !page.is_empty());
         }
-        let texts = self.pages.iter().flatten().map(|member| member.text.heap_bytes()).sum::<usize>();
-        let pages = self.pages.iter().map(|page| size_class(page.capacity() * size_of::<ScoredMember>()));
+        let texts = self
+            .pages
+            .iter()
+            .flatten()
+            .map(|member| member.text.heap_bytes())
+            .sum::<usize>();
+        let pages = self
+            .pages
+            .iter()
+            .map(|page| size_class(page.capacity() * size_of::<ScoredMember>()));
         assert_eq!(self.bytes, texts + pages.sum::<usize>());
         let mut before = NONE;
         let mut at = self.first_vacant;
@@ -263,9 +298,20 @@ impl MemberPool {
             at = self.link(at).1;
             count += 1;
         }
-        let vacant = self.pages.iter().flatten().filter(|member| member.score.is_nan()).count();
+        let vacant = self
+            .pages
+            .iter()
+            .flatten()
+            .filter(|member| member.score.is_nan())
+            .count();
         assert_eq!((count, vacant), (self.vacant, self.vacant));
-        assert!(self.pages.iter().flatten().last().is_none_or(|member| !member.score.is_nan()));
+        assert!(
+            self.pages
+                .iter()
+                .flatten()
+                .last()
+                .is_none_or(|member| !member.score.is_nan())
+        );
         assert!(self.vacant <= VACANT_MIN + self.len() / 2 + 1);
     }
 }

@@ -1,8 +1,9 @@
 //! Large sorted sets: a pool of members, a hash table by member, and a B+tree by score.
 //!
-//! Finding a member is a hash table lookup. Rank, selection by rank and every change follow one path of the tree.
-//! No call moves more than one page, one bucket or one path of nodes, so none stalls, however large the set is.
-//! Hash table and tree need about 27 bytes per member, in addition to its text (24 bytes if inline) and score.
+//! Finding a member is a hash table lookup. Rank, selection by rank and every change follow one
+//! path of the tree. No call moves more than one page, one bucket or one path of nodes, so none
+//! stalls, however large the set is. Hash table and tree need about 27 bytes per member, in
+//! addition to its text (24 bytes if inline) and score.
 //!
 //! A set holds up to 2^32 members. Scores must not be NaN; callers check this.
 
@@ -22,8 +23,8 @@ const MOVES_PER_REMOVAL: usize = 2;
 /// Members to prefetch ahead of an iteration.
 const PREFETCH_DISTANCE: usize = 6;
 
-/// A large sorted set. Cloning copies pages, buckets and nodes. Inserting all members again would take twenty
-/// times as long, while COPY holds a lock.
+/// A large sorted set. Cloning copies pages, buckets and nodes. Inserting all members again would
+/// take twenty times as long, while COPY holds a lock.
 #[derive(Clone, Debug, Default)]
 pub struct LargeSortedSet {
     members: MemberPool,
@@ -64,7 +65,9 @@ impl LargeSortedSet {
     /// Finds a member by its bytes and their [`element_hash`].
     #[inline]
     pub fn find(&self, hash: u64, member: &[u8]) -> Option<MemberId> {
-        self.index.get(hash, |id| self.members.text(*id) == member).map(|id| MemberId(*id))
+        self.index
+            .get(hash, |id| self.members.text(*id) == member)
+            .map(|id| MemberId(*id))
     }
 
     /// The score of a member.
@@ -91,7 +94,8 @@ impl LargeSortedSet {
         self.dirty_elements.mark_dirty(&member);
         let id = self.members.insert(member, score);
         let members = &self.members;
-        self.index.insert(hash, id, |id| element_hash(members.text(*id)));
+        self.index
+            .insert(hash, id, |id| element_hash(members.text(*id)));
         self.tree.insert(members, id);
     }
 
@@ -101,12 +105,15 @@ impl LargeSortedSet {
         self.tree.remove(&self.members, id);
         let members = &self.members;
         let hasher = |id: &u32| element_hash(members.text(*id));
-        self.index.remove(hasher(&id), |other| *other == id, hasher)?;
+        self.index
+            .remove(hasher(&id), |other| *other == id, hasher)?;
         let removed = self.members.remove(id);
         self.dirty_elements.mark_dirty(&removed.0);
         // Moving two members per removal is enough to stop vacant slots from accumulating.
         for _ in 0..MOVES_PER_REMOVAL {
-            let Some((last, vacant)) = self.members.next_compaction() else { break };
+            let Some((last, vacant)) = self.members.next_compaction() else {
+                break;
+            };
             self.tree.renumber(&self.members, last, vacant);
             let hash = element_hash(self.members.text(last));
             if let Some(number) = self.index.get_mut(hash, |other| *other == last) {
@@ -131,12 +138,14 @@ impl LargeSortedSet {
     /// Number of members up to this score and member, which need not exist.
     pub(crate) fn count_until(&self, score: f64, member: &[u8]) -> usize {
         let is_before = |other: f64, id: u32| other == score && self.members.text(id) <= member;
-        self.tree.count_before(|other, id| other < score || is_before(other, id))
+        self.tree
+            .count_before(|other, id| other < score || is_before(other, id))
     }
 
     /// Number of members for which `before` holds. It must hold for the first members only.
     pub(crate) fn count_members(&self, before: impl Fn(&[u8]) -> bool) -> usize {
-        self.tree.count_before(|_, id| before(self.members.text(id)))
+        self.tree
+            .count_before(|_, id| before(self.members.text(id)))
     }
 
     /// Iterates over up to `count` members from `rank` on, descending if `is_reverse`.
@@ -149,11 +158,19 @@ impl LargeSortedSet {
         } else {
             count.min(len - rank)
         };
-        LargeSortedSetIter { set: self, scores: &[], ids: &[], at: 0, rank, left, is_reverse }
+        LargeSortedSetIter {
+            set: self,
+            scores: &[],
+            ids: &[],
+            at: 0,
+            rank,
+            left,
+            is_reverse,
+        }
     }
 
-    /// The member at `number`, which must be less than [`len`](Self::len), in an arbitrary order. For random
-    /// selection.
+    /// The member at `number`, which must be less than [`len`](Self::len), in an arbitrary order.
+    /// For random selection.
     pub fn nth_unordered(&self, number: usize) -> Option<(&[u8], f64)> {
         let id = if self.members.is_dense() && number < self.len() {
             number as u32
@@ -163,11 +180,14 @@ impl LargeSortedSet {
         Some((self.members.text(id), self.members.score(id)))
     }
 
-    /// One step of a ZSCAN iteration: calls `emit` for about `count` members from `cursor` on. Returns the next
-    /// cursor, 0 at the end. Members that stay in the set are emitted exactly once.
+    /// One step of a ZSCAN iteration: calls `emit` for about `count` members from `cursor` on.
+    /// Returns the next cursor, 0 at the end. Members that stay in the set are emitted exactly
+    /// once.
     pub fn scan(&self, cursor: u64, count: usize, mut emit: impl FnMut(&[u8], f64)) -> u64 {
         let hasher = |id: &u32| element_hash(self.members.text(*id));
-        self.index.scan(cursor, count, hasher, |id| emit(self.members.text(*id), self.members.score(*id)))
+        self.index.scan(cursor, count, hasher, |id| {
+            emit(self.members.text(*id), self.members.score(*id))
+        })
     }
 
     /// Moves the allocations to new memory.
@@ -183,7 +203,10 @@ impl LargeSortedSet {
     fn validate(&self) {
         self.members.validate();
         self.tree.validate(&self.members);
-        assert_eq!((self.members.len(), self.index.len()), (self.len(), self.len()));
+        assert_eq!(
+            (self.members.len(), self.index.len()),
+            (self.len(), self.len())
+        );
         for (text, score) in self.range(0, usize::MAX, false) {
             let place = self.find(element_hash(text), text).expect("a member");
             assert_eq!(self.score(place).to_bits(), score.to_bits());
@@ -223,7 +246,11 @@ impl LargeSortedSetIter<'_> {
     /// Prefetches the member this far ahead, if it is in the same leaf.
     #[inline]
     fn prefetch(&self, ahead: usize) {
-        let at = if self.is_reverse { self.at.wrapping_sub(ahead) } else { self.at + ahead };
+        let at = if self.is_reverse {
+            self.at.wrapping_sub(ahead)
+        } else {
+            self.at + ahead
+        };
         if let Some(id) = self.ids.get(at) {
             self.set.members.prefetch(*id);
         }
@@ -247,9 +274,18 @@ impl<'a> Iterator for LargeSortedSetIter<'a> {
             self.prefetch(PREFETCH_DISTANCE);
         }
         self.left -= 1;
-        // Wraps around before the first entry. `next` then loads another leaf, as it does behind the last entry.
-        self.at = if self.is_reverse { self.at.wrapping_sub(1) } else { self.at + 1 };
-        self.rank = if self.is_reverse { self.rank.wrapping_sub(1) } else { self.rank + 1 };
+        // Wraps around before the first entry. `next` then loads another leaf, as it does behind
+        // the last entry.
+        self.at = if self.is_reverse {
+            self.at.wrapping_sub(1)
+        } else {
+            self.at + 1
+        };
+        self.rank = if self.is_reverse {
+            self.rank.wrapping_sub(1)
+        } else {
+            self.rank + 1
+        };
         Some((self.set.members.text(id), score))
     }
 
@@ -272,8 +308,16 @@ mod tests {
 
     impl Model {
         fn sorted(&self) -> Vec<(Vec<u8>, f64)> {
-            let mut all: Vec<_> = self.0.iter().map(|(member, score)| (member.clone(), *score)).collect();
-            all.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("no NaN").then_with(|| a.0.cmp(&b.0)));
+            let mut all: Vec<_> = self
+                .0
+                .iter()
+                .map(|(member, score)| (member.clone(), *score))
+                .collect();
+            all.sort_by(|a, b| {
+                a.1.partial_cmp(&b.1)
+                    .expect("no NaN")
+                    .then_with(|| a.0.cmp(&b.0))
+            });
             all
         }
     }
@@ -288,7 +332,11 @@ mod tests {
 
     fn remove(large: &mut LargeSortedSet, member: &[u8]) -> bool {
         let found = large.find(element_hash(member), member);
-        found.is_some_and(|place| large.remove(place).is_some_and(|(text, _)| &*text == member))
+        found.is_some_and(|place| {
+            large
+                .remove(place)
+                .is_some_and(|(text, _)| &*text == member)
+        })
     }
 
     fn random_score(rng: &mut Rng, kinds: u64) -> f64 {
@@ -305,7 +353,11 @@ mod tests {
     fn random_member(rng: &mut Rng, count: u64) -> Vec<u8> {
         let number = rng.below(count);
         // Every seventh member is too long to be inline.
-        let tail = if number.is_multiple_of(7) { "-and-a-tail-that-is-long" } else { "" };
+        let tail = if number.is_multiple_of(7) {
+            "-and-a-tail-that-is-long"
+        } else {
+            ""
+        };
         format!("m{number}{tail}").into_bytes()
     }
 
@@ -313,7 +365,10 @@ mod tests {
     fn compare(large: &LargeSortedSet, model: &Model, rng: &mut Rng) {
         large.validate();
         let sorted = model.sorted();
-        let all: Vec<_> = large.range(0, usize::MAX, false).map(|(m, s)| (m.to_vec(), s)).collect();
+        let all: Vec<_> = large
+            .range(0, usize::MAX, false)
+            .map(|(m, s)| (m.to_vec(), s))
+            .collect();
         assert_eq!(all, sorted);
         let mut back: Vec<_> = large
             .range(sorted.len().wrapping_sub(1), usize::MAX, true)
@@ -325,19 +380,31 @@ mod tests {
             let rank = rng.below(sorted.len() as u64) as usize;
             let (member, score) = &sorted[rank];
             let place = large.find(element_hash(member), member).expect("a member");
-            assert_eq!((large.rank(place), large.score(place).to_bits()), (rank, score.to_bits()));
+            assert_eq!(
+                (large.rank(place), large.score(place).to_bits()),
+                (rank, score.to_bits())
+            );
             assert_eq!(large.select(rank).map(|found| found.0), Some(place.0));
             let below = sorted.iter().filter(|(_, other)| other < score).count();
             assert_eq!(large.count_scores(|other| other < *score), below);
             let count = rng.below(90) as usize;
-            let part: Vec<_> = large.range(rank, count, false).map(|(m, _)| m.to_vec()).collect();
-            let expected: Vec<_> = sorted[rank..].iter().take(count).map(|(m, _)| m.clone()).collect();
+            let part: Vec<_> = large
+                .range(rank, count, false)
+                .map(|(m, _)| m.to_vec())
+                .collect();
+            let expected: Vec<_> = sorted[rank..]
+                .iter()
+                .take(count)
+                .map(|(m, _)| m.clone())
+                .collect();
             assert_eq!(part, expected);
         }
         let mut seen = BTreeMap::new();
         let mut cursor = 0;
         loop {
-            cursor = large.scan(cursor, 10, |member, _| *seen.entry(member.to_vec()).or_insert(0) += 1);
+            cursor = large.scan(cursor, 10, |member, _| {
+                *seen.entry(member.to_vec()).or_insert(0) += 1
+            });
             if cursor == 0 {
                 break;
             }
@@ -359,7 +426,10 @@ mod tests {
                     for _ in 0..800 {
                         let member = random_member(&mut rng, 3_000);
                         if rng.below(10) < removals {
-                            assert_eq!(remove(&mut large, &member), model.0.remove(&member).is_some());
+                            assert_eq!(
+                                remove(&mut large, &member),
+                                model.0.remove(&member).is_some()
+                            );
                         } else {
                             let score = random_score(&mut rng, kinds);
                             set(&mut large, &member, score);
@@ -376,7 +446,11 @@ mod tests {
                 assert!(remove(&mut large, &member));
             }
             large.validate();
-            assert!(large.heap_bytes() <= empty + 1024, "{} of {empty}", large.heap_bytes());
+            assert!(
+                large.heap_bytes() <= empty + 1024,
+                "{} of {empty}",
+                large.heap_bytes()
+            );
         }
     }
 
@@ -392,8 +466,13 @@ mod tests {
             );
         }
         large.validate();
-        assert!(large.tree.heap_bytes() < 20_000 * 13, "{}", large.tree.heap_bytes());
-        // Redis needs more: a skiplist node of at least 40 bytes, the text, and a slot of the hash table.
+        assert!(
+            large.tree.heap_bytes() < 20_000 * 13,
+            "{}",
+            large.tree.heap_bytes()
+        );
+        // Redis needs more: a skiplist node of at least 40 bytes, the text, and a slot of the hash
+        // table.
         assert!(large.heap_bytes() < 20_000 * 64, "{}", large.heap_bytes());
         for number in 0..20_000usize {
             let place = large.select(0).expect("a member");
@@ -414,7 +493,10 @@ mod tests {
         large.validate();
         let bound = 0x8000_0000u32.to_be_bytes();
         let below = large.count_members(|member| member < &bound[..]);
-        let walked = large.range(0, usize::MAX, false).take_while(|(member, _)| *member < &bound[..]).count();
+        let walked = large
+            .range(0, usize::MAX, false)
+            .take_while(|(member, _)| *member < &bound[..])
+            .count();
         assert_eq!(below, walked);
         assert!(below > 2_000 && below < 3_000);
     }

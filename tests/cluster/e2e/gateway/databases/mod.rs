@@ -1,4 +1,5 @@
-//! The databases 1 to 15 through the gateway: each is whole on one node, and works like a single server.
+//! The databases 1 to 15 through the gateway: each is whole on one node, and works like a single
+//! server.
 
 mod differential;
 pub(super) mod moves;
@@ -22,7 +23,11 @@ pub(super) fn connect_to(cluster: &Cluster, number: usize, database: usize) -> C
 fn wait_for_blocked(control: &mut Client, count: usize) {
     wait_until("the clients are blocked", || {
         let clients = control.line("CLIENT LIST").text();
-        clients.lines().filter(|line| line.contains(":6380 ") && line.contains(" flags=b ")).count() == count
+        clients
+            .lines()
+            .filter(|line| line.contains(":6380 ") && line.contains(" flags=b "))
+            .count()
+            == count
     });
 }
 
@@ -32,16 +37,27 @@ fn a_database_does_all_that_needs_one_node() {
     let cluster = start(&["--databases", "2"]);
     let mut zero = connect(&cluster, 0);
     zero.check_all("SET a zero => OK\nCONFIG GET databases => [\"databases\", \"16\"]");
-    cluster.connect(0).check("CONFIG GET databases", r#"["databases", "1"]"#);
+    cluster
+        .connect(0)
+        .check("CONFIG GET databases", r#"["databases", "1"]"#);
     for database in DATABASES {
         let mut client = connect_to(&cluster, 0, database);
         for line in ["FLUSHALL", "MOVE a 0", "COPY a b DB 0"] {
             client.check("MULTI", "OK");
-            assert!(client.line(line).to_string().contains("is not allowed in a transaction"), "{line}");
+            assert!(
+                client
+                    .line(line)
+                    .to_string()
+                    .contains("is not allowed in a transaction"),
+                "{line}"
+            );
             client.check("DISCARD", "OK");
             let script = format!("return redis.call('{}')", line.replace(' ', "', '"));
             assert!(
-                client.cmd(&["EVAL", &script, "0"]).to_string().contains("is not allowed in a"),
+                client
+                    .cmd(&["EVAL", &script, "0"])
+                    .to_string()
+                    .contains("is not allowed in a"),
                 "{line}"
             );
         }
@@ -95,7 +111,9 @@ fn a_database_does_all_that_needs_one_node() {
 fn a_transaction_gets_reports_on_the_node_of_its_database() {
     let cluster = start(&[]);
     let mut run_ids = HashSet::new();
-    for (database, resp3) in DATABASES.into_iter().flat_map(|database| [(database, false), (database, true)])
+    for (database, resp3) in DATABASES
+        .into_iter()
+        .flat_map(|database| [(database, false), (database, true)])
     {
         let client = connect_to(&cluster, 0, database);
         let mut client = if resp3 { client.hello3() } else { client };
@@ -111,7 +129,11 @@ fn a_transaction_gets_reports_on_the_node_of_its_database() {
         ] {
             assert!(info.contains(field), "{field} in {info}");
         }
-        run_ids.extend(info.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned));
+        run_ids.extend(
+            info.lines()
+                .find(|line| line.starts_with("run_id:"))
+                .map(str::to_owned),
+        );
 
         let reports = [
             "INFO server",
@@ -127,25 +149,41 @@ fn a_transaction_gets_reports_on_the_node_of_its_database() {
             "MODULE LIST",
         ];
         client.check("MULTI", "OK");
-        for line in ["DBSIZE", "CONFIG GET databases"].into_iter().chain(reports) {
+        for line in ["DBSIZE", "CONFIG GET databases"]
+            .into_iter()
+            .chain(reports)
+        {
             client.check(line, "QUEUED");
         }
         let replies = client.line("EXEC");
         assert_eq!(replies.items().len(), reports.len() + 2);
-        assert!(!replies.items().iter().any(|reply| reply.is_error()), "{replies}");
+        assert!(
+            !replies.items().iter().any(|reply| reply.is_error()),
+            "{replies}"
+        );
         assert_eq!(replies.items()[0].integer(), 1);
         assert!(replies.items()[1].to_string().contains("16"), "{replies}");
 
         client.check("MULTI", "OK");
         let refused = client.line("CLIENT SETNAME shared").to_string();
-        assert!(refused.ends_with("Send it outside the transaction"), "{refused}");
+        assert!(
+            refused.ends_with("Send it outside the transaction"),
+            "{refused}"
+        );
     }
-    assert_eq!(run_ids.len(), DATABASES.len(), "each database has its own node");
+    assert_eq!(
+        run_ids.len(),
+        DATABASES.len(),
+        "each database has its own node"
+    );
 
     let mut zero = connect(&cluster, 0);
     zero.check("MULTI", "OK");
     let refused = zero.line("INFO").to_string();
-    assert!(refused.ends_with("or use a database from 1 to 15"), "{refused}");
+    assert!(
+        refused.ends_with("or use a database from 1 to 15"),
+        "{refused}"
+    );
 
     zero.check_all("DISCARD => OK\nACL SETUSER app on >secret ~* +@all -@dangerous => OK");
     zero.check_all("AUTH app secret => OK\nSELECT 2 => OK\nMULTI => OK");
@@ -168,12 +206,22 @@ fn commands_on_all_keys_cover_the_selected_database() {
         zero.check(&format!("SET {key} v"), "OK");
     }
     let lines: String = [(0, 3), (1, 2), (2, 2), (15, 2)]
-        .map(|(database, keys)| format!("db{database}:keys={keys},expires=0,avg_ttl=0,subexpiry=0\r\n"))
+        .map(|(database, keys)| {
+            format!("db{database}:keys={keys},expires=0,avg_ttl=0,subexpiry=0\r\n")
+        })
         .concat();
-    assert_eq!(zero.line("INFO keyspace").text(), format!("# Keyspace\r\n{lines}"));
-    assert_eq!(clients[0].line("INFO keyspace").text(), format!("# Keyspace\r\n{lines}"));
+    assert_eq!(
+        zero.line("INFO keyspace").text(),
+        format!("# Keyspace\r\n{lines}")
+    );
+    assert_eq!(
+        clients[0].line("INFO keyspace").text(),
+        format!("# Keyspace\r\n{lines}")
+    );
     scan_sees_all(&mut zero, &[]);
-    zero.check_all("DBSIZE => 3\nKEYS m:* => []\nPURGE PREFIX m: => 0\nFLUSHDB => OK\nRANDOMKEY => nil");
+    zero.check_all(
+        "DBSIZE => 3\nKEYS m:* => []\nPURGE PREFIX m: => 0\nFLUSHDB => OK\nRANDOMKEY => nil",
+    );
     for client in &mut clients {
         client.check("DBSIZE", "2");
     }
@@ -181,7 +229,11 @@ fn commands_on_all_keys_cover_the_selected_database() {
     connect_to(&cluster, 2, 7).check("FLUSHALL", "OK");
     assert_eq!(zero.line("INFO keyspace").text(), "# Keyspace\r\n");
     let placed = cluster.connect(2).line("CLUSTER DATABASES");
-    assert_eq!(placed.items().len(), DATABASES.len(), "FLUSHALL places no database");
+    assert_eq!(
+        placed.items().len(),
+        DATABASES.len(),
+        "FLUSHALL places no database"
+    );
 }
 
 #[test]
@@ -189,10 +241,17 @@ fn commands_on_all_keys_cover_the_selected_database() {
 fn a_pipeline_keeps_its_order_over_databases() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
-    let steps =
-        || (1..=20).flat_map(|round| DATABASES.into_iter().chain([0]).map(move |database| (round, database)));
-    let pipeline: String =
-        steps().map(|(_, database)| format!("SELECT {database}\r\nINCRBY n {}\r\n", database + 1)).collect();
+    let steps = || {
+        (1..=20).flat_map(|round| {
+            DATABASES
+                .into_iter()
+                .chain([0])
+                .map(move |database| (round, database))
+        })
+    };
+    let pipeline: String = steps()
+        .map(|(_, database)| format!("SELECT {database}\r\nINCRBY n {}\r\n", database + 1))
+        .collect();
     client.send_raw(pipeline.as_bytes());
     for (round, database) in steps() {
         client.expect("OK");
@@ -250,17 +309,22 @@ fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
         let mut writer = connect_to(&cluster, 1, database);
         writer.check_all("SET k v => OK\nDEL k => 1\nSET k v PX 1 => OK");
         for event in ["del", "expire", "expired"] {
-            subscriber
-                .expect(&format!(r#"["pmessage", "__keyevent@*", "__keyevent@{database}__:{event}", "k"]"#));
+            subscriber.expect(&format!(
+                r#"["pmessage", "__keyevent@*", "__keyevent@{database}__:{event}", "k"]"#
+            ));
         }
         let mut reader = connect_to(&cluster, 0, database).hello3();
         reader.check("CLIENT TRACKING ON", "OK");
-        // All keys are invalidated when the feed opens, so the read is repeated until the key itself is named.
+        // All keys are invalidated when the feed opens, so the read is repeated until the key
+        // itself is named.
         wait_until("the key is invalidated", || {
             reader.line("GET cached");
             writer.check("SET cached v", "OK");
             reader.check("PING", "PONG");
-            reader.pushes.drain(..).any(|push| push.to_string().contains("cached"))
+            reader
+                .pushes
+                .drain(..)
+                .any(|push| push.to_string().contains("cached"))
         });
     }
 }
@@ -281,16 +345,32 @@ fn a_monitor_sees_each_command_of_its_gateway_once() {
     let address = address.expect("an address");
     for database in DATABASES.into_iter().chain([0]) {
         let select = format!("SELECT {database}");
-        for line in [&select, &format!("MGET {}", keys.join(" ")), "MULTI", "INCR n", "EXEC"] {
+        for line in [
+            &select,
+            &format!("MGET {}", keys.join(" ")),
+            "MULTI",
+            "INCR n",
+            "EXEC",
+        ] {
             client.line(line);
         }
         let mut seen = Vec::new();
         while seen.last().is_none_or(|name| name != "EXEC") {
             let line = monitor.reply().text();
-            let command = line.split_once(&format!("[{database} {address}] ")).map(|(_, command)| command);
-            seen.extend(command.and_then(|command| command.split('"').nth(1)).map(str::to_owned));
+            let command = line
+                .split_once(&format!("[{database} {address}] "))
+                .map(|(_, command)| command);
+            seen.extend(
+                command
+                    .and_then(|command| command.split('"').nth(1))
+                    .map(str::to_owned),
+            );
         }
-        assert_eq!(seen, ["SELECT", "MGET", "MULTI", "INCR", "EXEC"], "database {database}");
+        assert_eq!(
+            seen,
+            ["SELECT", "MGET", "MULTI", "INCR", "EXEC"],
+            "database {database}"
+        );
     }
 }
 
@@ -302,7 +382,12 @@ fn a_reader_waits_for_a_fill_in_its_database() {
         let mut loader = connect_to(&cluster, 0, database);
         let mut reader = connect_to(&cluster, 0, database);
         let fill_lease = loader.line("GETLEASE k LEASE 600000");
-        let token = fill_lease.to_string().rsplit('"').nth(1).expect("a token").to_owned();
+        let token = fill_lease
+            .to_string()
+            .rsplit('"')
+            .nth(1)
+            .expect("a token")
+            .to_owned();
         reader.send_line("GETLEASE k WAIT 60000");
         wait_for_blocked(&mut loader, 1);
         loader.check(&format!("SET k {database} LEASE {token}"), "OK");

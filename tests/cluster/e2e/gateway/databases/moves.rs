@@ -18,19 +18,28 @@ const COUNT_DIGEST: &str = "d2f681371ee29cde9e541cc130ed9abcf1afdafc";
 /// Moves a database, and waits until all nodes know its new owner.
 pub fn move_database(cluster: &Cluster, database: usize, number: usize) {
     let id = cluster.id(number);
-    cluster.connect(number).check(&format!("CLUSTER MOVE-DATABASE {database} {id}"), "OK");
+    cluster
+        .connect(number)
+        .check(&format!("CLUSTER MOVE-DATABASE {database} {id}"), "OK");
     cluster.wait(&format!("database {database} is on node {number}"), || {
         let field = |row: &Frame, name: &str| {
-            row.pairs().into_iter().find(|(key, _)| key.text() == name).map(|(_, value)| value)
+            row.pairs()
+                .into_iter()
+                .find(|(key, _)| key.text() == name)
+                .map(|(_, value)| value)
         };
         let has_arrived = |row: &Frame| {
             field(row, "database") == Some(Frame::Integer(database as i64))
                 && field(row, "node") == Some(Frame::Bulk(id.clone().into()))
         };
-        cluster
-            .running()
-            .into_iter()
-            .all(|node| cluster.connect(node).line("CLUSTER DATABASES").items().iter().any(has_arrived))
+        cluster.running().into_iter().all(|node| {
+            cluster
+                .connect(node)
+                .line("CLUSTER DATABASES")
+                .items()
+                .iter()
+                .any(has_arrived)
+        })
     });
 }
 
@@ -41,10 +50,16 @@ fn work(client: &mut Client, stop: &AtomicBool) {
     loop {
         let is_last = stop.load(Ordering::Relaxed);
         round += 1;
-        let pipeline =
-            format!("MULTI\r\nEVALSHA {COUNT_DIGEST} 0\r\nRPUSH jobs j\r\nEXEC\r\nLLEN jobs\r\nDBSIZE\r\n");
+        let pipeline = format!(
+            "MULTI\r\nEVALSHA {COUNT_DIGEST} 0\r\nRPUSH jobs j\r\nEXEC\r\nLLEN jobs\r\nDBSIZE\r\n"
+        );
         client.send_raw(pipeline.as_bytes());
-        for expected in ["OK", "QUEUED", "QUEUED", &format!("[{}, {round}]", round + 1)] {
+        for expected in [
+            "OK",
+            "QUEUED",
+            "QUEUED",
+            &format!("[{}, {round}]", round + 1),
+        ] {
             client.expect(expected);
         }
         client.expect(&round.to_string());
@@ -84,7 +99,8 @@ fn clients_follow_their_databases() {
         for worker in &mut workers {
             scope.spawn(|| work(worker, &stop));
         }
-        // Each database arrives at the gateway's node, leaves it, and then leaves a node that drains.
+        // Each database arrives at the gateway's node, leaves it, and then leaves a node that
+        // drains.
         for number in [0, 1] {
             for database in DATABASES {
                 move_database(&cluster, database, number);
@@ -92,7 +108,11 @@ fn clients_follow_their_databases() {
         }
         cluster.join();
         cluster.wait_ok();
-        assert_eq!(cluster.stop(1), Some(0), "a drained node exits with status 0");
+        assert_eq!(
+            cluster.stop(1),
+            Some(0),
+            "a drained node exits with status 0"
+        );
         cluster.wait_ok();
     });
     for ((worker, blocked), watcher) in workers.iter_mut().zip(&mut blocked).zip(&mut watchers) {
@@ -102,7 +122,8 @@ fn clients_follow_their_databases() {
     }
 }
 
-/// The new owner knows neither the fill leases nor the deletions of the old one, and no reply may depend on them.
+/// The new owner knows neither the fill leases nor the deletions of the old one, and no reply may
+/// depend on them.
 #[test]
 #[ignore = "nightly"]
 fn a_move_changes_no_fill_after_a_deletion() {
@@ -113,7 +134,10 @@ fn a_move_changes_no_fill_after_a_deletion() {
     loader.check("PREFIX SET guarded: DB 1 GUARD yes", "OK");
     for owner in [0, 1] {
         loader.check(&format!("GET guarded:{owner}"), "nil");
-        let token = loader.line(&format!("GETLEASE loading:{owner} LEASE 600000")).items()[2].text();
+        let token = loader
+            .line(&format!("GETLEASE loading:{owner} LEASE 600000"))
+            .items()[2]
+            .text();
         writer.check(&format!("DEL guarded:{owner} loading:{owner}"), "0");
         move_database(&cluster, 1, owner);
         loader.check_all(&format!(
@@ -147,6 +171,9 @@ fn a_long_script_follows_its_database_with_its_user() {
     cluster.connect(0).check("SCRIPT KILL", "OK");
     assert!(endless.reply().is_error());
     let reply = restricted.reply().to_string();
-    assert!(reply.contains("no permissions to run the 'del' command"), "{reply}");
+    assert!(
+        reply.contains("no permissions to run the 'del' command"),
+        "{reply}"
+    );
     restricted.expect("PONG");
 }

@@ -36,7 +36,10 @@ impl Inner {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.counts[..self.len()].iter().map(|count| *count as usize).sum()
+        self.counts[..self.len()]
+            .iter()
+            .map(|count| *count as usize)
+            .sum()
     }
 
     /// The child that `key` belongs to, and whether `key` is before all entries.
@@ -77,7 +80,12 @@ impl Inner {
     }
 
     /// Inserts a child. Returns the right half if the node was full.
-    pub(super) fn add(&mut self, at: usize, child: ScoreTreeNode, is_last: bool) -> Option<Box<Self>> {
+    pub(super) fn add(
+        &mut self,
+        at: usize,
+        child: ScoreTreeNode,
+        is_last: bool,
+    ) -> Option<Box<Self>> {
         let len = self.len();
         if len < INNER_MAX {
             self.put(at, child);

@@ -17,7 +17,11 @@ pub(super) struct Leaf {
 
 impl Leaf {
     pub(super) fn boxed() -> Box<Self> {
-        Box::new(Self { scores: [0.0; LEAF_MAX], ids: [0; LEAF_MAX], len: 0 })
+        Box::new(Self {
+            scores: [0.0; LEAF_MAX],
+            ids: [0; LEAF_MAX],
+            len: 0,
+        })
     }
 
     #[inline]
@@ -45,11 +49,14 @@ impl Leaf {
     #[inline]
     pub(super) fn find(&self, score: f64, id: u32) -> Option<usize> {
         let low = self.scores[..self.len()].partition_point(|other| *other < score);
-        self.ids[low..self.len()].iter().position(|other| *other == id).map(|behind| low + behind)
+        self.ids[low..self.len()]
+            .iter()
+            .position(|other| *other == id)
+            .map(|behind| low + behind)
     }
 
-    /// Inserts an entry. Returns the right half if the leaf was full. Appending to the last leaf starts a new one
-    /// instead of splitting, so ascending insertions fill the leaves.
+    /// Inserts an entry. Returns the right half if the leaf was full. Appending to the last leaf
+    /// starts a new one instead of splitting, so ascending insertions fill the leaves.
     pub(super) fn insert(
         &mut self,
         members: &MemberPool,

@@ -1,9 +1,9 @@
 //! Order of a large sorted set: a B+tree over (score, member) with a count for each subtree.
 //!
-//! A leaf stores scores and member numbers in two arrays, so comparing scores follows no pointer. Only members
-//! with equal scores are compared by their bytes, which are in the [`MemberPool`]. An inner node repeats the first
-//! score and number of each child. Each node is a separate allocation, and no call changes more than one path of
-//! nodes.
+//! A leaf stores scores and member numbers in two arrays, so comparing scores follows no pointer.
+//! Only members with equal scores are compared by their bytes, which are in the [`MemberPool`]. An
+//! inner node repeats the first score and number of each child. Each node is a separate allocation,
+//! and no call changes more than one path of nodes.
 //!
 //! Invariants:
 //! - Entries ascend by score, then by member.
@@ -67,36 +67,56 @@ struct NodeCounts {
 
 /// Number of entries before `key`; with `or_equal`, of those not after it.
 #[inline]
-fn rank_in(scores: &[f64], ids: &[u32], members: &MemberPool, key: ScoreKey<'_>, or_equal: bool) -> usize {
+fn rank_in(
+    scores: &[f64],
+    ids: &[u32],
+    members: &MemberPool,
+    key: ScoreKey<'_>,
+    or_equal: bool,
+) -> usize {
     let low = scores.partition_point(|score| *score < key.score);
     let equal = match scores.get(low) {
-        Some(score) if *score == key.score => scores[low..].partition_point(|score| *score == key.score),
+        Some(score) if *score == key.score => {
+            scores[low..].partition_point(|score| *score == key.score)
+        }
         _ => return low,
     };
     let before = |id: &u32| {
         let member = members.text(*id);
-        if or_equal { member <= key.member } else { member < key.member }
+        if or_equal {
+            member <= key.member
+        } else {
+            member < key.member
+        }
     };
     low + ids[low..low + equal].partition_point(before)
 }
 
-/// Binary search: the number of indexes below `len` for which `before` holds. It must hold for the first ones
-/// only.
+/// Binary search: the number of indexes below `len` for which `before` holds. It must hold for the
+/// first ones only.
 #[inline]
 fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
     let mut low = 0;
     let mut high = len;
     while low < high {
         let middle = low + (high - low) / 2;
-        if before(middle) { low = middle + 1 } else { high = middle }
+        if before(middle) {
+            low = middle + 1
+        } else {
+            high = middle
+        }
     }
     low
 }
 
-/// Number of entries to move from the right of two neighbours to the left, negative for the other direction. Moves
-/// all if the result has room to spare, otherwise balances both.
+/// Number of entries to move from the right of two neighbours to the left, negative for the other
+/// direction. Moves all if the result has room to spare, otherwise balances both.
 fn balance_shift(left: usize, right: usize, joined_max: usize) -> isize {
-    if left + right <= joined_max { right as isize } else { (right as isize - left as isize) / 2 }
+    if left + right <= joined_max {
+        right as isize
+    } else {
+        (right as isize - left as isize) / 2
+    }
 }
 
 impl NodeCounts {
@@ -110,8 +130,8 @@ impl NodeCounts {
 }
 
 impl ScoreTreeNode {
-    /// Prefetches all cache lines that a search in this node reads. Without this, it would wait for them one by
-    /// one.
+    /// Prefetches all cache lines that a search in this node reads. Without this, it would wait for
+    /// them one by one.
     #[inline]
     fn prefetch(&self) {
         match self {
@@ -239,7 +259,9 @@ impl ScoreTreeNode {
             Self::Leaf(leaf) => relocator.boxed(leaf, Leaf::boxed),
             Self::Inner(inner) => {
                 relocator.boxed(inner, Inner::boxed);
-                relocator.each(inner.len(), |relocator, at| inner.children[at].relocate(relocator))?;
+                relocator.each(inner.len(), |relocator, at| {
+                    inner.children[at].relocate(relocator)
+                })?;
             }
         }
         Ok(())
@@ -261,8 +283,14 @@ impl ScoreTree {
 
     /// Inserts member `id`, which must be in `members` and not in the tree.
     pub(crate) fn insert(&mut self, members: &MemberPool, id: u32) {
-        let key = ScoreKey { score: members.score(id), member: members.text(id) };
-        if let Some(right) = self.root.insert(members, key, id, true, &mut self.node_counts) {
+        let key = ScoreKey {
+            score: members.score(id),
+            member: members.text(id),
+        };
+        if let Some(right) = self
+            .root
+            .insert(members, key, id, true, &mut self.node_counts)
+        {
             let mut top = Inner::boxed();
             top.put(0, std::mem::take(&mut self.root));
             top.put(1, right);
@@ -278,8 +306,13 @@ impl ScoreTree {
     }
 
     fn remove_or_update(&mut self, members: &MemberPool, id: u32, new: Option<f64>) -> ScoreChange {
-        let key = ScoreKey { score: members.score(id), member: members.text(id) };
-        let change = self.root.remove(members, key, id, new, &mut self.node_counts);
+        let key = ScoreKey {
+            score: members.score(id),
+            member: members.text(id),
+        };
+        let change = self
+            .root
+            .remove(members, key, id, new, &mut self.node_counts);
         if change == ScoreChange::Removed {
             self.len -= 1;
             self.shrink_root();
@@ -293,7 +326,8 @@ impl ScoreTree {
             match &mut self.root {
                 ScoreTreeNode::Inner(inner) if inner.len() == 1 => {
                     let child = inner.take(0);
-                    self.node_counts.drop_node(&std::mem::replace(&mut self.root, child));
+                    self.node_counts
+                        .drop_node(&std::mem::replace(&mut self.root, child));
                 }
                 ScoreTreeNode::Inner(_) | ScoreTreeNode::Leaf(_) if self.len == 0 => {
                     self.node_counts.drop_node(&std::mem::take(&mut self.root));
@@ -314,7 +348,10 @@ impl ScoreTree {
 
     /// Replaces the number `old` of a member by `new`. `members` must still have it at `old`.
     pub(crate) fn renumber(&mut self, members: &MemberPool, old: u32, new: u32) {
-        let key = ScoreKey { score: members.score(old), member: members.text(old) };
+        let key = ScoreKey {
+            score: members.score(old),
+            member: members.text(old),
+        };
         let mut node = &mut self.root;
         loop {
             match node {
@@ -339,19 +376,28 @@ impl ScoreTree {
 
     /// Number of entries before member `id`.
     pub(crate) fn rank(&self, members: &MemberPool, id: u32) -> usize {
-        let key = ScoreKey { score: members.score(id), member: members.text(id) };
+        let key = ScoreKey {
+            score: members.score(id),
+            member: members.text(id),
+        };
         let mut node = &self.root;
         let mut rank = 0;
         loop {
             match node {
                 ScoreTreeNode::Empty => return rank,
                 ScoreTreeNode::Leaf(leaf) => {
-                    return rank + leaf.find(key.score, id).expect("each member is in the tree");
+                    return rank
+                        + leaf
+                            .find(key.score, id)
+                            .expect("each member is in the tree");
                 }
                 ScoreTreeNode::Inner(inner) => {
                     let (at, _) = inner.child_of(members, key);
                     inner.children[at].prefetch();
-                    rank += inner.counts[..at].iter().map(|count| *count as usize).sum::<usize>();
+                    rank += inner.counts[..at]
+                        .iter()
+                        .map(|count| *count as usize)
+                        .sum::<usize>();
                     node = &inner.children[at];
                 }
             }
@@ -366,22 +412,28 @@ impl ScoreTree {
             match node {
                 ScoreTreeNode::Empty => return rank,
                 ScoreTreeNode::Leaf(leaf) => {
-                    return rank + partition(leaf.len(), |at| before(leaf.scores[at], leaf.ids[at]));
+                    return rank
+                        + partition(leaf.len(), |at| before(leaf.scores[at], leaf.ids[at]));
                 }
                 ScoreTreeNode::Inner(inner) => {
-                    let firsts = partition(inner.len(), |at| before(inner.scores[at], inner.ids[at]));
+                    let firsts =
+                        partition(inner.len(), |at| before(inner.scores[at], inner.ids[at]));
                     let Some(at) = firsts.checked_sub(1) else {
                         return rank;
                     };
                     inner.children[at].prefetch();
-                    rank += inner.counts[..at].iter().map(|count| *count as usize).sum::<usize>();
+                    rank += inner.counts[..at]
+                        .iter()
+                        .map(|count| *count as usize)
+                        .sum::<usize>();
                     node = &inner.children[at];
                 }
             }
         }
     }
 
-    /// The leaf that holds the entry of this rank, as scores and numbers, and the entry's index there.
+    /// The leaf that holds the entry of this rank, as scores and numbers, and the entry's index
+    /// there.
     #[inline]
     pub(crate) fn select(&self, mut rank: usize) -> Option<(&[f64], &[u32], usize)> {
         let mut node = &self.root;
@@ -419,7 +471,10 @@ impl ScoreTree {
         let mut entries = Vec::new();
         let mut node_counts = NodeCounts::default();
         let count = self.root.validate(&mut entries, &mut node_counts);
-        assert_eq!((count, entries.len(), node_counts), (self.len, self.len, self.node_counts));
+        assert_eq!(
+            (count, entries.len(), node_counts),
+            (self.len, self.len, self.node_counts)
+        );
         for pair in entries.windows(2) {
             let (low, low_id) = pair[0];
             let (high, high_id) = pair[1];
@@ -452,7 +507,11 @@ impl ScoreTreeNode {
                     assert_eq!(count, inner.counts[at] as usize);
                     assert_eq!((inner.scores[at], inner.ids[at]), entries[before]);
                 }
-                assert!(inner.children[inner.len()..].iter().all(|child| matches!(child, Self::Empty)));
+                assert!(
+                    inner.children[inner.len()..]
+                        .iter()
+                        .all(|child| matches!(child, Self::Empty))
+                );
                 inner.count()
             }
         }
