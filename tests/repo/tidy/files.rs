@@ -17,7 +17,7 @@ const FOLDER_FILES_MAX: usize = 15;
 const TOP_LEVEL: &[&str] = &[
     ".cargo",
     ".ci",
-    ".rustfmt.toml",
+    ".git-blame-ignore-revs",
     ".clippy.toml",
     ".deny.toml",
     ".dockerignore",
