@@ -130,6 +130,7 @@ impl Scanner {
             ScanPhase::Count => self.count_line(buf, limits),
             ScanPhase::Length | ScanPhase::Bulk => self.bulks(buf, limits),
         };
+
         match outcome {
             Ok(consumed_bytes) => Scan::Request { consumed_bytes },
             Err(stop) => {
@@ -168,6 +169,7 @@ impl Scanner {
     fn begin(&mut self, buf: &[u8], limits: &RequestLimits) -> Result<usize, ScanExit> {
         self.ranges.clear();
         self.inline = false;
+
         match buf.first() {
             None => Err(ONE_MORE),
             Some(b'*') => {
@@ -207,6 +209,7 @@ impl Scanner {
                 consumed_bytes: next,
             });
         }
+
         let count = count as usize;
         if count > limits.args_max {
             return Err(Scan::Error(ProtocolError::InvalidCount));
@@ -214,6 +217,7 @@ impl Scanner {
         if !limits.authenticated && count > limits::ARGS_MAX_UNAUTHENTICATED {
             return Err(Scan::Error(ProtocolError::UnauthenticatedCount));
         }
+
         self.phase = ScanPhase::Length;
         self.remaining = count;
         self.start = next;
@@ -227,6 +231,7 @@ impl Scanner {
         let mut at = self.start;
         let mut remaining = self.remaining;
         let mut inside = self.phase == ScanPhase::Bulk;
+
         while remaining > 0 {
             let length = if inside {
                 inside = false;
@@ -240,6 +245,7 @@ impl Scanner {
                 length
             };
             check_bulk(length, limits)?;
+
             let end = at + length;
             match buf.get(end..).and_then(<[u8]>::first_chunk) {
                 Some(b"\r\n") => {}
@@ -249,6 +255,7 @@ impl Scanner {
                     return Err(incomplete(end + 2, buf.len()));
                 }
             }
+
             self.ranges.push(Range32 {
                 start: at as u32,
                 len: length as u32,
@@ -256,6 +263,7 @@ impl Scanner {
             at = end + 2;
             remaining -= 1;
         }
+
         // Offsets have 32 bits. Longer requests are rejected before their ranges are used.
         if at > limits::REQUEST_MAX_BYTES {
             return Err(Scan::Error(ProtocolError::TooBigRequest));
@@ -287,11 +295,13 @@ impl Scanner {
             self.searched = at;
         }
         self.remaining = remaining;
+
         match buf.get(self.start) {
             None => return Err(ONE_MORE),
             Some(b'$') => {}
             Some(&other) => return Err(Scan::Error(ProtocolError::ExpectedBulk(other))),
         }
+
         let (text, next) = self.line(buf, limits, ProtocolError::TooBigLength)?;
         let length = num::parse_i64(text).and_then(|length| usize::try_from(length).ok());
         let length = length.ok_or(Scan::Error(ProtocolError::InvalidLength))?;
@@ -326,6 +336,7 @@ impl Scanner {
         if end > limits.inline_max_bytes {
             return Err(Scan::Error(ProtocolError::TooBigInline));
         }
+
         self.searched = end;
         if found.is_none() {
             return Err(ONE_MORE);
@@ -333,6 +344,7 @@ impl Scanner {
         if buf[end] == 0 {
             return Err(Scan::Error(ProtocolError::NulInInline));
         }
+
         self.words.clear();
         self.words.shrink_to(limits::INLINE_WORDS_RETAINED_BYTES);
         let line = buf[..end].strip_suffix(b"\r").unwrap_or(&buf[..end]);
@@ -342,6 +354,7 @@ impl Scanner {
         if self.ranges.is_empty() {
             return Err(Scan::Nothing { consumed_bytes });
         }
+
         self.inline = true;
         self.phase = ScanPhase::Start;
         Ok(consumed_bytes)
@@ -361,6 +374,7 @@ pub(super) fn short_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, us
     if line[2] == b'\r' && line[3] == b'\n' {
         return Some((first as usize, at + 4));
     }
+
     let second = line[2].wrapping_sub(b'0');
     if first == 0 || second > 9 {
         return None;
@@ -369,6 +383,7 @@ pub(super) fn short_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, us
     if line[3] == b'\r' && line[4] == b'\n' {
         return Some((number, at + 5));
     }
+
     longer_number(buf, at + 3, number)
 }
 

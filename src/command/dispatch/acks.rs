@@ -50,12 +50,14 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if cx.must_retry || cx.must_offload || cx.pending_wait.is_some() {
         return;
     }
+
     let spec = command.spec;
     let mode = cx.worker.config().cluster_write_acks;
     // The commands of a transaction or script note their own writes.
     let runs_commands = spec.script.is_some() || spec.multi == MultiRule::Exec;
     let reads = mode == WriteAcks::All && spec.has(READONLY) && spec.has_keys();
     let misses_copy = !runs_commands && (spec.has(WRITE) || reads) && note_slots(cx, command, args);
+
     let waits = match mode {
         WriteAcks::Auto => {
             misses_copy
@@ -67,6 +69,7 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         WriteAcks::All => true,
         WriteAcks::None => false,
     };
+
     if let Some(writes) = &mut cx.session.replicated_writes {
         writes.end_command(waits, runs_commands || !cx.data.keeps_locks);
     }
@@ -85,6 +88,7 @@ fn has_old_copy(cx: &mut Cx<'_>) -> bool {
     let Some(changeset) = shard.last_invalidation(shard_map.slot_in_shard(slot)) else {
         return false;
     };
+
     changeset == shard.open_changeset()
         || !cx.hub.replication.is_applied(WritePosition {
             slot: Some(slot),
@@ -107,6 +111,7 @@ pub(crate) fn awaits_replica(
     {
         return false;
     }
+
     let may_write = |spec: &Spec| spec.has(WRITE) || spec.script.is_some() && !spec.has(READONLY);
     match &session.transaction {
         Some(transaction) => {
@@ -132,17 +137,20 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> bool {
         note_all_slots(cx);
         return false;
     }
+
     let writes = command.spec.has(WRITE);
     if let Some(slot) = cx.slot {
         note_slot(cx, slot);
         return writes && cx.hub.replication.note_write(slot);
     }
+
     // A script has not declared the key.
     let mut slots = SmallVec::<[Slot; 4]>::new();
     // A command whose keys are unknown has touched none.
     let _ = keys::for_each_key(command.spec, args, |at, _| {
         slots.extend(args.get(at).map(|key| cx.data.key(key).slot));
     });
+
     let mut misses_copy = false;
     for slot in slots {
         note_slot(cx, slot);
@@ -155,6 +163,7 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     let shard_map = cx.hub.keyspace.shard_map();
     let number = shard_map.shard_of(slot);
     let slot_in_shard = shard_map.slot_in_shard(slot);
+
     let mut last_change = None;
     cx.data.for_each_locked(|locked, shard| {
         if locked == number {
@@ -163,6 +172,7 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     });
     // The handler may have noted its writes and released the lock.
     let Some(changeset) = last_change else { return };
+
     // A slot without replicas has no log. WAIT must know of the write all the same.
     let at = WritePosition {
         slot: Some(slot),
@@ -235,6 +245,7 @@ pub(crate) fn check_request(
         is_nested,
         allows_oom: false,
     };
+
     // The EXEC of an aborted transaction has an error of its own.
     let executed = session
         .transaction
@@ -251,6 +262,7 @@ pub(crate) fn check_request(
             },
         )?;
     }
+
     check(&worker.hub, &mut worker.state, planned)
 }
 
@@ -269,6 +281,7 @@ pub(crate) fn check(
     if !spec.has(WRITE) || spec.group == CommandGroup::Scripting || !worker.has_lease {
         return Ok(());
     }
+
     let config = worker.config.snapshot();
     let required = config.required_replicas();
     let waits = match config.cluster_write_acks {
@@ -277,6 +290,7 @@ pub(crate) fn check(
     };
     let needs_room =
         waits && spec.has(DENYOOM) && !command.allows_oom && hub.replication.lacks_room();
+
     let view: &RoutingView = worker.routing.current(&hub.cluster.router);
     let replicas = |slot: u16| view.table.in_sync(slot).map(|member| member.id);
     if !spec.has_keys() {
@@ -291,6 +305,7 @@ pub(crate) fn check(
             Ok(())
         };
     }
+
     let mut result = Ok(());
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, _| {

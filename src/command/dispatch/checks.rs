@@ -43,12 +43,15 @@ pub(crate) fn check(
         };
         acl::check::check(&worker.hub, &worker.state, session, request)?;
     }
+
+    // These conditions are rare, so one flag stands for all of them.
     if worker.state.is_restricted {
         missing_database::check(&worker.hub, session, command, *args)?;
         restrictions::check(worker, session, command, *args)?;
         joining::check(worker, session, command, *args)?;
         acks::check_request(worker, session, command, *args)?;
     }
+
     let slot = if !worker.state.is_cluster_member {
         None
     } else if session.via_gateway() {
@@ -62,10 +65,13 @@ pub(crate) fn check(
     {
         return Err(hold_write(worker, session, slot));
     }
+
+    // This follows the routing, so that a request for another node evicts nothing here.
     if command.spec.has(DENYOOM) {
         let checked = check_memory(worker, session, command, *args);
         checked.inspect_err(|error| session.awaits_store = matches!(error, AdmitError::Retry))?;
     }
+
     check_subscriber(session, command)?;
     if worker.hub.scripting.running.any_over_threshold() {
         check_busy_script(worker, session, command)?;
@@ -98,15 +104,18 @@ fn check_memory(
     if session.db != 0 && is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
+
     let bytes = args.span_bytes();
     if worker.hub.keyspace.fills_pinned_share(bytes) {
         check_pinned_keys(&worker.hub, session, command, args)?;
     }
+
     if bytes >= SMALL_WRITE_BYTES {
         make_room_for_large(worker, session, command, args)?;
     } else if worker.hub.keyspace.is_full_for(session.db) {
         evict(worker, session.db, command, args, 0)?;
     }
+
     worker.hub.process.resident.count_write(
         &worker.hub.keyspace,
         &mut worker.state.turnover,
@@ -195,10 +204,13 @@ fn evict(
     if keyspace.awaits_training(wanted_bytes + spared_bytes) {
         return Err(AdmitError::Retry);
     }
+
     let shard = match command.spec.single_key {
         0 => keyspace.map_of(db).any_shard(worker.state.now_ms),
         at => keyspace.map_of(db).key(&args[at]).shard,
     };
+
+    // The clock is read only if the latency monitor is on.
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     if threshold_ms == 0 {
         return keyspace
@@ -206,6 +218,7 @@ fn evict(
             .before_write(wanted_bytes)
             .map_err(|_| Error::OutOfMemory.into());
     }
+
     let began_ns = worker.state.clock.mono_ns();
     let outcome = keyspace
         .reclaimer(shard)
@@ -237,6 +250,7 @@ fn check_busy_script(
     if command.spec.has_keys() && session.transaction.is_none() {
         return Ok(());
     }
+
     let shard_map = worker.hub.keyspace.map_of(session.db);
     worker
         .hub

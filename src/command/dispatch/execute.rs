@@ -153,6 +153,7 @@ fn dispatch(
             return CommandOutcome::Done;
         }
     };
+
     let slot = match checks::check(worker, session, command, args) {
         Ok(slot) => slot,
         Err(AdmitError::Retry) => return CommandOutcome::Retry,
@@ -162,6 +163,7 @@ fn dispatch(
             return CommandOutcome::Done;
         }
     };
+
     if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
         match queue(
             session,
@@ -174,6 +176,7 @@ fn dispatch(
         }
         return CommandOutcome::Done;
     }
+
     let outcome = run(
         worker,
         session,
@@ -184,11 +187,15 @@ fn dispatch(
             slot,
         },
     );
+
+    // As in Redis, blocked clients are served before the next request can take their data. Their
+    // commands use the same worker, so the wait of this one is set aside meanwhile.
     if !worker.state.ready_keys.is_empty() {
         let pending_wait = worker.state.pending_wait.take();
         blocking::serve_blocked_clients(worker);
         worker.state.pending_wait = pending_wait;
     }
+
     if matches!(outcome, CommandOutcome::Blocked | CommandOutcome::Offload) {
         worker.state.waiting_command = Some((command, slot));
         session
@@ -210,6 +217,7 @@ fn queue(
     /// Memory of a queued command beside its arguments, and of an argument beside its bytes.
     const COMMAND_BYTES: usize = 96;
     const ARG_BYTES: usize = 8;
+
     let Session {
         transaction: Some(transaction),
         client,
@@ -218,6 +226,7 @@ fn queue(
     else {
         return Ok(());
     };
+
     let added_bytes = COMMAND_BYTES + args.len() * ARG_BYTES + args.total_bytes();
     let bytes = client.queued_bytes.load(Ordering::Relaxed) + added_bytes;
     if bytes as u64 > max_bytes {
@@ -225,6 +234,7 @@ fn queue(
             "ERR the transaction exceeds client-query-buffer-limit",
         ));
     }
+
     transaction.queue.push((command, args.to_owned()));
     client.queued_bytes.store(bytes, Ordering::Relaxed);
     client
@@ -261,6 +271,8 @@ fn reject(
             return reply.error(&Error::exec_aborted_by(&error));
         }
     }
+
+    // As in Redis, a rejected command makes the EXEC of its transaction fail.
     let is_link = session.link().is_some();
     if let Some(transaction) = &mut session.transaction {
         if is_link && !transaction.aborted {
@@ -268,6 +280,7 @@ fn reject(
         }
         transaction.aborted = true;
     }
+
     route::write_error(&worker.hub, session, reply, &error);
 }
 

@@ -53,6 +53,7 @@ pub fn admit(
     if !worker.state.is_cluster_member {
         return Ok(None);
     }
+
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
         Ok(DataScope::Node) if covers_cluster(session, command) => {
@@ -67,6 +68,7 @@ pub fn admit(
     {
         return Err(error.into());
     }
+
     let has_lease =
         worker.state.has_lasting_lease || worker.state.has_lease && session.link().is_none();
     // A node that has stopped for good serves no slot, but knows the new owners.
@@ -82,6 +84,7 @@ pub fn admit(
         record_refusal(session, slot);
         return Err(Error::ClusterDown.into());
     }
+
     worker.state.touched_data = true;
     if slot.is_none()
         && changes_all_keys(command)
@@ -89,6 +92,7 @@ pub fn admit(
     {
         return Err(retry_or_reject(&worker.hub, session));
     }
+
     match slot {
         Some(slot)
             if !worker.hub.cluster.router.serves(slot)
@@ -116,6 +120,7 @@ pub(crate) fn admit_without_data(
     if !worker.hub.pubsub.has_departed() {
         return Ok(None);
     }
+
     let publishes = |command: &Command| command.spec.has(PUBSUB | MAY_REPLICATE);
     let must_leave = match &session.transaction {
         None => publishes(command),
@@ -130,6 +135,7 @@ pub(crate) fn admit_without_data(
     if !must_leave {
         return Ok(None);
     }
+
     // Cluster clients choose the node by the channel. The gateway takes one node for all, which
     // keeps their order.
     let slot = args
@@ -327,6 +333,7 @@ pub(crate) fn data_scope(
     {
         return Ok(DataScope::Slot(slot));
     }
+
     let only_key = spec.only_key(args);
     if only_key != 0 {
         let bytes = args.get(only_key).unwrap_or_default();
@@ -337,6 +344,7 @@ pub(crate) fn data_scope(
                 .unwrap_or_else(|| slot_of(bytes)),
         ));
     }
+
     let mut slots = TouchedSlots::default();
     if spec.multi == MultiRule::Exec {
         let Some(transaction) = &session.transaction else {
@@ -348,6 +356,7 @@ pub(crate) fn data_scope(
     } else {
         slots.visit(spec, args);
     }
+
     match slots {
         TouchedSlots {
             is_cross_slot: true,
@@ -393,6 +402,7 @@ impl TouchedSlots {
         if !spec.has_routing_args() {
             return;
         }
+
         let first = self.first;
         let was_cross_slot = self.is_cross_slot;
         let visited = keys::for_each_routing_arg(spec, args, |at, _| {

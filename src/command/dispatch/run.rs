@@ -68,6 +68,7 @@ pub fn run(
         rules,
         lookahead,
     } = worker;
+
     let started_ns = state.last_end_ns;
     let now_ms = state.now_ms;
     let mut cx = Cx {
@@ -83,10 +84,12 @@ pub fn run(
         must_offload: false,
         now_ms,
     };
+
     // Sets flags and locks in place, because moving the data is slow.
     restrict_expiry(&mut cx);
     cx.data.rules = rules.current(&cx.hub.rules);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
+
     locks::lock(&mut cx, lookahead, args);
     // EXEC locks its shards itself, and then checks ownership.
     let admitted = if command.spec.multi == MultiRule::Exec {
@@ -96,6 +99,7 @@ pub fn run(
         locks::recheck_ownership(&mut cx, changes_all)
             .and_then(|()| write_order::check_late(&mut cx, command.spec, args))
     };
+
     let start = cx.reply.mark();
     cx.reply
         .set_is_read(command.spec.has(READONLY) && command.spec.script.is_none());
@@ -107,16 +111,19 @@ pub fn run(
         result = cx.claim_reply_memory(start).and(result);
     }
     cx.reply.set_is_read(false);
+
     // Another key has a wrong type, but none has data, so the client stays blocked.
     let is_wrong_type =
         cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
+
     write_order::evict_late_fills(&mut cx);
     locks::unlock(&mut cx);
     growth::settle(&mut cx);
     if cx.worker.released_shards.is_some() {
         wake_waiters(&mut cx);
     }
+
     // The reads of a command that has to wait count too, as they do for rules and prefixes.
     record_key_stats(
         &cx.worker.stats,
@@ -124,6 +131,8 @@ pub fn run(
         cx.data.misses.get(),
         cx.data.dirty,
     );
+
+    // A request that waits has not ended, so it gets no reply and is not counted yet.
     if cx.must_retry {
         audit::record_beginning(&mut cx, *args);
         return CommandOutcome::Retry;
@@ -143,6 +152,7 @@ pub fn run(
         }
         return CommandOutcome::Blocked;
     }
+
     if let Err(error) = &result {
         cx.session.abandon_request();
         route::write_error(cx.hub, cx.session, cx.reply, error);
@@ -340,9 +350,12 @@ fn finish(
 ) {
     feed_monitors(cx, command, args);
     audit::record(cx, command, *args, has_failed);
+
+    // The end of this command is the start of the next, which saves a reading of the clock.
     let ended_ns = cx.worker.clock.mono_ns();
     cx.worker.last_end_ns = ended_ns;
     let took_ns = ended_ns.saturating_sub(started_ns);
+
     cx.worker.stats.commands_processed.add(1);
     let tracks_latency = cx.worker.config().latency_tracking;
     if let Some(row) = cx.worker.stats.command(command.id) {
@@ -355,6 +368,7 @@ fn finish(
         .client
         .last_command
         .store(command.id as u32, Ordering::Relaxed);
+
     slowlog::record(cx, command, *args, took_ns);
     latency::record(cx, command, took_ns);
 }

@@ -408,6 +408,7 @@ impl Replication {
             false
         });
         drop(locked);
+
         if writes.len() >= DEDUPLICATED_WRITES_MIN {
             writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.changeset)));
             writes.dedup_by_key(|at| (at.shard, at.slot));
@@ -554,6 +555,7 @@ impl ShardProgress {
                     .count()
             }
         };
+
         match at.slot {
             Some(slot) => match self.replicas(slot) {
                 Some(set) => count(set),

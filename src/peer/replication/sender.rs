@@ -54,6 +54,7 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
     let mut unsealed = UnsealedShards::default();
     let mut changed_ns = 0;
     let mut activity = streams.subscribe_to_activity();
+
     loop {
         if unsealed == UnsealedShards::default() && !*activity.borrow_and_update() {
             tokio::select! {
@@ -63,6 +64,7 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
             }
             changed_ns = hub.clock.mono_ns();
         }
+
         if unsealed.unfinished.is_empty() {
             let is_idle =
                 hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
@@ -76,16 +78,20 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
             // Either way there may be changes.
             let _ = timeout(Duration::from_millis(pause_ms), flush).await;
         }
+
         let changed = hub.keyspace.take_logged_shards();
         if !changed.is_empty() {
             changed_ns = hub.clock.mono_ns();
         }
         unsealed = streams.seal(changed | unsealed.all());
+
+        // Large collections take long to encode, so another thread seals their shards.
         if !unsealed.long.is_empty() {
             let hub = Arc::clone(hub);
             run_blocking(move || seal_batches(&hub.keyspace, unsealed.long)).await;
             unsealed = streams.seal(unsealed.all());
         }
+
         yield_to_others().await;
     }
 }
@@ -109,12 +115,14 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
     let Some(wake) = node.streams().wake_signal(to) else {
         return;
     };
+
     while is_current(&node, to, &wake) {
         let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
             sleep(Duration::from_millis(RETRY_MS)).await;
             continue;
         }
+
         let sending = send_messages(Arc::clone(&node), to, Arc::clone(&wake));
         tokio::select! {
             biased;
@@ -123,6 +131,7 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
             // An idle stream would notice the crash of its replica only after a write has run.
             () = node.rpc().pool().wait_for_disconnect(to.id) => {}
         }
+
         // A replica may refuse each stream.
         if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
             sleep(Duration::from_millis(REOPEN_MS)).await;
@@ -141,6 +150,7 @@ async fn fetch_responses(node: &Node, from: NodeProcess) {
         known_missing: 0,
     };
     let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);
+
     while tables
         .wait_for(|table| table.is_link_broken(from.id, node.id()))
         .await
@@ -171,6 +181,7 @@ async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
     let streams = node.streams();
     let activity = streams.subscribe_to_activity();
     let mut buffer = Vec::new();
+
     while is_current(&node, to, &wake) && streams.open_stream(to).is_some() {
         if streams.next_message(to, &mut buffer) {
             let message = Bytes::from(std::mem::take(&mut buffer));
@@ -209,6 +220,7 @@ async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
     let Some((number, request)) = node.streams().reopen(to) else {
         return false;
     };
+
     let limit = Duration::from_millis(OPEN_TIMEOUT_MS);
     match node
         .rpc()

@@ -40,6 +40,9 @@ impl Connection {
         if budget.requests == 0 {
             return NextStep::Yield;
         }
+
+        // The last attempt has found its reply too long. Room is made here, where no shard is
+        // locked.
         if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory {
             let has_room = self.reserve_memory(&scratch.worker, bytes);
             self.movable.session.reply_memory = if has_room {
@@ -51,6 +54,7 @@ impl Connection {
                 return NextStep::Close;
             }
         }
+
         let input = mem::take(&mut self.movable.input);
         let Scratch {
             worker,
@@ -64,6 +68,7 @@ impl Connection {
             output,
         };
         let start = self.movable.consumed;
+
         // A value can keep the buffer only if the buffer was filled for its request alone.
         let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
             let input = LongInput::new(input);
@@ -75,10 +80,12 @@ impl Connection {
             let used = self.execute(&input[start..], None, executor, budget);
             (input, start + used)
         };
+
         self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
         if self.movable.session.reply_memory == ReplyMemory::Refused {
             self.movable.session.reply_memory = ReplyMemory::Unasked;
         }
+
         if consumed < input.len() {
             self.movable.input = input;
             self.movable.consumed = consumed;
@@ -87,6 +94,7 @@ impl Connection {
             self.movable.consumed = 0;
             drop(input);
         }
+
         self.finish_batch(cx, scratch);
         NextStep::Continue
     }
@@ -111,6 +119,7 @@ impl Connection {
         if let Some(key) = first_key {
             worker.lookahead.set_request_key(key);
         }
+
         let started_ns = worker.state.last_end_ns;
         let config = worker.state.config();
         let pause_bytes = self.high_watermark(config);
@@ -119,6 +128,7 @@ impl Connection {
             .client
             .output_limit(&config.client_output_buffer_limit)
             .hard_bytes;
+
         self.movable.missing_bytes = 0;
         self.use_certificate(worker);
         let mut unsent = self.movable.unsent.take();
@@ -128,11 +138,13 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.begin_batch(worker, reply, pause_bytes);
         }
+
         // No limit wraps around to the largest one.
         let reply_bytes_max = pause_bytes
             .wrapping_sub(1)
             .min(hard_bytes.wrapping_sub(1))
             .saturating_add(1);
+
         let mut rest = input;
         // The numbers of the scanned requests that have not run yet.
         let mut ahead = 0..0;
@@ -149,6 +161,7 @@ impl Connection {
                 }
                 ahead = 0..self.scan_ahead(rest, scanned, worker);
             }
+
             let (length, args) = match ahead.next() {
                 Some(number) => {
                     worker.lookahead.select_request(number);
@@ -164,17 +177,20 @@ impl Connection {
                     }
                 },
             };
+
             if !self.execute_one(&rest[..length], rest.len() - length, args, worker, reply) {
                 break;
             }
             rest = &rest[length..];
             budget.requests -= 1;
+
             // A long request or reply ends the batch, so that its memory is freed or counted before
             // the next request.
             if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES {
                 break;
             }
         }
+
         self.end_execution(worker, reply, start, hard_bytes);
         self.movable.unsent = unsent;
         worker
@@ -249,6 +265,7 @@ impl Connection {
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);
         }
+
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(worker, reply);
         }
@@ -293,10 +310,12 @@ impl Connection {
         reply: &mut Reply,
     ) -> bool {
         let args = args.unwrap_or_else(|| self.movable.scanner.args(input));
+        // A web page can make a browser send HTTP to this port, with commands in the body.
         if input[0] != b'*' && is_http(args) {
             self.refuse_http();
             return false;
         }
+
         // A client without the password gets its errors at once, so that it cannot fill the input
         // buffer.
         if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
@@ -308,6 +327,8 @@ impl Connection {
             worker.hub.clients.set_blocked(&self.guard.client, true);
             return false;
         }
+
+        // At a gateway, a request may have to wait for earlier ones that were forwarded.
         if self
             .pipeline
             .as_mut()
@@ -315,6 +336,7 @@ impl Connection {
         {
             return false;
         }
+
         let link_mark = self
             .movable
             .session
@@ -326,6 +348,7 @@ impl Connection {
         {
             return true;
         }
+
         match (
             execute_inline(worker, &mut self.movable.session, reply, &args),
             &mut self.pipeline,
@@ -391,6 +414,7 @@ impl Connection {
                 return false;
             }
         }
+
         self.end_request();
         true
     }

@@ -78,6 +78,7 @@ pub(super) fn held_bytes(
 ) -> Result<usize, UnknownOutcome> {
     let Some(replies) = held else { return Ok(0) };
     let client = &session.client;
+
     // The lease may be missing only for an election. All replies stay held then, because `release`
     // would close the connection.
     let start = if session.serves_gateway() && worker.awaits_lease() {
@@ -93,6 +94,7 @@ pub(super) fn held_bytes(
         );
         return Err(UnknownOutcome);
     };
+
     if start.is_none() {
         *held = None;
     }
@@ -126,6 +128,7 @@ impl HeldReplies {
     ) -> Result<Option<OutputMark>, UnknownOutcome> {
         // The first batch is the oldest, so a failover during any wait shows in its count.
         let failovers = self.0.front().map(|first| first.awaited.failovers);
+
         let mut start = None;
         while let Some(first) = self.0.front_mut() {
             if !first.awaited.are_applied(replication, client) {
@@ -134,6 +137,7 @@ impl HeldReplies {
             }
             self.0.pop_front();
         }
+
         // The failovers are read after the progress. A failover leaves no replica to wait for, so
         // all writes would count as applied.
         let has_lost_slots =

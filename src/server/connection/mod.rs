@@ -141,6 +141,7 @@ impl Connection {
             session.origin = Origin::Gateway(GatewaySession::default());
             session.select(session.default_database(&guard.context.hub.config.load()));
         }
+
         session.client.set(flag::GATEWAY, session.via_gateway());
         session
             .client
@@ -154,6 +155,7 @@ impl Connection {
         } else {
             ClientNetwork::Internal
         };
+
         let fence = session
             .via_gateway()
             .then(|| guard.context.hub.cluster.fences.own());
@@ -189,8 +191,11 @@ impl Connection {
             requests: YIELD_AFTER_REQUESTS,
             reads: YIELD_AFTER_READS,
         };
+
         loop {
             let next = self.advance(cx, scratch, &mut budget);
+            // The memory of a client is counted only when its turn ends. Most requests have freed
+            // their buffers by then, and so never touch the sum that all workers share.
             if !matches!(next, NextStep::Continue) && self.has_report() {
                 self.report(&mut scratch.worker);
             }
@@ -239,6 +244,7 @@ impl Connection {
         if self.movable.fence.as_ref().is_some_and(Fence::is_closed) {
             return NextStep::Close;
         }
+
         // A write that has waited must not be tried again if its client has left in between.
         if self
             .pipeline
@@ -253,20 +259,24 @@ impl Connection {
                 return NextStep::Close;
             }
         }
+
         self.handle_signals(cx, scratch);
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);
         }
+
         // An aborted connection may still have replies that must never leave: their writes may be
         // lost in a failover, or the lease has expired before they were complete (R1).
         if self.movable.unsent.is_some() && self.movable.state != ConnectionState::Aborted {
             self.send(cx, scratch);
         }
+
         // This comes before all reasons to wait, because the buffer of the worker is free only when
         // each connection has taken its input.
         if self.batched.is_some() {
             return self.execute_batched(cx, scratch, budget);
         }
+
         match (self.movable.state, &self.movable.unsent) {
             (ConnectionState::Aborted, _) => return NextStep::Close,
             (ConnectionState::Discarding, _) => return self.discard_input(cx, scratch, budget),
@@ -295,6 +305,8 @@ impl Connection {
             }
             (ConnectionState::Open, _) => {}
         }
+
+        // Evicted clients must free their buffers before this one takes more memory.
         if scratch.worker.hub.clients.memory.awaits_victims() {
             return NextStep::Yield;
         }
@@ -307,6 +319,7 @@ impl Connection {
         if let Some(next) = self.wait_for_remote(cx, scratch, budget) {
             return next;
         }
+
         // Complete requests run before the end of the input closes the connection. An incomplete
         // one is scanned again only when its missing bytes have arrived.
         if self.has_request() {
@@ -316,6 +329,7 @@ impl Connection {
             self.movable.state = ConnectionState::Closing;
             return NextStep::Continue;
         }
+
         if self.keeps_requests()
             && let Err(next) = self.check_kept_requests(cx, scratch)
         {
@@ -350,6 +364,7 @@ impl Connection {
         {
             return;
         }
+
         let out = reply_buffer(
             &mut self.movable.unsent,
             &mut scratch.output,
@@ -428,6 +443,7 @@ impl Connection {
                 .session
                 .link()
                 .is_some_and(|link| link.reservation.is_some());
+
         if self.is_draining() && !has_work {
             self.close_gracefully()
         } else {
@@ -502,6 +518,7 @@ impl Connection {
             ConnectionState::Aborted,
             "an aborted connection sends nothing"
         );
+
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
         let reply = self.movable.unsent.as_deref_mut().unwrap_or(output);
@@ -512,9 +529,11 @@ impl Connection {
             self.movable.state = ConnectionState::Aborted;
             return;
         };
+
         if reply.has_errors() {
             error_stats::count_errors(worker, &self.guard.client, reply);
         }
+
         let previous_bytes = reply.pending_bytes();
         let outcome = write(&mut self.stream, cx, reply, held_bytes);
         let remaining_bytes = reply.pending_bytes();
@@ -528,6 +547,7 @@ impl Connection {
                 .net_output_bytes
                 .add((previous_bytes - remaining_bytes) as u64);
         }
+
         match outcome {
             Poll::Ready(Ok(())) => {
                 if self.movable.unsent.take().is_some() {
@@ -554,10 +574,13 @@ impl Connection {
     #[cold]
     fn keep_unsent(&mut self, scratch: &mut Scratch, remaining_bytes: usize, has_progress: bool) {
         let Scratch { worker, output, .. } = scratch;
+        // The worker's buffer serves the next connection, so this one takes the unsent replies
+        // along.
         let unsent = self
             .movable
             .unsent
             .get_or_insert_with(|| Box::new(mem::take(output)));
+
         let client = &self.guard.client;
         client
             .output_bytes
@@ -566,6 +589,7 @@ impl Connection {
             .output_memory_bytes
             .store(unsent.memory_bytes(), Ordering::Relaxed);
         unsent.lend_stored(|value| worker.hub.clients.memory.lent_values.lend(value));
+
         if has_progress {
             self.backpressure.on_progress();
         }
@@ -611,6 +635,7 @@ fn write(
                 Poll::Pending
             };
         }
+
         let written = ready!(match reply.contiguous() {
             Some(bytes) => stream.poll_write(cx, &[IoSlice::new(&bytes[..sendable_bytes])]),
             None => {
@@ -624,6 +649,7 @@ fn write(
         }
         reply.advance(written);
     }
+
     if reply.is_empty() {
         return stream.poll_flush(cx);
     }

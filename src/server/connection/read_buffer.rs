@@ -47,6 +47,7 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
+
         let Scratch {
             worker,
             input,
@@ -60,6 +61,7 @@ impl Connection {
             Poll::Ready(end) => return self.on_read_end(end),
         };
         self.count_read(worker, length);
+
         // A command with several keys prefetches them itself.
         let has_one_key = worker.lookahead.access != Access::SeveralKeys;
         if self.movable.unsent.is_none() && self.pipeline.is_none() && has_one_key {
@@ -73,10 +75,13 @@ impl Connection {
                     scanned.request(0, copy).1,
                 )
             });
+            // The other ready connections add their requests first. The keys of all of them are
+            // then fetched from memory together.
             if self.batched.is_some() {
                 return NextStep::YieldToReady;
             }
         }
+
         let used = self.execute(
             &input[..length],
             None,
@@ -104,6 +109,7 @@ impl Connection {
         let Some(batched) = self.batched.take() else {
             return NextStep::Continue;
         };
+
         let Scratch {
             worker,
             batch,
@@ -118,6 +124,7 @@ impl Connection {
                 .prefetch_batch(keys, worker.lookahead.depth())
         });
         let input = batch.take(batched);
+
         // Messages from other threads may have filled or closed the socket in between.
         let is_ready = self.movable.state == ConnectionState::Open && self.movable.unsent.is_none();
         let executor = Executor {
@@ -134,6 +141,7 @@ impl Connection {
             self.buffer_input(&input[used..]);
         }
         drop(input);
+
         self.finish_batch(cx, scratch);
         NextStep::Continue
     }
@@ -164,6 +172,7 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
+
         if let Err(next) = self.grow_input(cx, scratch) {
             return next;
         }
@@ -189,6 +198,7 @@ impl Connection {
         ) {
             return NextStep::Continue;
         }
+
         scratch
             .worker
             .hub
@@ -375,6 +385,7 @@ impl Connection {
         {
             return NextStep::Wait;
         }
+
         scratch
             .worker
             .hub
@@ -395,6 +406,7 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
+
         match self.stream.poll_read(cx, &mut scratch.input) {
             Poll::Pending => {
                 // More arguments or requests may follow the refused value, and most clients read

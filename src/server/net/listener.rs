@@ -351,11 +351,13 @@ impl Acceptor {
             BoundListener::External(..) => ListenerKind::External,
             BoundListener::Admin(..) => ListenerKind::Admin,
         };
+
         let follows_cluster = matches!(
             self.listener_kind,
             ListenerKind::Gateway | ListenerKind::Sentinel | ListenerKind::External
         ) && self.hub.config.load().tls_cluster;
         self.uses_tls = bound.tls_address().is_some() || follows_cluster;
+
         match bound {
             BoundListener::Tcp(listener, _)
             | BoundListener::Tls(listener, _)
@@ -408,6 +410,7 @@ impl Acceptor {
     async fn admit(&mut self, connection: IncomingConnection) {
         let config = self.hub.config.load();
         let tls = self.tls_config();
+
         if !self
             .hub
             .passes_protected_mode(connection.is_local, tls.is_some())
@@ -427,6 +430,7 @@ impl Acceptor {
             }
             return self.reject(connection, PROTECTED_MODE_DENIED);
         }
+
         let worker = self.least_loaded();
         let new = NewClient {
             peer: connection.peer.clone(),
@@ -436,6 +440,7 @@ impl Acceptor {
             descriptor: connection.socket.as_raw_fd(),
             now_ms: self.hub.clock.wall_ms(),
         };
+
         let is_admin = self.listener_kind == ListenerKind::Admin;
         let maxclients = config.maxclients as usize;
         // The place of a displaced client is free in a moment.
@@ -448,7 +453,9 @@ impl Acceptor {
         if is_admin {
             self.add_operator(&client);
         }
+
         connection.set_options(config.tcp_keepalive);
+        // The worker does the TLS handshake, so that a slow client cannot delay this thread.
         let socket = match tls {
             Some(tls) => AcceptedSocket::Tls(TlsSocket::new(connection.socket.into(), tls)),
             None if connection.is_unix => AcceptedSocket::Unix(connection.socket.into()),

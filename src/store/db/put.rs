@@ -191,6 +191,7 @@ impl Db {
         let cell = self.table.arena.cell_mut(handle);
         let old_ms = entry::expires_at_ms(cell, origin_ms);
         let expires_at_ms = expiry.resolve(|| old_ms);
+
         let metadata = Metadata {
             expires_at_ms,
             raw: new.raw,
@@ -202,6 +203,7 @@ impl Db {
             payload: new.bytes,
             metadata,
         };
+
         let is_simple = entry::kind(cell) == EntryKind::Inline && !entry::has_attributes(cell);
         let fits = old_ms.is_some() == expires_at_ms.is_some()
             && is_good_fit(cell.len(), content.bytes(origin_ms));
@@ -213,10 +215,12 @@ impl Db {
         {
             return false;
         }
+
         entry::write(cell, &content, origin_ms);
         if let Some(clock) = write.access_clock() {
             entry::touch(cell, clock, self.eviction.eras.now());
         }
+
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
         }
@@ -247,6 +251,7 @@ impl Db {
                 write,
             );
         }
+
         let expires_at_ms = expiry.resolve(|| self.expires_at_ms(found?));
         let metadata = Metadata {
             expires_at_ms,
@@ -397,6 +402,7 @@ impl Db {
         {
             return self.replace_value(key, found, &content, write);
         }
+
         self.put_object(
             key,
             found,
@@ -501,6 +507,7 @@ impl Db {
             value,
             spare_bytes: 0,
         });
+
         let payload = number.to_le_bytes();
         let content = EntryContent {
             kind: EntryKind::Object,
@@ -552,12 +559,14 @@ impl Db {
         self.remove_stale(key);
         self.before_change(key.hashed, None);
         self.has_changed = true;
+
         let handle = self.table.arena.allocate(length)?;
         let cell = self.table.arena.cell_mut(handle);
         entry::reset(cell, write.access_clock().unwrap_or(0));
         entry::set_era(cell, self.eviction.eras.now());
         entry::write(cell, content, self.table.expiry_origin_ms);
         self.table.link(key.hashed, handle)?;
+
         let expires_at_ms = content.metadata.expires_at_ms;
         if let Some(expires_at_ms) = expires_at_ms {
             self.expiry.insert(expires_at_ms, handle, |other| {
@@ -578,6 +587,7 @@ impl Db {
             self.attribute_index
                 .link(&self.table, key.hashed.slot, handle);
         }
+
         self.notify_write(key, handle, KeyState::Absent, expires_at_ms, Edit::Whole);
         Ok(())
     }
@@ -596,21 +606,25 @@ impl Db {
         let Some(found) = found else {
             return self.insert_entry(key, content, length, write);
         };
+
         let old = self.handle(found);
         let edit = write.edit();
         if edit.is_some() {
             self.before_change(key.hashed, Some(old));
         }
+
         let mut old_deadline_ms = self.table.expires_at_ms(old);
         let had_attributes = entry::has_attributes(self.table.arena.cell(old));
         let old_fields_ms = next_field_expiry_ms(&self.table, old);
         let bytes_before = self.table.footprint(old);
+
         // This is the last step that can fail, so an error leaves the old entry in all indexes.
         let new = if is_good_fit(self.table.arena.cell(old).len(), length) {
             old
         } else {
             self.table.arena.allocate(length)?
         };
+
         // Only an entry with attributes can be marked as stale. Its deadline is then later than its
         // expiration.
         if had_attributes {
@@ -619,6 +633,7 @@ impl Db {
             self.attribute_index
                 .unlink(&self.table, key.hashed.slot, old);
         }
+
         if new != old {
             // The header names the segment of the eviction queue, so the entry keeps its place
             // there.
@@ -627,11 +642,13 @@ impl Db {
             self.table.index.replace(key.hashed, old, new);
             self.table.arena.free(old);
         }
+
         let cell = self.table.arena.cell_mut(new);
         entry::write(cell, content, origin_ms);
         if let Some(clock) = write.access_clock() {
             entry::touch(cell, clock, self.eviction.eras.now());
         }
+
         let Metadata {
             expires_at_ms,
             attributes,
@@ -652,6 +669,7 @@ impl Db {
         {
             self.has_changed = true;
         }
+
         let bytes = self.table.footprint(new);
         if new != old {
             self.eviction
@@ -669,6 +687,7 @@ impl Db {
             self.eviction
                 .update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
         }
+
         if let Some(edit) = edit {
             self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
         }

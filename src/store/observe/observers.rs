@@ -190,6 +190,7 @@ impl Observers {
         {
             fill_leases.end(key);
         }
+
         let flags = self.flags_of(slot);
         // The owner of a hidden slot publishes its events.
         let mut has_grown = false;
@@ -200,6 +201,7 @@ impl Observers {
             self.events.push((event, key.into()));
             has_grown = true;
         }
+
         if flags & HIDDEN != 0
             && let Some(with_ttl) = self.hidden.get_mut(&slot)
         {
@@ -210,6 +212,7 @@ impl Observers {
                 .saturating_sub(usize::from(before == KeyState::Volatile));
             self.hidden_with_ttl = self.hidden_with_ttl + *with_ttl - with_ttl_before;
         }
+
         // A Redis that replicates this node gets only the node's own slots.
         if flags & HIDDEN == 0
             && let Some(keys) = &mut self.changed_keys

@@ -288,6 +288,7 @@ impl ReplicationLog {
             segments.reserve_exact(1);
             segments.push(Segment::Frames(self.take_records()));
         }
+
         // `changesets_from` finds a changeset by its distance from the end.
         debug_assert!(
             self.sealed
@@ -299,6 +300,7 @@ impl ReplicationLog {
             segments,
             ends_batch,
         });
+
         self.open_changeset += 1;
         self.segment_bytes = 0;
         self.seal_cost = if ends_batch {
@@ -311,10 +313,12 @@ impl ReplicationLog {
         } else {
             self.batch_changesets + 1
         };
+
         self.sealed_bytes += changeset.bytes();
         self.shared_bytes += changeset.shared_bytes();
         self.longest_bytes = self.longest_bytes.max(changeset.bytes());
         self.sealed.push_back(Arc::clone(&changeset));
+
         // The new changeset always stays, or a replica that has kept up would lose its copies, too.
         while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
             self.drop_oldest_changeset();

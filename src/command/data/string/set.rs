@@ -191,6 +191,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
     let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
+
     if cx.is_overtaken(&key)
         && !options.get
         && matches!(
@@ -206,6 +207,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
+
     let fill = match options.token {
         None => Fill::without_token(cx, &key, options.is_unconditional()),
         // The reply would not say whether the fill was refused.
@@ -216,6 +218,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     }
+
     let found = if options.get {
         get_string(cx, &key)?
     } else {
@@ -224,6 +227,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let writes = options.condition == SetCondition::Always
         || options.condition.holds(cx.data.db(&key), found)?
         || options.condition == SetCondition::IfAbsent && !options.get && refresh::hides(cx, &key);
+
     // The old value is written to the reply before it is replaced. If that fails, the reply is
     // truncated.
     let mark = cx.reply.mark();
@@ -234,6 +238,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         cx.reply.null();
     }
+
     if !writes {
         if found.is_none() {
             // The client has a newer value than a stale entry, or than a fill that is under way.
@@ -241,6 +246,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
+
     let stored = store_by_rule(cx, &key, found, &args[2], expiry, &options, fill);
     if stored.is_err() {
         cx.reply.truncate_to(mark);
@@ -290,6 +296,7 @@ fn store_with_attributes(
     let value = kept_value(cx, value).map_or(NewValue::String(value.into()), NewValue::Decoded);
     let db = cx.data.db(key);
     let expires_at_ms = expiry.resolve(|| db.expires_at_ms(found?));
+
     let cost_ms = implied
         .fill
         .map_or(0, |fill| fill.stored_cost_ms(expires_at_ms, cx.now_ms));
@@ -302,6 +309,7 @@ fn store_with_attributes(
         raw: false,
         attributes: attributes.as_attributes(),
     };
+
     db.put(key, found, value, metadata, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, "set", expiry);

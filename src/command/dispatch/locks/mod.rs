@@ -59,6 +59,7 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     let args = *args;
     let command = cx.command;
     let spec = command.spec;
+
     if spec.script.is_some() {
         lookahead.access = Access::ScriptKey;
         if let Some(bytes) = single_declared_key(command, args) {
@@ -66,6 +67,7 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
             return cx.data.lock_key(bytes, target);
         }
     }
+
     // EXEC and PURGE lock their shards themselves.
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
     let slot_shard = cx.data.shards_of(cx.slot.filter(|_| !locks_itself));
@@ -76,6 +78,7 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
             .data
             .lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
+
     let Lookahead {
         command_keys,
         has_hot_key,
@@ -91,6 +94,7 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     if !is_locked {
         cx.data.lock_shards(slot_shard | shards);
     }
+
     prefetch_keys(&cx.data, command_keys);
     cx.data.hashed_keys = command_keys;
 }
@@ -165,6 +169,7 @@ pub(crate) fn needed_shards(
     if let Some(key) = args.get(spec.single_key).filter(|_| spec.single_key != 0) {
         return ShardSet::of(data.key(key).shard);
     }
+
     if spec.has_keys() {
         if spec
             .hidden_keys
@@ -184,6 +189,7 @@ pub(crate) fn needed_shards(
             data.shard_map().database_set()
         };
     }
+
     let visits_data = spec.has(WRITE) || (keeps_locks && spec.has(READONLY));
     // Such commands visit all shards, which must be locked in ascending order.
     let visits_all = keeps_locks && spec.all_shards;
@@ -235,6 +241,7 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
                 .queue(cx.data.locked_shards(), changes),
         )
     };
+
     if cx.hub.clients.blocked.any() {
         cx.data.take_ready_keys(&mut cx.worker.ready_keys);
     }
@@ -282,6 +289,7 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
     if cx.hub.keyspace.has_reservations() {
         check_script_reservation(cx)?;
     }
+
     let error = match cx.slot {
         _ if changes_all && cx.hub.cluster.router.is_ownership_changing() => {
             cx.data.unlock();
@@ -368,10 +376,12 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     {
         return busy;
     }
+
     if let Some(link) = cx.session.link_mut().filter(|link| link.is_shared) {
         // The gateway repeats the request over a link that may block.
         return link.record_busy(cx.slot);
     }
+
     cx.must_retry = true;
     Error::BusyScript
 }

@@ -80,10 +80,12 @@ impl Applier {
             .map(Bytes::len)
             .sum();
         let count = (bytes / BYTES_PER_GROUP_MIN).clamp(1, threads.count());
+        // All batches of a shard go to the same group, which keeps their order.
         let mut groups: Vec<Vec<AtomicBatch>> = (0..count).map(|_| Vec::new()).collect();
         for batch in batches {
             groups[usize::from(batch.shard) % count].push(batch);
         }
+
         let mut outcomes = Vec::new();
         let mut tasks = Vec::new();
         for (number, group) in groups
@@ -99,6 +101,7 @@ impl Applier {
                 tasks.push(threads.replication(number + 1).spawn(applying));
             }
         }
+
         for task in tasks {
             outcomes.push(task_result(task.await).await);
         }
@@ -123,6 +126,7 @@ impl Applier {
             .ownership
             .claim(self.primary, &all, |copies| all.is_subset(&copies.complete));
         let claim = claim.ok_or_else(|| BatchError::Unclaimed(Box::new(all)))?;
+
         let mut pace = Pace::default();
         for batch in batches {
             let slots = slots_of(slice::from_ref(&batch))?;
@@ -150,10 +154,12 @@ impl Applier {
         let keyspace = &self.hub.keyspace;
         let mut incoming = IncomingSlots::of_hidden(slots.iter());
         incoming.set_clock_offset(batch.sent_ms, batch.received_ms);
+
         let shards = keyspace.shard_map().shards_of(slots.iter());
         wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
         keyspace.record_replicated(slots.iter(), self.hub.clock.mono_ms());
+
         let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;
         for chunk in batch.chunks {
@@ -167,6 +173,7 @@ impl Applier {
                 .process
                 .resident
                 .count_incoming(keyspace, records.len());
+
             let is_short = !is_split && changes <= RECORDS_PER_STEP;
             let now_ms = self.hub.clock.wall_ms();
             if is_short
@@ -177,12 +184,14 @@ impl Applier {
                 pace.step().await;
                 break;
             }
+
             if in_steps.is_none() {
                 // Clients that read from this replica must not see a part of the atomic batch.
                 let begun = claim.begin_batch(slots);
                 in_steps =
                     Some(begun.ok_or_else(|| BatchError::Unclaimed(Box::new(slots.clone())))?);
             }
+
             let mut records = Bytes::from(records);
             while !records.is_empty() {
                 wait_for_training(keyspace).await;
@@ -196,6 +205,7 @@ impl Applier {
                 }
             }
         }
+
         Ok(incoming.take_lost_keys())
     }
 

@@ -145,6 +145,7 @@ impl ReplicaReceiver {
         // An earlier table could lack a primary that another thread has added since.
         let table = self.ownership.table();
         table.current_member(process.id, process.incarnation)?;
+
         primaries.retain(|_, known| {
             let is_current = table
                 .current_member(known.process.id, known.process.incarnation)
@@ -154,6 +155,7 @@ impl ReplicaReceiver {
             }
             is_current
         });
+
         if let Some(known) = primaries.get(&process.id) {
             return Some(Arc::clone(known));
         }
@@ -363,11 +365,13 @@ impl ReplicaReceiver {
         if stream <= copies.stream {
             return Err("a later stream is open".into());
         }
+
         copies.stream = stream;
         copies.messages = 0;
         copies.first_missing = 0;
         // The primary sends an incomplete atomic batch again from its first changeset.
         copies.batches.clear();
+
         let wanted = SlotSet::from_ranges(slots);
         let kept = SlotSet::from_ranges(kept);
         let from = primary.process.id;
@@ -383,6 +387,7 @@ impl ReplicaReceiver {
         };
         self.release_copies(primary, &wanted.union(&kept).union(&copying));
         copies.promised = wanted.intersection(&present.complete);
+
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
         // The primary checks its credit before it builds a message, so the last one may exceed it.
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
@@ -393,6 +398,7 @@ impl ReplicaReceiver {
         });
         let applying = Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue);
         self.rpc.pool().threads().receiving(from).spawn(applying);
+
         Ok(RpcResponse::Attached {
             slots: copies.promised.to_ranges(),
             changesets: copies
@@ -444,6 +450,7 @@ impl ReplicaReceiver {
         else {
             return Err(PeerError::Undecodable);
         };
+
         let primary = self.primaries.lock().get(&from.node_id).map(Arc::clone);
         let primary = primary.filter(|primary| primary.process.incarnation == from.incarnation);
         let primary = primary.ok_or(PeerError::OldStream)?;
@@ -452,6 +459,7 @@ impl ReplicaReceiver {
             .as_ref()
             .filter(|queue| queue.stream == stream)
             .ok_or(PeerError::OldStream)?;
+
         let room = Arc::clone(&open.room).try_acquire_many_owned(payload.len() as u32);
         let is_queued = match room {
             Ok(room) => {
@@ -488,6 +496,7 @@ impl ReplicaReceiver {
         let mut idle_ms = 0;
         let mut pressure_bytes = 0;
         let mut is_full = self.hub.is_full_as_replica();
+
         loop {
             // The primary of a full replica sends no changes, and must learn all the same when
             // there is room again.
@@ -496,6 +505,7 @@ impl ReplicaReceiver {
             } else {
                 STREAM_IDLE_MS
             };
+
             let mut messages = Vec::new();
             let receiving = timeout(
                 Duration::from_millis(wait_ms),
@@ -506,12 +516,14 @@ impl ReplicaReceiver {
                 received = receiving => received.is_err(),
                 () = self.wait_for_loss(&primary, stream, &mut changes) => false,
             };
+
             let mut copies = primary.copies.lock().await;
             // A later stream has opened. It has told the primary which changesets are applied, so
             // these messages will be sent again.
             if copies.stream != stream {
                 return;
             }
+
             idle_ms = if has_timed_out { idle_ms + wait_ms } else { 0 };
             // Without messages, a short timeout only reports the free memory again. In all other
             // cases the stream has ended: it was idle for too long, its queue has overflowed, or a
@@ -525,12 +537,14 @@ impl ReplicaReceiver {
             };
             // The response allows further messages, which need the room of these.
             drop(messages);
+
             if let Err(Some(error)) = result {
                 let address = self.rpc.address(from);
                 if let Some(peer) = address {
                     self.rpc.pool().peer_errors().record(error, peer);
                 }
             }
+
             pressure_bytes = self.hub.pressure_bytes(from);
             is_full = self.hub.is_full_as_replica();
             let is_refused = result.is_err();
@@ -545,11 +559,13 @@ impl ReplicaReceiver {
                 is_refused,
             };
             drop(copies);
+
             // If it is lost, the next one has the same, or the primary opens another stream.
             self.rpc.notify(from, &response, &[]);
             // The primary fetches the response if this node cannot connect to it.
             *primary.response.lock() = Some(response);
             primary.has_responded.notify_one();
+
             if is_refused {
                 // The lock of the copies is free, so the next stream may have its queue in place
                 // already.
@@ -607,6 +623,7 @@ impl ReplicaReceiver {
             name_bytes(&copies.missing) <= MISSING_MAX_BYTES,
             "a response has a bounded list of lost keys"
         );
+
         if broken.is_empty() {
             return Ok(());
         }
@@ -631,6 +648,7 @@ impl ReplicaReceiver {
             }
             self.collect_batches(copies, message, &mut batches)?;
         }
+
         let applier = Applier {
             hub: Arc::clone(&self.hub),
             ownership: Arc::clone(&self.ownership),
@@ -646,6 +664,7 @@ impl ReplicaReceiver {
             }
         }
         result?;
+
         copies.messages += messages.len() as u64;
         self.update_slots(copies, from)
     }
@@ -664,6 +683,7 @@ impl ReplicaReceiver {
             .missing
             .drain(..known.min(copies.missing.len()))
             .count() as u64;
+
         let received_ms = self.hub.clock.wall_ms();
         for part in changesets::parts(&message.payload) {
             let ChangesetPart {
@@ -672,12 +692,14 @@ impl ReplicaReceiver {
                 number,
                 changes,
             } = part.ok_or(Some(PeerError::Undecodable))?;
+
             let begun = copies.batches.remove(&shard);
             if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len()
                 > ATOMIC_BATCH_MAX_BYTES
             {
                 return Err(Some(PeerError::ReplicationOverload));
             }
+
             let (memory, chunks) = match begun {
                 // Most atomic batches fit into one part, and need no copy of their bytes.
                 None if ends_batch => (
@@ -695,6 +717,7 @@ impl ReplicaReceiver {
                     (std::mem::take(&mut batch.memory), batch.into_chunks())
                 }
             };
+
             batches.push(AtomicBatch {
                 shard,
                 changeset: number,

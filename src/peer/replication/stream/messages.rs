@@ -27,6 +27,7 @@ impl Stream {
         if !self.is_open || self.in_flight_bytes >= self.credit {
             return false;
         }
+
         let mut message = SentMessage {
             sent_ns: now_ns,
             bytes: 0,
@@ -38,6 +39,7 @@ impl Stream {
         if let Some((shard, reader)) = self.split_changeset.take() {
             self.add_changeset(keyspace, shard, reader, payload, &mut message.changesets);
         }
+
         let shards = self.shards.len();
         // Each message begins behind the last shard of the one before, or a busy shard would starve
         // the later ones.
@@ -59,6 +61,7 @@ impl Stream {
             }
             self.first_shard = (shard + 1) % shards;
         }
+
         let is_idle = self.in_flight.is_empty();
         if payload.len() == start {
             // These changesets have no changes for the replica, so they need no message. But they
@@ -75,6 +78,7 @@ impl Stream {
             // The message is a heartbeat, and its changesets have been counted above.
             message.changesets.clear();
         }
+
         // A replica that had everything has not stalled, however long ago its last response was.
         if std::mem::take(&mut self.is_caught_up) {
             self.progress_ns = now_ns;
@@ -100,6 +104,7 @@ impl Stream {
         if next == 0 || next >= end {
             return;
         }
+
         let Some(changesets) = keyspace
             .try_lock_for(shard, BUSY_WAIT)
             .map(|shard| shard.changesets_from(next))
@@ -119,6 +124,7 @@ impl Stream {
             self.remove_slots(keyspace, &self.slots.iter().filter(is_lost).collect());
             return self.close();
         };
+
         for changeset in changesets
             .into_iter()
             .take_while(|changeset| changeset.number < end)
@@ -149,6 +155,7 @@ impl Stream {
             self.split_changeset.is_none(),
             "a split changeset ends its message"
         );
+
         let start = payload.len() + PART_HEAD_BYTES;
         payload.resize(start, 0);
         let select = |slot| {
@@ -161,11 +168,13 @@ impl Stream {
             put_change(slot, record, payload);
             payload.len() < MESSAGE_BYTES
         });
+
         let number = reader.changeset().number;
         let ends_batch = is_complete && reader.changeset().ends_batch;
         self.split_changeset = (!is_complete).then_some((shard, reader));
         let position = &mut self.shards[shard];
         position.next = number + 1;
+
         // The end of an atomic batch is sent even without changes, or the replica would never apply
         // the parts that it has.
         if payload.len() > start || ends_batch && position.is_batch_open {
@@ -181,6 +190,7 @@ impl Stream {
         } else {
             payload.truncate(start - PART_HEAD_BYTES);
         }
+
         // The replica applies whole atomic batches only, so a changeset within one does not count
         // as applied.
         if ends_batch {
@@ -203,6 +213,7 @@ impl Stream {
             self.is_caught_up = self.in_flight.is_empty();
             self.is_excused = false;
         }
+
         debug_assert!(
             !self.in_flight.is_empty() || self.in_flight_bytes == 0,
             "each message returns its credit"

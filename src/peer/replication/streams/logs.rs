@@ -84,6 +84,7 @@ impl ReplicaStreams {
             unreleased,
             ..
         } = &mut *state;
+
         // Shards without new changes are visited, too, as long as they have changesets to release.
         let shards = shards | *unreleased;
         let mut unsealed = UnsealedShards::default();
@@ -96,18 +97,22 @@ impl ReplicaStreams {
                 unsealed.reserved.insert(shard);
                 continue;
             };
+
             // Encoding a large collection here would keep the lock of all streams for too long.
             if guard.seal_cost() > SealCost::Low {
                 unsealed.long.insert(shard);
             } else if guard.seal().is_some_and(|changeset| !changeset.ends_batch) {
                 unsealed.unfinished.insert(shard);
             }
+
             // Another thread may have sealed changesets, and the log may have dropped its changes.
             let end = guard.open_changeset();
             if end > sealed[shard] {
                 sealed[shard] = end;
                 has_changes = true;
             }
+
+            // The backlog keeps a changeset as long as any replica needs it.
             let needed = streams
                 .values()
                 .filter_map(|(stream, _)| stream.first_needed(shard))
@@ -115,6 +120,7 @@ impl ReplicaStreams {
                 .unwrap_or(end);
             guard.release_changesets(needed);
             backlog[shard] = guard.backlog_bytes();
+
             let is_too_long = backlog.iter().sum::<usize>() > keyspace.backlog_bytes_max();
             if is_too_long && backlog.iter().all(|bytes| *bytes <= backlog[shard]) {
                 // The shard with the largest backlog drops the changesets that only its slowest
@@ -127,12 +133,14 @@ impl ReplicaStreams {
                 );
                 backlog[shard] = guard.backlog_bytes();
             }
+
             if needed < end {
                 unreleased.insert(shard)
             } else {
                 unreleased.remove(shard)
             }
         }
+
         if has_changes {
             for (_, wake) in streams.values() {
                 wake.notify_one();
@@ -148,6 +156,7 @@ impl ReplicaStreams {
         let now_ns = self.hub.clock.mono_ns();
         state.history.record(&state.sealed, now_ns);
         let due = state.history.due_changesets(now_ns);
+
         let is_backlog_long = state.backlog.iter().sum::<usize>()
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
         // A replica that is still receiving its first copy does not count, and must not slow the
@@ -158,6 +167,7 @@ impl ReplicaStreams {
                     || !stream.has_applied(due)
                     || !stream.counted.is_subset(&stream.slots))
         };
+
         // Without a log, there is no position for which a write could wait.
         let is_lagging =
             state.streams.values().any(|(stream, _)| lags(stream)) && !state.logged.is_empty();

@@ -35,6 +35,7 @@ impl ReplicaStreams {
         let copy = state.copies.get(&to.id).copied().unwrap_or(0);
         let joining = state.joining.get(&to.id).cloned().unwrap_or_default();
         let table = self.hub.cluster.router.view().table.full_version();
+
         self.with_locked_stream(&mut state, to, |(current, ..)| {
             current.close();
             current.opening = stream;
@@ -65,6 +66,7 @@ impl ReplicaStreams {
         else {
             return false;
         };
+
         let slots = SlotSet::from_ranges(slots);
         let credit = *credit as usize;
         // Changesets do not count as applied before these keys have arrived.
@@ -78,6 +80,7 @@ impl ReplicaStreams {
                 stream.known_missing = missing.len() as u64;
             }
         });
+
         self.end_unused_logs(&mut self.state.lock());
         self.publish_unresponsive();
         true
@@ -102,6 +105,7 @@ impl ReplicaStreams {
         let keyspace = &self.hub.keyspace;
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
+
         self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
             // A message or its response may have been lost. The next stream finds out where to
@@ -110,6 +114,7 @@ impl ReplicaStreams {
                 stream.close();
                 return false;
             }
+
             let Stream {
                 number,
                 next_sequence: sequence,
@@ -122,6 +127,7 @@ impl ReplicaStreams {
                 now_ms: self.hub.clock.wall_ms(),
                 known_missing,
             };
+
             out.clear();
             out.extend(message::encode(&request, &[]));
             stream.next_message(keyspace, sealed, now_ns, out)
@@ -147,6 +153,7 @@ impl ReplicaStreams {
         if self.open_stream(from) != Some(*number) {
             return;
         }
+
         self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
         // The lock is free between the steps below, and `repair` may wait long for a shard. A later
         // stream may open in that time. It numbers its messages from 0 again, so this response
@@ -165,8 +172,10 @@ impl ReplicaStreams {
             stream.known_missing = known.max(end);
             known.saturating_sub(*first_missing) as usize
         });
+
         // The messages do not count as applied before these keys have arrived.
         self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
+
         let now_ns = self.hub.clock.mono_ns();
         self.with_stream(from, |(stream, _, wake)| {
             if stream.number != *number {
