@@ -14,7 +14,10 @@ pub fn fill(client: &mut Client, observer: &mut Client) {
     let mut numbers = 0..;
     while count(observer, "evicted_keys") == 0 {
         for number in numbers.by_ref().take(BATCH) {
-            client.check(&format!("SETRANGE fill:{number} 249999 x"), "250000");
+            client.send_line(&format!("SETRANGE fill:{number} 249999 x"));
+        }
+        for _ in 0..BATCH {
+            client.expect("250000");
         }
     }
 }

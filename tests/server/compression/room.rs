@@ -21,7 +21,7 @@ fn a_lower_limit_evicts_nothing_that_fits_compressed() {
 
 #[test]
 fn a_large_value_evicts_nothing_that_fits_compressed() {
-    const KEYS: usize = 15_000;
+    const KEYS: usize = 26_000;
     let server = Server::start(&["--maxmemory", "32mb"]);
     let mut client = server.connect();
     client.check("SELECT 3", "OK");
@@ -29,7 +29,7 @@ fn a_large_value_evicts_nothing_that_fits_compressed() {
     assert_eq!(
         server
             .connect()
-            .cmd(&["SET", "large", &noise(0, 23 << 20)])
+            .cmd(&["SET", "large", &noise(0, 15 << 20)])
             .text(),
         "OK"
     );
