@@ -9,7 +9,10 @@ const COLUMNS_MAX: usize = 100;
 #[test]
 fn comments_are_wrapped() {
     let found = sources().iter().flat_map(wide_comments).collect();
-    assert_none(&format!("wrap these comments at {COLUMNS_MAX} columns:"), found);
+    assert_none(
+        &format!("wrap these comments at {COLUMNS_MAX} columns:"),
+        found,
+    );
 }
 
 #[test]
@@ -19,7 +22,10 @@ fn violations_are_found() {
     assert!(wide(format!("//{words}")).is_empty());
     assert_eq!(wide(format!("/// A.\n///{words}")), ["src/a.rs:2"]);
     assert_eq!(wide(format!("f(); //{words}")), ["src/a.rs:1"]);
-    assert_eq!(wide(format!("//! ```\n//!{words}\n//! ```\n//!{words}")), ["src/a.rs:4"]);
+    assert_eq!(
+        wide(format!("//! ```\n//!{words}\n//! ```\n//!{words}")),
+        ["src/a.rs:4"]
+    );
     assert!(wide(format!("f(\"\n///{words}\");")).is_empty());
     assert!(wide(format!("/// |{words}\n/// #{words}")).is_empty());
     assert!(wide(format!("/// [a]: {}", "b".repeat(COLUMNS_MAX))).is_empty());

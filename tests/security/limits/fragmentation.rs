@@ -7,7 +7,7 @@ use std::thread;
 use support::client::{Client, encode};
 use support::server::{Server, wait_until};
 
-use crate::security::limits::{CODE_MAX_BYTES, MEGABYTE, peak_bytes, status_bytes};
+use support::limits::{CODE_MAX_BYTES, MEGABYTE, peak_bytes, status_bytes};
 
 /// With a much smaller limit, the 32 MB would hide the waste.
 const LIMIT_BYTES: usize = 160 * MEGABYTE;

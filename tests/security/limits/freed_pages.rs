@@ -8,7 +8,7 @@ use larder::base::rng::Rng;
 use support::client::encode;
 use support::server::Server;
 
-use crate::security::limits::{MEGABYTE, status_bytes};
+use support::limits::{MEGABYTE, status_bytes};
 
 const WRITERS: usize = 4;
 /// The writes amount to this multiple of `maxmemory`.

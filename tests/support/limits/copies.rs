@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::thread;
 
 use crate::client::{Client, encode};
-use crate::security::limits::{MEGABYTE, peak_bytes};
+use crate::limits::{MEGABYTE, peak_bytes};
 
 pub const FLAGS: [&str; 4] = ["--maxmemory", "64mb", "--threads", "4"];
 const PEAK_MAX_BYTES: usize = (64 + 64 / 4 + 32) * MEGABYTE;
