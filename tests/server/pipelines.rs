@@ -87,6 +87,26 @@ fn a_pipeline_may_be_written_before_its_replies_are_read() {
 }
 
 #[test]
+fn writes_behind_unread_replies_may_exceed_the_bound_of_a_request() {
+    const READS: usize = 1_000;
+    const WRITES: usize = 8_000;
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let mut client = server.connect();
+    let value = "v".repeat(10_000);
+    assert_eq!(client.cmd(&["SET", "key", &value]).text(), "OK");
+
+    client.send_raw(&encode(&["GET", "key"]).repeat(READS));
+    client.send_raw(&encode(&["SET", "key", &value]).repeat(WRITES));
+
+    for _ in 0..READS {
+        assert_eq!(client.reply().text(), value);
+    }
+    for _ in 0..WRITES {
+        client.expect("OK");
+    }
+}
+
+#[test]
 fn a_client_that_never_reads_may_send_a_bounded_amount() {
     let server = Server::start(&["--threads", "1", "--client-query-buffer-limit", "32mb"]);
     let mut observer = server.connect();

@@ -4,8 +4,9 @@
 //! executes nothing and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A
 //! client that writes its whole pipeline before it reads would now wait forever, and so would the
 //! server. After [`DEADLOCK_MS`] without progress the connection therefore reads on, within the
-//! bound for one request and `client-query-buffer-limit`. The requests still wait, because their
-//! replies may be far larger than they are.
+//! bound for one request and `client-query-buffer-limit`. From then on, requests run while they
+//! take more memory than the unsent replies. So a pipeline of reads waits mostly as requests, and
+//! one of writes as replies.
 //!
 //! A client that has not authenticated gets none of this. While more than
 //! [`UNAUTHENTICATED_OUTPUT_BYTES`] of its replies are unsent, nothing is read from it.
@@ -91,10 +92,13 @@ impl Connection {
     /// Unsent bytes above which no further request is executed; 0 for no limit.
     #[inline]
     pub(super) fn high_watermark(&self, config: &Config) -> u64 {
-        if self.is_unauthenticated() {
-            UNAUTHENTICATED_OUTPUT_BYTES
-        } else {
-            config.client_output_high_watermark
+        let configured = config.client_output_high_watermark;
+        match self.backpressure {
+            _ if self.is_unauthenticated() => UNAUTHENTICATED_OUTPUT_BYTES,
+            Backpressure::Relaxed if configured != 0 => {
+                configured.max(self.guard.client.query_bytes.load(Ordering::Relaxed) as u64)
+            }
+            _ => configured,
         }
     }
 
