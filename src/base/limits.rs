@@ -101,8 +101,6 @@ pub const WAKE_BATCH: usize = 32;
 pub const UNSUBSCRIBE_BATCH: usize = 1024;
 /// A closing connection is cut off if its peer reads nothing for this long.
 pub const CLOSE_LINGER_MS: u64 = 10_000;
-/// A client whose input was refused counts as done with sending after this long a silence.
-pub const DISCARD_SILENCE_MS: u64 = 1000;
 /// Longest name of a client or of its library.
 pub const LABEL_MAX_BYTES: usize = 4096;
 /// Interval at which a worker checks a share of its connections for timeouts and limits.

@@ -180,6 +180,19 @@ fn what_can_never_fit_gets_an_error_and_changes_nothing() {
     assert!(server.connect().line("DBSIZE").integer() >= keys - 2);
 }
 
+#[test]
+fn the_replies_end_behind_the_error_although_the_client_goes_on_sending() {
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let mut client = server.connect();
+    // The value never arrives, so the end cannot come from a pause behind the request.
+    client.send_raw(&set_request("key", 33 * MEGABYTE)[..MEGABYTE]);
+    assert!(client.reply().to_string().starts_with("-OOM"));
+    assert!(client.is_closed_by_server());
+
+    // The server has not given up on a silent client: it still takes the rest of the input.
+    client.send_raw(&vec![b'x'; 32 * MEGABYTE]);
+}
+
 /// The client is still sending when the server learns that.
 #[test]
 fn input_that_turns_out_too_long_gets_the_error_and_does_not_run() {

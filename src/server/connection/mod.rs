@@ -89,8 +89,6 @@ pub(crate) struct Connection {
     awaits_certificate: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
-    /// Runs while the client is silent in [`ConnectionState::Discarding`].
-    silence: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
@@ -101,8 +99,8 @@ pub(crate) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
     Open,
-    /// Drops the rest of the input for which there is no memory, so that its client gets to read
-    /// the error. Then it is `Closing`.
+    /// Drops all input behind a request for which there is no memory, because most clients read the
+    /// error only after their last write. It is `Closing` at the end of the input.
     Discarding,
     /// Executes nothing more, and closes when all replies are written.
     Closing,
@@ -177,7 +175,6 @@ impl Connection {
             backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
-            silence: None,
             waker: None,
             pipeline: None,
             guard,

@@ -9,14 +9,11 @@
 
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::movable::MovableState;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{DISCARD_SILENCE_MS, READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
+use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use larder_command::core::context::WorkerLocal;
 use larder_command::dispatch::prefetch::Access;
 use larder_hub::clients::flag;
@@ -407,27 +404,18 @@ impl Connection {
         }
         budget.reads -= 1;
 
-        match self.stream.poll_read(cx, &mut scratch.input) {
-            Poll::Pending => {
-                // More arguments or requests may follow the refused value, and most clients read
-                // only after their last write.
-                let silence = self.silence.get_or_insert_with(|| {
-                    Box::pin(sleep(Duration::from_millis(DISCARD_SILENCE_MS)))
-                });
-                if self.movable.missing_bytes != 0 || silence.as_mut().poll(cx).is_pending() {
-                    return self.on_no_input();
-                }
-                self.movable.state = ConnectionState::Closing;
-                NextStep::Continue
-            }
-            Poll::Ready(Ok(length)) if length > 0 => {
-                self.silence = None;
-                self.count_read(&scratch.worker, length);
-                self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
-                NextStep::Continue
-            }
-            Poll::Ready(_) => NextStep::Close,
+        // A client that goes on sending must learn that no further reply will come.
+        if self.movable.unsent.is_none() {
+            self.stream.close_sending();
         }
+
+        match self.stream.poll_read(cx, &mut scratch.input) {
+            Poll::Pending => return self.on_no_input(),
+            Poll::Ready(Ok(0)) => self.movable.state = ConnectionState::Closing,
+            Poll::Ready(Ok(length)) => self.count_read(&scratch.worker, length),
+            Poll::Ready(Err(_)) => return NextStep::Close,
+        }
+        NextStep::Continue
     }
 
     /// Updates the buffer sizes in CLIENT LIST and for the ledger. Used input counts until it is

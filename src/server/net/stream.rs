@@ -157,25 +157,26 @@ impl ClientStream {
             )
     }
 
-    /// Closes the sending side and discards received input. If a socket is closed with unread
-    /// input, the kernel sends a reset, which can destroy replies on their way to the client.
-    pub(crate) fn close_gracefully(&mut self) {
+    /// Closes the sending side, so that the client reads the end behind its replies. Returns the
+    /// socket if that has succeeded.
+    pub(crate) fn close_sending(&mut self) -> Option<SockRef<'_>> {
         let socket = match self {
             Self::Tcp(socket) => SockRef::from(&*socket),
             Self::Unix(socket) => SockRef::from(&*socket),
-            Self::Simulated(_) => return,
-            Self::Link(socket) => match socket.transport.registered() {
-                Some(socket) => SockRef::from(socket),
-                None => return,
-            },
-            Self::Tls(socket) => match socket.close() {
-                Some(socket) => SockRef::from(socket),
-                None => return,
-            },
+            Self::Simulated(_) => return None,
+            Self::Link(socket) => SockRef::from(socket.transport.registered()?),
+            Self::Tls(socket) => SockRef::from(socket.close()?),
         };
-        if socket.shutdown(std::net::Shutdown::Write).is_err() {
+        socket.shutdown(std::net::Shutdown::Write).ok()?;
+        Some(socket)
+    }
+
+    /// Closes the sending side and discards received input. If a socket is closed with unread
+    /// input, the kernel sends a reset, which can destroy replies on their way to the client.
+    pub(crate) fn close_gracefully(&mut self) {
+        let Some(socket) = self.close_sending() else {
             return;
-        }
+        };
         let mut scratch = [MaybeUninit::<u8>::uninit(); 4096];
         for _ in 0..CLOSE_DISCARD_MAX / scratch.len() {
             match socket.recv(&mut scratch) {
