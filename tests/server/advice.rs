@@ -63,11 +63,13 @@ fn zipf_is_predicted() {
 }
 
 #[test]
+#[ignore = "nightly: a slow variant of its neighbour"]
 fn drift_is_predicted() {
     assert_predicted("drifting");
 }
 
 #[test]
+#[ignore = "nightly: a slow variant of its neighbour"]
 fn scans_are_predicted() {
     assert_predicted("scan");
 }

@@ -172,6 +172,7 @@ fn check_bounds(kinds: &[Kind], keys_max: usize) {
 }
 
 #[test]
+#[ignore = "nightly: a slow variant of its neighbour"]
 fn many_small_keys_stay_within_the_bounds() {
     check_bounds(&KINDS, usize::MAX);
 }

@@ -38,6 +38,7 @@ fn each_kind_is_bounded_on_a_single_server() {
 }
 
 #[test]
+#[ignore = "nightly: a slow variant of its neighbour"]
 fn each_variant_is_bounded_on_a_single_server() {
     check_server(VARIANTS, &[0]);
 }
