@@ -202,7 +202,10 @@ fn the_dictionary_has_no_short_secret_of_one_key() {
     assert!(text.contains("password_reset"));
     assert_eq!(
         (0..KEYS)
-            .filter(|number| text.contains(&secret(*number)))
+            .filter(
+                |number| memchr::memmem::find(text.as_bytes(), secret(*number).as_bytes())
+                    .is_some()
+            )
             .count(),
         0
     );

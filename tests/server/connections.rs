@@ -675,9 +675,6 @@ fn a_pipeline_of_slow_commands_does_not_starve_other_clients() {
         seen.windows(2).any(is_soon),
         "{seen:?} of {COUNT} were executed"
     );
-    for _ in 0..COUNT {
-        busy.reply();
-    }
 }
 
 #[test]
