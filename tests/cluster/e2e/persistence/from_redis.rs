@@ -1,5 +1,6 @@
 //! The ways from a running Redis or Redis Cluster into a cluster.
 
+use std::net::SocketAddr;
 use std::process::Command;
 
 use support::client::Client;

@@ -10,7 +10,7 @@ use support::limits::entrances::{Entrance, MAXMEMORY, PEAK_MAX_BYTES, check_ways
 use support::limits::ways::{Form, HELD, KINDS, Keys, MERGED, VARIANTS, Way};
 use support::limits::{MEGABYTE, peak_bytes};
 
-const GATEWAY_PORT: u16 = 6380;
+pub const GATEWAY_PORT: u16 = 6380;
 
 /// A hash tag of a slot that the first node owns.
 fn tag(cluster: &Cluster) -> String {
