@@ -139,20 +139,25 @@ pub fn a_crash_among_30_nodes_makes_few_tables(seed: u64) {
     assert!(count > 30 || versions <= 20 && megabytes <= 10.0);
 }
 
-pub fn the_supported_size_survives_its_leader_a_zone_and_a_rollout(seed: u64) {
-    let mut world = World::large(seed, CLUSTER_NODES_SUPPORTED);
+pub fn a_large_cluster_survives_its_leader_a_zone_and_a_rollout(seed: u64) {
+    // The supported size takes longer than all other scripts together, so only a full run has it.
+    let count = match asked("LARDER_TEST_FULL") {
+        Some(_) => CLUSTER_NODES_SUPPORTED,
+        None => NODES as usize,
+    };
+    let mut world = World::large(seed, count);
     world.is_quiet = false;
     world.come_to_rest();
     for victims in [
         vec![world.roles().leader],
-        (0..CLUSTER_NODES_SUPPORTED).step_by(ZONES).collect(),
+        (0..count).step_by(ZONES).collect(),
     ] {
         world.recover_from_crash(&victims);
         start_all(&mut world);
         world.settle(2 * SETTLE_MS);
         world.come_to_rest();
     }
-    for number in 0..CLUSTER_NODES_SUPPORTED {
+    for number in 0..count {
         world.shut_down(&[number]);
         start_all(&mut world);
         world.settle(SETTLE_MS);

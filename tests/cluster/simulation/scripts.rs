@@ -23,7 +23,7 @@ macro_rules! script {
 pub const SCRIPTS: &[Script] = &[
     // The longest script starts first, so that the others run beside it.
     script!(
-        scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout,
+        scale::a_large_cluster_survives_its_leader_a_zone_and_a_rollout,
         1
     ),
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
