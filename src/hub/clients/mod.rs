@@ -89,6 +89,8 @@ pub mod flag {
     /// Follows redirects for database slots, so it may select a database on the client port
     /// (`CLIENT CAPA databases`).
     pub const KNOWS_DATABASES: u32 = 1 << 21;
+    /// `evicted_clients` has counted the client.
+    pub(super) const EVICTED: u32 = 1 << 22;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -309,6 +311,11 @@ impl Client {
         } else {
             self.flags.fetch_and(!bits, Ordering::Relaxed);
         }
+    }
+
+    /// Marks the client as evicted. Returns false if it was marked before.
+    pub(crate) fn mark_evicted(&self) -> bool {
+        self.flags.fetch_or(flag::EVICTED, Ordering::Relaxed) & flag::EVICTED == 0
     }
 
     /// A copy of the labels.

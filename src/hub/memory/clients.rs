@@ -278,7 +278,10 @@ impl Hub {
 
     /// As [`Self::evict_client`], for a connection that closes itself.
     pub fn count_client_eviction(&self, client: &Client, bytes: usize) {
-        self.record_cut_off(client, Cause::ClientsMemory, bytes);
-        self.clients.memory.evicted.fetch_add(1, Relaxed);
+        // A connection that is closing itself may still be killed for the memory that it holds.
+        if client.mark_evicted() {
+            self.record_cut_off(client, Cause::ClientsMemory, bytes);
+            self.clients.memory.evicted.fetch_add(1, Relaxed);
+        }
     }
 }
