@@ -15,7 +15,7 @@ const VERSION: u16 = 10;
 /// Reason why a FUNCTION RESTORE payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidFunctionDump {
-    /// The footer is missing, has an unsupported version or a wrong checksum.
+    /// The footer is missing or has a wrong checksum.
     Footer,
     /// A library is in the format of a release candidate.
     Prerelease,
@@ -41,7 +41,8 @@ pub fn write<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// # Errors
 /// [`InvalidFunctionDump`] if the footer, an opcode or a source is invalid.
 pub fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, InvalidFunctionDump> {
-    let mut rest = value_dump::verify_footer(payload).map_err(|_| InvalidFunctionDump::Footer)?;
+    let (mut rest, _) =
+        value_dump::verify_footer(payload).map_err(|_| InvalidFunctionDump::Footer)?;
     let mut sources = Vec::new();
     let mut left_bytes = DECOMPRESSED_MAX_BYTES;
     while let Some((kind, body)) = rest.split_first() {

@@ -1,10 +1,14 @@
 //! Payload of DUMP and RESTORE: a value in RDB format, the RDB version (2 bytes) and a CRC-64 of
 //! both (8 bytes), all little-endian.
 //!
+//! As in a file, a value of any version is read if its type is known. The version only says whether
+//! Redis or Valkey has defined the number of that type.
+//!
 //! A string's attributes follow its value, as the same auxiliary field as in a file. Redis and
 //! Valkey read only the value.
 
-use crate::item::read_attributes;
+use crate::item::{Vendor, read_attributes};
+use crate::skip;
 use larder_base::crc64::crc64;
 use larder_store::attributes::Attributes;
 use larder_store::capture::records::ATTRIBUTES_FIELD;
@@ -18,7 +22,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// Reason why a RESTORE payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidDump {
-    /// The footer is missing, has an unsupported version or a wrong checksum.
+    /// The footer is missing or has a wrong checksum.
     Footer,
     /// The body is not a valid value.
     Malformed,
@@ -66,22 +70,27 @@ pub fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&sum.to_le_bytes());
 }
 
-/// Verifies the footer and returns the body before it.
+/// Verifies the footer and returns the body before it, and the vendor of its version.
 ///
 /// # Errors
-/// [`InvalidDump::Footer`] if the payload is too short, the version unsupported or the checksum
-/// wrong.
-pub(crate) fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
+/// [`InvalidDump::Footer`] if the payload is too short or the checksum wrong.
+pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], Vendor), InvalidDump> {
     let body = payload
         .len()
         .checked_sub(FOOTER_BYTES)
         .ok_or(InvalidDump::Footer)?;
     let (summed, sum) = payload.split_at(payload.len() - CHECKSUM_BYTES);
-    let version = u16::from_le_bytes([summed[body], summed[body + 1]]);
-    if !rdb::is_known_version(version) || crc64(summed).to_le_bytes() != sum {
+    if crc64(summed).to_le_bytes() != sum {
         return Err(InvalidDump::Footer);
     }
-    Ok(&payload[..body])
+
+    let version = u16::from_le_bytes([summed[body], summed[body + 1]]);
+    let vendor = if version < rdb::VALKEY_VERSION {
+        Vendor::Redis
+    } else {
+        Vendor::Valkey
+    };
+    Ok((&payload[..body], vendor))
 }
 
 /// Decodes the value and the attributes of a DUMP payload.
@@ -92,7 +101,11 @@ pub fn read<'a>(
     payload: &'a [u8],
     thresholds: &Thresholds,
 ) -> Result<(Value, Attributes<'a>), InvalidDump> {
-    Ok(read_body(verify_footer(payload)?, thresholds)?)
+    let (body, vendor) = verify_footer(payload)?;
+    if !skip::is_known(RdbReader::new(body).byte()?, vendor) {
+        return Err(InvalidDump::Malformed);
+    }
+    Ok(read_body(body, thresholds)?)
 }
 
 /// As [`read`], for a payload without its footer.

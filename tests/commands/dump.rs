@@ -92,6 +92,37 @@ fn options_and_errors() {
     });
 }
 
+/// Restores the key `x` from a value with a valid footer of this RDB version.
+fn restore_body(client: &mut Client, body: &[u8], version: u16) -> String {
+    let mut payload = body.to_vec();
+    larder::rdb::value_dump::append_footer(&mut payload, version);
+    restore(client, "x", "0", &payload, "REPLACE").to_string()
+}
+
+#[test]
+fn a_payload_is_judged_by_its_type_and_not_by_its_version() {
+    const REFUSED: &str = "-ERR Bad data format";
+    let server = Server::start(&[]);
+    let client = &mut server.connect();
+    for version in [1, 10, 15, 79, 80, 81, u16::MAX] {
+        assert_eq!(
+            restore_body(client, b"\x00\x01a", version),
+            "OK",
+            "{version}"
+        );
+        client.check("GETDEL x", "\"a\"");
+        assert_eq!(restore_body(client, b"\x63\x01a", version), REFUSED);
+    }
+
+    // Redis and Valkey each number their new types, such as these hashes with field TTLs.
+    let of_redis = b"\x18\0\0\0\0\0\0\0\0\x01\x00\x01f\x01v";
+    let of_valkey = b"\x16\x01\x01f\x01v\xff\xff\xff\xff\xff\xff\xff\xff";
+    assert_eq!(restore_body(client, of_redis, 15), "OK");
+    assert_eq!(restore_body(client, of_redis, 81), REFUSED);
+    assert_eq!(restore_body(client, of_valkey, 81), "OK");
+    assert_eq!(restore_body(client, of_valkey, 15), REFUSED);
+}
+
 #[test]
 fn damaged_payloads_are_rejected() {
     both_protocols(&[], |_, client| {
@@ -107,16 +138,7 @@ fn damaged_payloads_are_rejected() {
                 footer
             );
         }
-        let mut seal = |body: &[u8], version: u16| {
-            let mut whole = body.to_vec();
-            whole.extend_from_slice(&version.to_le_bytes());
-            let sum = larder::base::crc64::crc64(&whole);
-            whole.extend_from_slice(&sum.to_le_bytes());
-            restore(client, "x", "0", &whole, "REPLACE").to_string()
-        };
-        assert_eq!(seal(b"\x00\x01a", 10), "OK");
-        assert_eq!(seal(b"\x00\x01a", 1), "OK");
-        assert_eq!(seal(b"\x00\x01a", 15), footer);
+        client.check("SET x a", "OK");
         for body in [
             &b""[..],
             b"\x00",
@@ -125,7 +147,11 @@ fn damaged_payloads_are_rejected() {
             b"\x02\x02\x01a\x01a",
             b"\x63\x01a",
         ] {
-            assert_eq!(seal(body, 10), "-ERR Bad data format", "{body:x?}");
+            assert_eq!(
+                restore_body(client, body, 10),
+                "-ERR Bad data format",
+                "{body:x?}"
+            );
         }
         client.check("GET x", "\"a\"");
     });

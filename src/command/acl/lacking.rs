@@ -1,6 +1,6 @@
-//! Commands and categories of Redis 8 and Valkey 9 that Larder lacks. Their ACL files name them,
-//! and a rule about a missing command changes nothing. All other unknown names are errors, so that
-//! a typing mistake cannot leave a command allowed.
+//! Commands and categories of Redis 8.8 and Valkey 9.1 that Larder lacks. Their ACL files name
+//! them, and a rule about a missing command changes nothing. All other unknown names are errors, so
+//! that a typing mistake cannot leave a command allowed.
 
 /// Commands, subcommands and categories, separated by spaces. A test compares them with both
 /// servers.

@@ -1,5 +1,5 @@
-//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a
-//! start and in CONFIG SET.
+//! The parameters and values of Redis 8.8 and Valkey 9.1 that Larder lacks, and the effect of each
+//! on a start and in CONFIG SET.
 //!
 //! A name with a final `*` stands for all names with this beginning. A test compares the lists with
 //! both servers.

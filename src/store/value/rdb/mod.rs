@@ -176,15 +176,8 @@ pub fn version_of(body: &[u8]) -> u16 {
     }
 }
 
-/// The RDB version of Redis 8.8.
-const REDIS_VERSION_MAX: u16 = 14;
-/// The RDB version of Valkey 9, which has left a gap for Redis's numbers.
-const VALKEY_VERSION: u16 = 80;
-
-/// Whether values of this RDB version can be decoded, except for types that Larder lacks.
-pub fn is_known_version(version: u16) -> bool {
-    version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
-}
+/// The RDB version of Valkey 9, which has left the lower numbers to Redis.
+pub const VALKEY_VERSION: u16 = 80;
 
 #[cfg(test)]
 mod tests;

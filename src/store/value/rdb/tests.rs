@@ -44,7 +44,6 @@ fn check_round_trip(value: &Value) {
         let back = decode(&bytes, &Thresholds::default()).unwrap();
         assert_eq!(back.value_type(), value.value_type());
         assert_eq!(content(back.as_ref()), content(value.as_ref()));
-        assert!(super::is_known_version(version_of(&bytes)));
         bytes.push(0);
         assert_eq!(
             decode(&bytes, &Thresholds::default()).err(),
