@@ -13,14 +13,13 @@
 
 pub(crate) mod demo;
 mod info;
-mod nodes;
+pub(crate) mod nodes;
 mod status;
 mod wait;
 
 use crate::args::ServerFlags;
 use crate::cluster::nodes::NodeEntry;
 use crate::cluster::wait::Round;
-use crate::health::HealthInfo;
 use crate::output::Output;
 use crate::target::{NotLarder, with_address, with_force_flag};
 use anyhow::{anyhow, bail};
@@ -181,18 +180,8 @@ impl ClusterCommand {
         Ok(Output::success(with_address(&text?, &self.target.endpoint)))
     }
 
-    /// The client port of the contacted node.
-    fn node(&self) -> anyhow::Result<ServerTarget> {
-        match HealthInfo::query(&mut ServerConnection::open(&self.target)?, &self.target) {
-            Ok(info) => nodes::client_port(&self.target, &info),
-            Err(error) if error.is::<NotLarder>() => Err(error),
-            // A user who may not run INFO can still administer the cluster through a client port.
-            Err(_) => Ok(self.target.clone()),
-        }
-    }
-
     fn drain(&self, node: &str, force: bool) -> anyhow::Result<String> {
-        let target = self.node()?;
+        let target = nodes::contacted(&self.target)?;
         let NodeEntry {
             id,
             address,
@@ -215,7 +204,7 @@ impl ClusterCommand {
     }
 
     fn undrain(&self, node: Option<&str>) -> anyhow::Result<String> {
-        let target = self.node()?;
+        let target = nodes::contacted(&self.target)?;
         let id = match node {
             // The other nodes no longer list a node that has left, so ask the node itself.
             None => ServerConnection::open(&target)?.call_text(&["CLUSTER", "MYID"])?,
@@ -229,7 +218,7 @@ impl ClusterCommand {
 
     fn recover(&self, force: bool) -> anyhow::Result<String> {
         change(
-            &self.node()?,
+            &nodes::contacted(&self.target)?,
             if force {
                 &["CLUSTER", "RECOVER", "FORCE"]
             } else {
@@ -243,7 +232,7 @@ impl ClusterCommand {
 
     fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
         change(
-            &self.node()?,
+            &nodes::contacted(&self.target)?,
             &["CLUSTER", "SET-REPLICAS", &count.to_string()],
         )?;
         let replicas = counted(count, "replica");
@@ -254,7 +243,7 @@ impl ClusterCommand {
 
     /// Returns when the slot table has the move, so that `larder cluster wait` may follow.
     fn move_database(&self, database: u64, node: &str) -> anyhow::Result<String> {
-        let target = self.node()?;
+        let target = nodes::contacted(&self.target)?;
         let NodeEntry { id, address, .. } = nodes::find(&target, node)?;
         change(
             &target,
@@ -267,7 +256,7 @@ impl ClusterCommand {
 
     /// Runs CONFIG SET at all nodes. If the contacted node refuses it, no node has changed.
     fn set_parameters(&self, pairs: &[String]) -> anyhow::Result<String> {
-        let target = self.node()?;
+        let target = nodes::contacted(&self.target)?;
         if !pairs.len().is_multiple_of(2) {
             bail!("expected pairs of a name and a value; put a value of several words in quotes");
         }
@@ -300,7 +289,7 @@ impl ClusterCommand {
     fn wait(&self, size: usize, limit: Duration) -> anyhow::Result<String> {
         let clock = Clock::system();
         loop {
-            let why = match self.node().and_then(|node| Round::ask(&node)) {
+            let why = match nodes::contacted(&self.target).and_then(|node| Round::ask(&node)) {
                 Ok(round) => match round.first_problem(size) {
                     Some(problem) => problem,
                     None => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 
 use crate::health::{HealthInfo, HealthReport};
+use crate::target::NotLarder;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
 
@@ -85,6 +86,16 @@ fn choose<'a>(
             )
         }
         (Some(_), Some(_)) => bail!("'{wanted}' fits several nodes; use more digits of the id"),
+    }
+}
+
+/// The client port of the server at `target`, which may be its gateway port.
+pub(crate) fn contacted(target: &ServerTarget) -> anyhow::Result<ServerTarget> {
+    match HealthInfo::query(&mut ServerConnection::open(target)?, target) {
+        Ok(info) => client_port(target, &info),
+        Err(error) if error.is::<NotLarder>() => Err(error),
+        // A user who may not run INFO can still name a client port.
+        Err(_) => Ok(target.clone()),
     }
 }
 

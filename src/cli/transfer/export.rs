@@ -17,7 +17,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 
 use super::{ProgressTimer, Report};
-use crate::target::{address_flags, require_larder};
+use crate::cluster::nodes;
+use crate::target::address_flags;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 use larder_base::slot::slot_in;
@@ -81,7 +82,8 @@ pub(super) fn run(
     args: &ExportArgs,
     report: Report<'_>,
 ) -> anyhow::Result<String> {
-    require_larder(server)?;
+    // A gateway shows no cluster, and sends no snapshot.
+    let server = &nodes::contacted(server)?;
     write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
         let needs: NeedsVersion = error.downcast()?;
         report(&needs.to_string());

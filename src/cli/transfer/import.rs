@@ -17,6 +17,7 @@ use anyhow::{Context, anyhow, bail};
 use super::source::Source;
 use super::verify::{self, Compared};
 use super::{LiveImport, ProgressTimer, Report};
+use crate::health::HealthInfo;
 use crate::output::Output;
 use crate::target::require_larder;
 use larder_base::clock::Clock;
@@ -78,6 +79,18 @@ fn check_target(server: &ServerTarget, sources: &[Source]) -> anyhow::Result<()>
     Ok(())
 }
 
+/// Warns if the target is a gateway, whose INFO has the evictions of only its own node.
+fn warn_of_gateway(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<()> {
+    let health = HealthInfo::query(&mut ServerConnection::open(server)?, server);
+    if health.is_ok_and(|health| health.client_address.is_some()) {
+        report(
+            "the target is a gateway, so the import does not notice if other nodes evict keys; \
+             name a client port, or check evicted_keys in INFO of each node",
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn from_file(
     path: &Path,
     server: &ServerTarget,
@@ -100,6 +113,7 @@ pub(super) fn from_file(
         );
     }
     require_larder(server)?;
+    warn_of_gateway(server, report)?;
     let mut reader = open()?;
     let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
@@ -151,6 +165,7 @@ impl LiveImport {
     pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let sources = Source::discover(&self.seeds).context("cannot use the source")?;
         check_target(server, &sources).context("cannot use the target")?;
+        warn_of_gateway(server, report)?;
         // A missing permission must show now, not after hours of copying.
         self.pause(&sources, 0)?;
         self.copy_and_compare(&sources, server, report)

@@ -14,6 +14,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::object::encoding_name;
 use larder_base::glob;
@@ -126,6 +127,7 @@ const SUBCOMMANDS: &[Spec] = &[
         2,
         "Returns a digest of all keys and values, as 40 hexadecimal digits.",
     )
+    .gateway(GatewayRule::Rejected)
     .reply(Schema::Simple)
     .finish(),
     row(
@@ -144,6 +146,7 @@ const SUBCOMMANDS: &[Spec] = &[
         2,
         "Encodes every value in the RDB format and decodes it again.",
     )
+    .gateway(GatewayRule::Rejected)
     .reply(Schema::Ok)
     .finish(),
     row("error", error, 3, "Returns the given error.")

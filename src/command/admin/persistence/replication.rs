@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::cluster::{own_replicas, sentinel};
+use crate::cluster::{gateway, own_replicas, sentinel};
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
@@ -284,15 +284,9 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let refuse = |reason: &str| Err(Error::Custom(format!("{code} {reason}")));
     if cx.session.via_gateway() {
-        let config = cx.worker.config();
-        let port = if config.port == 0 {
-            config.tls_port
-        } else {
-            config.port
-        };
-        return refuse(&format!(
-            "the gateway sends no snapshot: connect to the client port of a node, which is {port} on this one"
-        ));
+        return refuse(&gateway::covers_one_node(&String::from_utf8_lossy(
+            &args[0],
+        )));
     }
     let options = cx
         .session

@@ -3,6 +3,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
@@ -17,6 +18,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .group(CommandGroup::Server)
         .since("1.0.0")
+        .gateway(GatewayRule::Rejected)
         .complexity("O(N) where N is the total number of keys in all databases.")
         .summary("Saves a snapshot in `dir` and replies when it is complete. Other clients are served during that time.")
         .reply(Schema::Ok)
@@ -26,6 +28,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .group(CommandGroup::Server)
         .since("1.0.0")
+        .gateway(GatewayRule::Rejected)
         .complexity("O(1).")
         .summary("Saves a snapshot in `dir` in the background.")
         .args(&[Arg::flag("schedule", "SCHEDULE").optional().since("3.2.2")])

@@ -69,8 +69,10 @@ pub(crate) fn admit(
     command: &'static Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    if command.spec.gateway == GatewayRule::Select {
-        return admit_select(worker, session, args);
+    match command.spec.gateway {
+        GatewayRule::Select => return admit_select(worker, session, args),
+        GatewayRule::Rejected => return Err(Error::err(covers_one_node(&command.full_name)).into()),
+        _ => {}
     }
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
@@ -132,6 +134,16 @@ pub(crate) fn admit(
         }
         _ => admit_here(worker, session, slot),
     }
+}
+
+/// The reason why the gateway rejects a command on all keys of its node.
+#[cold]
+pub(crate) fn covers_one_node(name: &str) -> String {
+    format!(
+        "{} is not allowed through the gateway: it would cover the keys of only one node. For a snapshot of \
+         all keys, run `larder export FILE` with this host and port",
+        name.to_ascii_uppercase()
+    )
 }
 
 /// Rejects a command after MULTI if it needs keys of several slots together, before any part can

@@ -46,6 +46,8 @@ pub enum GatewayRule {
     /// SELECT: the connected node. In a transaction, it may name only the selected database. A
     /// rejected request ends the connection.
     Select,
+    /// No node. The command covers the keys of one node, which the client would take for all keys.
+    Rejected,
 }
 
 /// Effect of a command that gives the value of its first key to the second one.

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use support::client::Client;
 use support::cluster::Cluster;
-use support::data::{assert_equal, contents, larder, pipeline, wait_for_info};
+use support::data::{
+    assert_equal, contents, fill_strings, larder, pipeline, start_loaded, wait_for_info,
+};
 use support::files::directory;
 use support::server::{Server, wait_until};
 use support::transfer::{NO_DELAY, REPLICATION_USER, RunningImport, follow, replication_url, url};
@@ -14,9 +16,13 @@ pub const GATEWAY: &[&str] = &["--gateway-port", "6380"];
 /// The tests use the databases below this number.
 const DATABASES: usize = 4;
 
+fn gateway_address(cluster: &Cluster) -> SocketAddr {
+    SocketAddr::new(cluster.address(0).ip(), 6380)
+}
+
 /// A connection to the gateway of the first node.
 pub fn gateway(cluster: &Cluster) -> Client {
-    Client::connect(SocketAddr::new(cluster.address(0).ip(), 6380)).expect("a connection")
+    Client::connect(gateway_address(cluster)).expect("a connection")
 }
 
 fn start_cluster() -> Cluster {
@@ -169,4 +175,65 @@ fn databases_go_from_a_file_into_a_cluster_and_back_to_redis() {
         found.sort();
         found == Vec::from_iter(expected.clone())
     });
+}
+
+#[test]
+fn a_gateway_does_not_pass_the_keys_of_its_node_off_as_all_keys() {
+    let cluster = Cluster::start(1, &[GATEWAY, &["--dir", "{dir}"]].concat());
+    cluster.wait_ok();
+    let mut client = gateway(&cluster);
+    let assert_refused = |client: &mut Client, line: &str| {
+        let reply = client.line(line);
+        assert!(
+            reply.is_error() && reply.to_string().contains("`larder export FILE`"),
+            "{line}: {reply}"
+        );
+    };
+
+    for db in 0..2 {
+        client.check(&format!("SELECT {db}"), "OK");
+        for line in [
+            "SAVE",
+            "BGSAVE",
+            "BGSAVE SCHEDULE",
+            "DEBUG DIGEST",
+            "DEBUG RELOAD",
+        ] {
+            assert_refused(&mut client, line);
+            client.check("MULTI", "OK");
+            assert_refused(&mut client, line);
+            assert!(client.line("EXEC").to_string().starts_with("-EXECABORT"));
+        }
+    }
+    assert_refused(&mut client, "SYNC");
+    assert_refused(&mut client, "PSYNC ? -1");
+    assert!(!cluster.dir(0).join("dump.rdb").exists());
+    cluster.connect(0).check("SAVE", "OK");
+}
+
+#[test]
+fn an_export_at_a_gateway_has_all_keys_of_all_databases() {
+    let cluster = start_cluster();
+    let mut client = gateway(&cluster);
+    for db in 0..DATABASES {
+        client.check(&format!("SELECT {db}"), "OK");
+        fill_strings(&mut client, 100 + db, 'x');
+    }
+
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/dump.rdb");
+    let exported = larder(gateway_address(&cluster), &["export", &file]);
+    assert!(exported.status.success(), "{}", exported.all());
+    let single = start_loaded(&["--dir", &dir]);
+    assert_equal(
+        &contents(&mut single.connect(), DATABASES),
+        &contents(&mut gateway(&cluster), DATABASES),
+    );
+
+    let imported = larder(gateway_address(&cluster), &["import", &file]);
+    assert!(
+        imported.status.success() && imported.stderr.contains("if other nodes evict keys"),
+        "{}",
+        imported.all()
+    );
 }

@@ -86,7 +86,9 @@ fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
         &mut client,
         (0..ACCOUNTS).map(|number| format!("SET account:{number} 100")),
     );
-    client.check("BGSAVE", "Background saving started");
+    cluster
+        .connect(0)
+        .check("BGSAVE", "Background saving started");
     while info(&mut client, "rdb_bgsave_in_progress") == "1" {
         let transfer = |_| {
             let [from, to] = [rng.below(ACCOUNTS), rng.below(ACCOUNTS)];

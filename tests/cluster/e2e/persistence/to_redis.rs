@@ -1,7 +1,5 @@
 //! The ways from a cluster back to Redis: `larder export`, and a Redis as the replica of a node.
 
-use std::net::SocketAddr;
-
 use support::cluster::Cluster;
 use support::data::{assert_equal, contents, larder, wait_for_info};
 use support::files::directory;
@@ -81,26 +79,4 @@ fn a_replica_of_a_cluster_node_counts_in_wait_and_gets_the_messages_of_all_nodes
     subscriber.check("SUBSCRIBE news", r#"["subscribe", "news", 1]"#);
     cluster.connect(1).check("PUBLISH news hello", "0");
     subscriber.expect(r#"["message", "news", "hello"]"#);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn an_export_at_the_gateway_names_the_client_port() {
-    let cluster = Cluster::start(1, &["--gateway-port", "6380"]);
-    let (_dir, dir) = directory();
-    cluster.wait_ok();
-    let node = cluster.address(0);
-    let refused = larder(
-        SocketAddr::new(node.ip(), 6380),
-        &["export", &format!("{dir}/dump.rdb")],
-    );
-    let advice = format!(
-        "connect to the client port of a node, which is {} on this one",
-        node.port()
-    );
-    assert!(
-        !refused.status.success() && refused.stderr.contains(&advice),
-        "{}",
-        refused.all()
-    );
 }
