@@ -4,12 +4,17 @@
 use std::fs;
 use std::process::Command;
 
-use support::data::larder;
+use larder::rdb::version::RdbVersion;
+use larder::rdb::writer::SnapshotWriter;
+use larder::store::capture::records::{KeyMeta, RecordBuffer};
+use larder::store::value::ValueRef;
+use larder::store::value::rdb::{self, Dialect};
+use support::data::{larder, pipeline};
 use support::documents::{Kind, count, info, noise, wait_until_compressed};
 use support::program::larder_path;
 use support::server::{Server, reserve_port, wait_until};
 use support::tool::{self, Finished};
-use support::transfer::url;
+use support::transfer::{peers, url};
 use tempfile::TempDir;
 
 const KEYS: usize = 10_000;
@@ -20,9 +25,16 @@ fn estimate(words: &[&str]) -> Finished {
 
 #[track_caller]
 fn estimated_bytes(output: &Finished) -> f64 {
+    bytes_after(output, "Larder would need about ")
+}
+
+/// The size that follows these words in a complete report.
+#[track_caller]
+fn bytes_after(output: &Finished, words: &str) -> f64 {
     let text = output
         .stdout
-        .strip_prefix("Larder would need about ")
+        .split(words)
+        .nth(1)
         .filter(|_| output.status.success());
     let megabytes: Option<f64> = text.and_then(|text| text.split_once(" MB")?.0.parse().ok());
     megabytes.unwrap_or_else(|| panic!("{}", output.all())) * f64::from(1 << 20)
@@ -88,6 +100,96 @@ fn the_estimate_is_close_to_an_import_and_changes_nothing() {
             },
         );
     }
+}
+
+#[test]
+fn hashes_with_one_long_field_count_with_their_true_size() {
+    const HASHES: usize = 50;
+    let body = noise(0, 100_000);
+    for fields in [8, 2_000] {
+        for peer in peers() {
+            let mut client = peer.connect();
+            let mut true_bytes = 0;
+            for number in 0..HASHES {
+                let key = format!("page:{number}");
+                let mut request = vec![
+                    "HSET".to_owned(),
+                    key.clone(),
+                    "body".to_owned(),
+                    body.clone(),
+                ];
+                request.extend((2..2 * fields).map(|word| word.to_string()));
+                assert_eq!(client.cmd(&request).integer(), fields);
+                true_bytes += client
+                    .cmd(&["MEMORY", "USAGE", &key, "SAMPLES", "0"])
+                    .integer();
+            }
+
+            let output = estimate(&[&url(peer.address())]);
+            let ratio = bytes_after(&output, "They take ") / true_bytes as f64;
+            assert!(
+                (0.95..1.05).contains(&ratio),
+                "{true_bytes}: {}",
+                output.all()
+            );
+        }
+    }
+}
+
+#[test]
+fn values_are_measured_with_the_encodings_of_the_source() {
+    const SETS: i64 = 600;
+    let flags = ["--set-max-intset-entries", "2000"];
+    let Some(redis) = Server::start_redis(&flags) else {
+        return;
+    };
+    let server = Server::start(&flags);
+    let members = Vec::from_iter((0..1_000_u64).map(|number| (number << 32).to_string())).join(" ");
+    for target in [&redis, &server] {
+        pipeline(
+            &mut target.connect(),
+            (0..SETS).map(|number| format!("SADD followers:{number} {members}")),
+        );
+    }
+
+    let output = estimate(&[&url(redis.address())]);
+    let true_bytes = SETS * server.connect().line("MEMORY USAGE followers:0").integer();
+    let ratio = estimated_bytes(&output) / true_bytes as f64;
+    assert!(
+        (0.85..1.15).contains(&ratio),
+        "{true_bytes}: {}",
+        output.all()
+    );
+    assert!(output.stdout.contains("`set-max-intset-entries 2000`"));
+}
+
+#[test]
+fn the_keys_of_an_old_file_count_although_they_have_expired() {
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.path().join("dump.rdb");
+    // These times are in the years 2020 and 2096.
+    let [old_bytes, new_bytes] = [1_600_000_000_000, 4_000_000_000_000].map(|expires_at_ms| {
+        let meta = KeyMeta {
+            expires_at_ms: Some(expires_at_ms),
+            ..KeyMeta::default()
+        };
+        let mut records = RecordBuffer::default();
+        records.select(0);
+        for number in 0..KEYS {
+            let value = Kind::Page.value(number);
+            records.push(meta, Kind::Page.key(number).as_bytes(), |out| {
+                rdb::encode(ValueRef::Str(value.as_bytes()), Dialect::Redis, out)
+            });
+        }
+        let writer = SnapshotWriter::begin(Vec::new(), RdbVersion::Redis70, 1).expect("memory");
+        let (bytes, _) = writer.finish(&mut records).expect("memory");
+        fs::write(&file, bytes).expect("a file");
+        estimated_bytes(&estimate(&[file.to_str().expect("UTF-8")]))
+    });
+    assert!(
+        (0.9..1.1).contains(&(old_bytes / new_bytes)),
+        "{old_bytes} and {new_bytes}"
+    );
 }
 
 #[test]

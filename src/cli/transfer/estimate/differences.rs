@@ -1,18 +1,18 @@
-//! The commands and settings in use at a source that would not work with Larder. Each function
-//! fails if a server refuses to tell.
+//! The commands and settings in use at a source that would not work with Larder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::bail;
-use redis_protocol::resp2::types::OwnedFrame;
-
+use super::settings::SourceSetting;
 use larder_base::text::{counted, printable};
-use larder_client::connection::{ServerConnection, text_of};
+use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
 use larder_command::families;
 use larder_config::redis::parameters::{Effect, effect};
 
 /// The paragraph on the commands that the servers have run since their start.
+///
+/// # Errors
+/// A server refuses to tell.
 pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
     let mut lacking: BTreeMap<String, u64> = BTreeMap::new();
     for server in servers {
@@ -48,31 +48,20 @@ pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
 }
 
 /// The paragraph on the settings of the servers. It has no values, because some are passwords.
-pub(super) fn settings(servers: &[ServerTarget]) -> anyhow::Result<String> {
+pub(super) fn settings(settings: &[SourceSetting]) -> String {
     let mut lines = BTreeSet::new();
-    for server in servers {
-        let OwnedFrame::Array(words) =
-            ServerConnection::open(server)?.call(&["CONFIG", "GET", "*"])?
-        else {
-            bail!("invalid reply to CONFIG GET");
-        };
-        for pair in words.chunks_exact(2) {
-            // An empty value means that the parameter is not set.
-            if let (Some(name), Some(value)) = (text_of(&pair[0]), text_of(&pair[1]))
-                && !value.is_empty()
-                && let Some(difference) = difference(&name, &value)
-            {
-                lines.insert(format!("  {} {difference}\n", printable(name.as_bytes())));
-            }
+    for SourceSetting { name, value } in settings {
+        if let Some(difference) = difference(name, value) {
+            lines.insert(format!("  {} {difference}\n", printable(name.as_bytes())));
         }
     }
     if lines.is_empty() {
-        return Ok("Larder accepts the settings of the source.\n".to_owned());
+        return "Larder accepts the settings of the source.\n".to_owned();
     }
-    Ok(format!(
+    format!(
         "These settings of the source would not work in the same way:\n{}",
         String::from_iter(lines)
-    ))
+    )
 }
 
 fn difference(name: &str, value: &str) -> Option<String> {

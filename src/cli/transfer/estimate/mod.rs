@@ -7,11 +7,13 @@
 //! - `scale`: measures keys
 //! - `sampler`: reads some keys of running servers
 //! - `summary`: from the measured keys to all keys, and the table of prefixes
+//! - `settings`: reads the settings of the source, and adopts those that decide a value's size
 //! - `differences`: the settings and commands of the source that Larder lacks
 
 mod differences;
 mod sampler;
 mod scale;
+mod settings;
 mod summary;
 
 use std::fs::File;
@@ -26,6 +28,7 @@ use super::{ProgressTimer, Report};
 use crate::output::Output;
 use larder_base::clock::Clock;
 use larder_client::topology::Topology;
+use larder_command::data::access::thresholds;
 use larder_config::Config;
 use larder_persistence::redis::follow::keys::FetchedValue;
 use larder_persistence::redis::follow::source::ITEM_MAX_BYTES;
@@ -56,7 +59,7 @@ pub(crate) struct EstimateArgs {
 }
 
 /// Returns the report. A part that cannot be found out is replaced by the reason. `config` has the
-/// files for TLS.
+/// files for TLS, and the limits of the encodings for a source that does not tell its own.
 ///
 /// # Errors
 /// The source cannot be reached or read.
@@ -72,7 +75,7 @@ pub(crate) fn run(
     );
     let (sample, checks) = match origin.context("estimate")? {
         Origin::File(path) => {
-            let sample = read_file(&path, report)
+            let sample = read_file(&path, config, report)
                 .with_context(|| format!("cannot read {}", path.display()))?;
             let hint =
                 "A file has no settings or commands. To check them, name the running server.\n";
@@ -80,14 +83,28 @@ pub(crate) fn run(
         }
         Origin::Servers { seeds, only_db } => {
             let topology = Topology::discover(&seeds).context("cannot use the source")?;
+            let settings = settings::read(&topology.primaries);
+            let mut config = config.clone();
+            let notes =
+                settings::adopt_thresholds(settings.as_deref().unwrap_or_default(), &mut config);
             let checks = vec![
                 differences::commands(&topology.primaries).context("The commands are not checked"),
-                differences::settings(&topology.primaries).context("The settings are not checked"),
+                settings
+                    .map(|settings| differences::settings(&settings))
+                    .context("The settings are not checked"),
             ];
-            (
-                sampler::sample(&topology, only_db, args.seconds, report),
-                checks,
-            )
+
+            let mut sample = sampler::sample(
+                &topology,
+                only_db,
+                thresholds(&config),
+                args.seconds,
+                report,
+            );
+            if let Ok(sample) = &mut sample {
+                sample.notes.extend(notes);
+            }
+            (sample, checks)
         }
     };
     let skipped = sample.as_ref().ok().and_then(Sample::skipped_line).map(Ok);
@@ -110,22 +127,20 @@ pub(crate) fn run(
     })
 }
 
-/// Measures all keys of a file.
-fn read_file(path: &Path, report: Report<'_>) -> anyhow::Result<Sample> {
+/// Measures all keys of a file. Those that have expired since count, too, because the source has
+/// others in their place by now.
+fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result<Sample> {
     let file = File::open(path)?;
     let file_bytes = file.metadata()?.len();
     let mut reader = BatchReader::open(file, ITEM_MAX_BYTES)?;
     let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
     let mut timer = ProgressTimer::new(clock.wall_ms());
-    let mut scale = Scale::new(clock.wall_ms());
+    let mut scale = Scale::new(thresholds(config), clock.wall_ms());
     while let Some(batch) = reader.next_batch()? {
         for item in expand_batch(batch, &mut dictionaries)?.items() {
             let (db, item) = item?;
             match item {
-                Item::Key(key) if key.meta.has_expired(clock.wall_ms()) => {
-                    scale.skip("expired since the file was saved")
-                }
                 Item::Key(key) => {
                     let value = FetchedValue {
                         value: key.dump_body(),

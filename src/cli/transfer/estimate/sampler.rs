@@ -20,6 +20,7 @@ use larder_client::connection::{ServerConnection, text_of};
 use larder_client::endpoint::ServerTarget;
 use larder_client::topology::Topology;
 use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
+use larder_store::value::Thresholds;
 
 /// The bounds of the rate, for all servers together.
 const KEYS_PER_SECOND: u64 = 5_000;
@@ -34,6 +35,12 @@ const BATCH_BYTES: u64 = 64 << 10;
 const TAG_SHARE_MAX: f64 = 0.05;
 /// A larger value is not read, because its DUMP would delay the source's clients.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
+/// The elements from which MEMORY USAGE first estimates a value, which may be too large to visit
+/// all. With its default of 5, Valkey and Redis 7 miss the one long field of a hash, or multiply
+/// it.
+const FIRST_SAMPLES: &str = "512";
+/// The samples for the exact size of a value that is read anyway.
+const ALL_SAMPLES: &str = "0";
 
 /// One database of one server.
 struct Stratum {
@@ -74,11 +81,12 @@ struct Sampler {
 pub(super) fn sample(
     topology: &Topology,
     only_db: Option<u64>,
+    thresholds: Thresholds,
     seconds: u64,
     report: Report<'_>,
 ) -> anyhow::Result<Sample> {
     let clock = Clock::system();
-    let scale = Scale::new(clock.wall_ms());
+    let scale = Scale::new(thresholds, clock.wall_ms());
     let mut sampler = Sampler {
         connections: Vec::new(),
         strata: Vec::new(),
@@ -242,30 +250,25 @@ impl Sampler {
     /// Measures keys of the selected database.
     fn read(&mut self, stratum: usize, names: Vec<Vec<u8>>) -> anyhow::Result<()> {
         let Stratum { server, db, .. } = self.strata[stratum];
-        let connection = &mut self.connections[server];
-        let requests: Vec<[&[u8]; 3]> = names
-            .iter()
-            .map(|name| ["MEMORY".as_bytes(), b"USAGE", name])
-            .collect();
-        connection.send_commands(&requests)?;
-        let sizes = read_replies(connection, names.len())?;
+        let sizes = memory_usage(
+            &mut self.connections[server],
+            names.iter().map(Vec::as_slice),
+            FIRST_SAMPLES,
+        )?;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for (name, size) in names.into_iter().zip(sizes) {
             if name.contains(&b'{') {
                 *self.tagged_keys.entry(slot_of(&name)).or_default() += 1;
             }
-            let size = match size {
-                OwnedFrame::Integer(bytes) => bytes,
-                OwnedFrame::Error(text) => bail!("the source refuses MEMORY USAGE: {text}"),
-                // The key is gone.
-                _ => continue,
+            let Some(source_bytes) = size else {
+                continue;
             };
             let key = SampledKey {
                 stratum,
                 db,
                 name: name.into(),
-                source_bytes: size.try_into().unwrap_or(0),
+                source_bytes,
             };
             if key.source_bytes > VALUE_BYTES_MAX {
                 self.unread_keys += 1;
@@ -282,17 +285,20 @@ impl Sampler {
         self.read_values(server, batch)
     }
 
-    /// Measures keys with one pipeline, and waits for as long as their bytes may take.
+    /// Measures a batch of keys, and waits for as long as their bytes may take.
     fn read_values(&mut self, server: usize, keys: Vec<SampledKey>) -> anyhow::Result<()> {
         let began_ms = self.clock.mono_ms();
         let connection = &mut self.connections[server];
+        let sizes = memory_usage(connection, keys.iter().map(|key| &*key.name), ALL_SAMPLES)?;
+
         let requests: Vec<[&[u8]; 2]> = keys
             .iter()
             .flat_map(|key| VALUE_COMMANDS.map(|name| [name.as_bytes(), &key.name]))
             .collect();
         connection.send_commands(&requests)?;
         let mut bytes = 0;
-        for key in keys {
+        for (mut key, size) in keys.into_iter().zip(sizes) {
+            key.source_bytes = size.unwrap_or(key.source_bytes);
             let replies = read_replies(connection, VALUE_COMMANDS.len())?;
             let fetched = FetchedValue::from_replies(&replies, self.clock.wall_ms());
             if let Some(fetched) = fetched.context("the source refuses to read a key")? {
@@ -303,6 +309,36 @@ impl Sampler {
         self.wait_until(began_ms + (bytes * 1000).div_ceil(BYTES_PER_SECOND));
         Ok(())
     }
+}
+
+/// Asks for the memory of keys with one pipeline. A key that is gone has `None`.
+fn memory_usage<'a>(
+    connection: &mut ServerConnection,
+    names: impl Iterator<Item = &'a [u8]>,
+    samples: &str,
+) -> anyhow::Result<Vec<Option<u64>>> {
+    let requests: Vec<[&[u8]; 5]> = names
+        .map(|name| {
+            [
+                "MEMORY".as_bytes(),
+                b"USAGE",
+                name,
+                b"SAMPLES",
+                samples.as_bytes(),
+            ]
+        })
+        .collect();
+    connection.send_commands(&requests)?;
+
+    let mut sizes = Vec::new();
+    for reply in read_replies(connection, requests.len())? {
+        sizes.push(match reply {
+            OwnedFrame::Integer(bytes) => Some(bytes.try_into().unwrap_or(0)),
+            OwnedFrame::Error(text) => bail!("the source refuses MEMORY USAGE: {text}"),
+            _ => None,
+        });
+    }
+    Ok(sizes)
 }
 
 /// Reads replies. The error for an unknown command loses its arguments, because a key may be a

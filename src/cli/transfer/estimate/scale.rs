@@ -63,6 +63,7 @@ pub(super) struct Measured {
 pub(super) struct Scale {
     /// It has one shard.
     keyspace: Keyspace,
+    thresholds: Thresholds,
     now_ms: u64,
     /// The keys of this round.
     round: Vec<SampledKey>,
@@ -71,12 +72,13 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    /// No key expires after this Unix time.
-    pub(super) fn new(now_ms: u64) -> Self {
+    /// No key or field expires in it, even if its time is before `now_ms`.
+    pub(super) fn new(thresholds: Thresholds, now_ms: u64) -> Self {
         let keyspace = Keyspace::new(ShardMap::new(0), Policy::AllkeysLru, 0, 0, now_ms);
         keyspace.set_compression(Mode::Yes);
         Self {
             keyspace,
+            thresholds,
             now_ms,
             round: Vec::new(),
             round_bytes: 0,
@@ -101,7 +103,7 @@ impl Scale {
         if key.db >= DATABASES_MAX as u64 {
             return self.skip("a database that Larder lacks");
         }
-        let Ok((value, attributes)) = value_dump::read_body(&fetched.value, &Thresholds::default())
+        let Ok((value, attributes)) = value_dump::read_body(&fetched.value, &self.thresholds)
         else {
             return self.skip("a type that Larder lacks");
         };
