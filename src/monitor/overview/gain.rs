@@ -119,7 +119,7 @@ pub(crate) fn mixes_users(hub: &Hub) -> bool {
 /// compressed, and on users.
 pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Storage> + Clone) {
     const REASONS: [&str; 3] = [
-        "large collections, long values or other types. Only strings and hashes of up to 128 KB are compressed, and no hash with field TTLs or more than 512 fields.",
+        "large collections, long values or other types. Only strings and hashes of up to 128 KB are compressed, and no hash with field TTLs or more than 32 fields.",
         "values that the client has compressed or encrypted. Larder gains more if the client sends them plain; the guide to compression names the settings.",
         "keys that a rule with `COMPRESS no` exempts.",
     ];

@@ -2,6 +2,7 @@
 
 use support::client::Client;
 use support::compression::NEVER;
+use support::data::pipeline;
 use support::documents::{
     FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed,
 };
@@ -11,6 +12,8 @@ use crate::server::compression::{EAGER, is_compressed, with_compressed};
 
 /// Documents whose plain size is two and a half times the small limit.
 const MANY: usize = 30_000;
+/// The most fields of a hash that is compressed.
+const FIELDS_MAX: usize = 32;
 
 #[test]
 fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
@@ -21,12 +24,12 @@ fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..FEW);
     let long_key = "long".repeat(75);
-    // A listpack, a table of few fields, one of several buckets, and one that has become small
+    // A listpack, a table of few fields, one of the most fields, and one that has become small
     // again.
     let shapes = [
         ("packed", 20, 40),
         (long_key.as_str(), 4, 400),
-        ("many", 512, 30),
+        ("many", FIELDS_MAX, 100),
         ("shrunk", 900, 30),
     ];
     for (key, fields, bytes) in shapes {
@@ -39,7 +42,7 @@ fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
             ]);
         }
     }
-    for number in 400..900 {
+    for number in FIELDS_MAX..900 {
         client.check(&format!("HDEL shrunk f{number}"), "1");
     }
     let replies = |client: &mut Client| {
@@ -134,13 +137,79 @@ fn edited_hashes_stay_plain_while_there_is_room() {
     assert!((0..FEW / 2).all(|number| !is_compressed(&mut client, Kind::Order, number)));
 }
 
+/// The names and values of a hash with [`FIELDS_MAX`] fields.
+fn record_words() -> Vec<String> {
+    (0..2 * FIELDS_MAX)
+        .map(|number| format!("the-name-of-a-field-or-its-value-{number}"))
+        .collect()
+}
+
 #[test]
-fn a_table_of_many_fields_stays_plain() {
+fn a_hash_is_compressed_only_while_it_has_few_fields() {
     let (_server, mut client) = with_compressed(Kind::Order);
-    let mut request = vec!["HSET".to_owned(), "table".to_owned()];
-    request.extend((0..2000).map(|number| format!("a field or its value, number {number}")));
-    assert_eq!(client.cmd(&request).integer(), 1000);
-    assert!(client.line("MEMORY USAGE table").integer() > 60_000);
+    let record = record_words().join(" ");
+    let is_plain = |client: &mut Client, key: &str| {
+        client.cmd(&["MEMORY", "USAGE", key]).integer() > record.len() as i64
+    };
+    pipeline(
+        &mut client,
+        [
+            format!("HSET table {record} one more"),
+            format!("HSET shrunk {record} one more"),
+            format!("HSET grown {record}"),
+        ],
+    );
+    assert!(is_plain(&mut client, "table"));
+    assert!(!is_plain(&mut client, "grown"));
+
+    client.check_all("HSET grown one more => 1\nHDEL shrunk one => 1");
+    let mut written = FEW;
+    wait_until("a sweep compresses the hash that has shrunk", || {
+        Kind::Order.write_hashes(&mut client, written..written + 100);
+        Kind::Order.call_each(
+            &mut client,
+            written..written + 100,
+            "HSET",
+            &["absexp", "1"],
+        );
+        written += 100;
+        !is_plain(&mut client, "shrunk")
+    });
+    assert!(is_plain(&mut client, "table") && is_plain(&mut client, "grown"));
+    assert_eq!(client.line("HGETALL grown"), client.line("HGETALL table"));
+}
+
+#[test]
+fn hashes_that_outgrow_compression_keep_to_the_limit() {
+    // Their plain size is twice the limit.
+    let words = record_words();
+    let hashes = 2 * SMALL_LIMIT_BYTES / words.concat().len();
+    let words = Vec::from_iter(words.iter().map(String::as_str));
+    for policy in ["noeviction", "allkeys-lru"] {
+        let server = Server::start(&[SMALL_SERVER, &["--maxmemory-policy", policy]].concat());
+        let mut client = server.connect();
+        Kind::Order.call_each(&mut client, 0..hashes, "HSET", &words);
+        assert_eq!(client.line("DBSIZE").integer(), hashes as i64);
+
+        let replies = Kind::Order.call_each(&mut client, 0..hashes, "HSET", &["one", "more"]);
+        assert!(
+            count(&mut client, "used_memory_peak") < SMALL_LIMIT_BYTES * 5 / 4,
+            "{policy}"
+        );
+        assert_eq!(
+            replies.iter().any(|reply| reply.is_error()),
+            policy == "noeviction"
+        );
+        if policy == "noeviction" {
+            let lengths = Kind::Order.call_each(&mut client, 0..hashes, "HLEN", &[]);
+            for (reply, length) in replies.iter().zip(lengths) {
+                assert_eq!(
+                    length.integer() as usize,
+                    FIELDS_MAX + usize::from(!reply.is_error())
+                );
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! A hash as one run of bytes, which is what compression stores. It keeps the encoding and the
-//! order of the fields.
+//! order of the fields, because a table of so few has one bucket, which is in the order of arrival.
 //!
 //! ```text
 //! 0   the encoding: 0 for a listpack, 1 for a table
@@ -15,7 +15,7 @@ const LISTPACK: u8 = 0;
 const TABLE: u8 = 1;
 /// A hash with more fields is no record but a table, whose clients read single fields. Each of
 /// those reads would expand all others.
-const FIELDS_MAX: usize = 512;
+const FIELDS_MAX: usize = 32;
 
 impl HashRef<'_> {
     /// Whether it has neither field TTLs nor too many fields.

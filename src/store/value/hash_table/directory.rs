@@ -231,18 +231,11 @@ impl<T> TableDirectory<T> {
         Some(item)
     }
 
-    /// All elements, bucket by bucket in the order of their hashes. A new table that gets them in
-    /// this order keeps it.
+    /// All elements in no order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
-        let numbers = if self.directory.is_empty() {
-            &[0][..]
-        } else {
-            &self.directory[..]
-        };
-        let buckets = numbers
-            .chunk_by(u32::eq)
-            .filter_map(|run| self.bucket(run[0] as usize));
-        buckets
+        self.pages
+            .iter()
+            .flatten()
             .flat_map(|bucket| bucket.items.iter())
             .chain(&self.overflow)
     }
