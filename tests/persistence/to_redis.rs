@@ -1,6 +1,7 @@
 //! The ways back to Redis: a Redis as a replica, `redis-cli --rdb`, and `larder export`.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::process::Command;
 
 use support::client::Client;
@@ -9,7 +10,7 @@ use support::data::{
     larder, start_loaded, wait_for_info, wait_for_writes, while_writing,
 };
 use support::files::directory;
-use support::server::{Server, wait_until};
+use support::server::{Server, reserve_port, wait_until};
 use support::tool;
 use support::transfer::follow;
 
@@ -338,4 +339,19 @@ fn hello_names_the_role() {
         let hello = client.line("HELLO").to_string();
         assert!(hello.contains(&format!("\"role\", \"{role}\"")), "{hello}");
     }
+}
+
+#[test]
+fn the_gateway_of_a_single_server_has_all_keys_and_exports_them() {
+    let port = reserve_port();
+    let server = Server::start(&["--gateway-port", &port.to_string()]);
+    fill_strings(&mut server.connect(), 100, 'x');
+    let (_dir, dir) = directory();
+    let gateway = SocketAddr::new(server.address().ip(), port);
+    let output = larder(gateway, &["export", &format!("{dir}/dump.rdb")]);
+    assert!(
+        output.stdout.starts_with("exported 100 keys"),
+        "{}",
+        output.all()
+    );
 }

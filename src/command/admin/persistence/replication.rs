@@ -283,7 +283,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         "ERR"
     };
     let refuse = |reason: &str| Err(Error::Custom(format!("{code} {reason}")));
-    if cx.session.via_gateway() {
+    if cx.session.via_gateway() && cx.hub.cluster.is_enabled() {
         return refuse(&gateway::covers_one_node(&String::from_utf8_lossy(
             &args[0],
         )));
