@@ -378,7 +378,10 @@ fn server(
             unless_closed(print_raw(imported.toml.as_bytes()))
         }));
     }
-    let file = matches.get_one("config").or(matches.get_one("FILE"));
+    let file: Option<&PathBuf> = matches.get_one("config").or(matches.get_one("FILE"));
+    if let Some(file) = file {
+        defaults.environment.check_file(file)?;
+    }
     defaults.environment.settings.extend(flags.settings);
     let sources = Sources::new(file, &defaults.environment);
     if asks_for_version && let Some(product) = product {

@@ -1,5 +1,9 @@
 //! Settings from environment variables: `LARDER_MAXMEMORY_POLICY` sets `maxmemory-policy`.
 
+use std::fs;
+use std::path::Path;
+
+use crate::error::SettingError;
 use crate::redis::Dialect;
 use crate::redis::passwords::PasswordVariables;
 use crate::sources::{Setting, Source};
@@ -77,6 +81,23 @@ impl Environment {
             });
         }
         found
+    }
+
+    /// Checks the configuration file that the command line of a server names.
+    ///
+    /// # Errors
+    /// `LARDER_CONFIG` names another one. Neither may be left out, because it may have the
+    /// password.
+    pub fn check_file(&self, named: &Path) -> Result<(), SettingError> {
+        let resolved = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        match &self.file {
+            Some(own) if resolved(Path::new(own)) != resolved(named) => Err(SettingError(format!(
+                "the command line names {}, and {FILE_VARIABLE} names {own}, but a server reads only one \
+                 file; put all settings into one, and name only that",
+                named.display()
+            ))),
+            _ => Ok(()),
+        }
     }
 }
 

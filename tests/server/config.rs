@@ -193,6 +193,39 @@ fn flags_override_environment_file_and_default() {
 }
 
 #[test]
+fn a_file_on_the_command_line_does_not_replace_that_of_the_variable() {
+    let folder = tempfile::tempdir().expect("a folder");
+    fs::write(
+        folder.path().join("secret.toml"),
+        "requirepass = \"hush\"\n",
+    )
+    .expect("a file");
+    fs::write(folder.path().join("other.conf"), "timeout 5\n").expect("a file");
+    let run = |words: &[&str]| {
+        let mut command = Command::new(larder_path());
+        command
+            .current_dir(&folder)
+            .env("LARDER_CONFIG", "secret.toml");
+        support::tool::run(command.args(words).arg("--print-config"), b"")
+    };
+
+    for words in [
+        &["other.conf"][..],
+        &["--config", "other.conf"],
+        &["redis-server", "other.conf"],
+    ] {
+        let ended = run(words);
+        assert_eq!(ended.status.code(), Some(1), "{words:?}");
+        assert!(
+            ended.all().contains("LARDER_CONFIG names secret.toml"),
+            "{}",
+            ended.all()
+        );
+    }
+    assert!(run(&["./secret.toml"]).status.success());
+}
+
+#[test]
 fn flags_work_as_in_redis_server() {
     let line = "--port 7000 --maxmemory 64mb --maxmemory-policy allkeys-lru --threads 2 --bind 127.0.0.1 -::1 \
                 --slowlog-log-slower-than -1 --client-output-buffer-limit normal 1 2 3 pubsub 4 5 6 \
