@@ -51,11 +51,9 @@ impl Sources {
         let added = passwords.settings(&settings)?;
         settings.extend_from_slice(&added);
         let mut startup = sources::configure(&settings, dialect)?;
-        startup.other_defaults.extend(
-            added
-                .last()
-                .map(|setting| format!("{} sets the password", setting.origin)),
-        );
+        startup.password_origin = added
+            .last()
+            .map(|setting| format!("{} sets the password", setting.origin));
         startup.access.objection = passwords.objection();
         startup.access.warning = passwords.warning_if_empty();
         Ok(startup)
@@ -163,13 +161,7 @@ pub(crate) fn examine(path: &Path) -> anyhow::Result<Imported> {
     }
     let startup = sources.configure_server()?;
     let toml = redis_conf::convert(&startup);
-    // A different default matters most, because no line of the file shows it.
-    let notes = [
-        startup.other_defaults,
-        notes,
-        startup.warnings,
-        Vec::from_iter(startup.without_effect),
-    ]
-    .concat();
+    notes.extend(startup.warnings);
+    notes.extend(startup.without_effect);
     Ok(Imported { toml, notes })
 }

@@ -247,8 +247,7 @@ fn updated(
     let save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
     let defaults = Config {
         save_on_shutdown,
-        compression: dialect.default_compression(),
-        ..Config::default()
+        ..dialect.defaults()
     };
     for param in params {
         let value = param.toml(config);

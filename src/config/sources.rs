@@ -80,8 +80,8 @@ pub struct Startup {
     pub overridden: Vec<&'static str>,
     /// One line for each setting whose effect differs from that in Redis, or that exposes a secret.
     pub warnings: Vec<String>,
-    /// One line for each default that differs from Redis's, if the settings were written for Redis.
-    pub other_defaults: Vec<String>,
+    /// One line that names `REDIS_PASSWORD` or its like, if that sets the password.
+    pub password_origin: Option<String>,
     /// One line with the names of the settings that change nothing, if there are any.
     pub without_effect: Option<String>,
     pub append_only: AppendOnly,
@@ -216,9 +216,6 @@ impl<'a> Builder<'a> {
         }
         let config = &mut startup.config;
         config.reconcile();
-        if setting_of("compression").is_none() {
-            config.compression = dialect.default_compression();
-        }
         disk::complete(
             config,
             dialect,
@@ -253,13 +250,6 @@ impl<'a> Builder<'a> {
         }
         config.read_secret_files()?;
         startup.warnings.extend(append_only.warning(config));
-        if dialect == Dialect::Redis && !startup.explicit.contains(&"maxmemory-policy") {
-            startup.other_defaults.push(format!(
-                "maxmemory-policy is not set: when its memory is full, Larder evicts keys ({}), whereas Redis refuses \
-                 writes; set it to noeviction for queues and sessions",
-                config.maxmemory_policy.name()
-            ));
-        }
         if !self.without_effect.is_empty() {
             let names = self.without_effect.join(", ");
             startup.without_effect = Some(format!(
@@ -337,6 +327,7 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
         .map(|setting| setting.name.to_ascii_lowercase());
     let last_places: HashMap<String, usize> = lower_names.zip(0..).collect();
     let mut builder = Builder::default();
+    builder.startup.config = dialect.defaults();
     let mut mistakes = Vec::new();
     for (at, setting) in settings
         .iter()

@@ -144,7 +144,7 @@ impl ConfigStore {
             overridden: startup.overridden,
             warnings: startup.warnings,
             notes: startup
-                .other_defaults
+                .password_origin
                 .into_iter()
                 .chain(startup.without_effect)
                 .collect(),

@@ -1,5 +1,6 @@
 //! Command lines and files that were written for Redis 8 and Valkey 9.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -72,6 +73,42 @@ fn each_parameter_of_redis_and_valkey_is_taken_noted_or_refused() {
             );
         }
     }
+}
+
+#[test]
+fn the_defaults_are_those_of_redis() {
+    let dir = TempDir::new().expect("a folder");
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
+    let expected = BTreeMap::from_iter(parameters_of(&redis));
+    let set_by_harness = ["bind", "dir", "port"];
+
+    let mut different = Vec::new();
+    for (name, value) in parameters_of(&start_as_redis(dir.path(), &[])) {
+        let is_different = expected.get(&name).is_some_and(|other| *other != value);
+        if is_different && !set_by_harness.contains(&&*name) {
+            different.push(name);
+        }
+    }
+    different.sort();
+    // These two make a failover faster, and bound the buffers of clients. Neither costs a key.
+    assert_eq!(different, ["cluster-node-timeout", "maxmemory-clients"]);
+}
+
+#[test]
+fn a_full_server_keeps_each_job_that_it_has_accepted() {
+    const JOBS: usize = 1_000;
+    let dir = TempDir::new().expect("a folder");
+    let server = start_as_redis(dir.path(), &["--maxmemory", "8mb"]);
+    let mut client = server.connect();
+    let job = "j".repeat(20_000);
+
+    let accepted = (0..JOBS)
+        .take_while(|_| !client.cmd(&["LPUSH", "queue", &job]).is_error())
+        .count();
+    client.check("LLEN queue", &accepted.to_string());
+    assert!((1..JOBS).contains(&accepted), "{accepted}");
 }
 
 #[test]
@@ -218,7 +255,8 @@ fn the_disk_gets_what_redis_would_write() {
             "redis-server --shutdown-on-sigterm nosave now",
             [".", redis_points, "no"],
         ),
-        ("redis-server --cluster-enabled yes", ["", "", "yes"]),
+        ("redis-server --cluster-enabled yes", [".", "", "yes"]),
+        ("redis-server --cluster-seeds cache", ["", "", "yes"]),
     ] {
         let store = served(&line.split_whitespace().collect::<Vec<_>>(), &[]).expect(line);
         assert_eq!(
@@ -257,15 +295,6 @@ fn keys_survive_a_restart_unless_save_is_empty() {
 
     let mut server = start_as_redis(dir.path(), &["--appendonly yes"]);
     server.connect().check("SET key value", "OK");
-    assert_eq!(
-        server
-            .output()
-            .matches("maxmemory-policy is not set")
-            .count(),
-        1,
-        "{}",
-        server.output()
-    );
     assert!(server.terminate().success());
     start_as_redis(dir.path(), &["--appendonly yes"])
         .connect()
@@ -345,7 +374,6 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     let notes = String::from_utf8_lossy(&converted.stderr).replace(&path, "");
     let replaced = format!("{folder}/conf.d/.2.conf:1: requirepass: this replaces the password");
     let beginnings = [
-        "maxmemory-policy is not set",
         ":7: pidfile is ignored",
         &replaced,
         "Larder needs none of these",

@@ -24,19 +24,19 @@ pub struct AppendOnly {
 }
 
 /// Sets `dir`, `save` and `save-on-shutdown` as Redis would, where `explicit` does not name them. A
-/// cluster node gets no `dir` that it has not asked for, because a node with one keeps its slots
-/// when it stops.
+/// node with `cluster-seeds` does not replace a Redis. It gets no `dir` that it has not asked for,
+/// because a node with one keeps its slots when it stops.
 pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_append_only: bool) {
     let is_set = |name: &str| explicit.contains(&name);
-    let is_single_redis = dialect == Dialect::Redis && !config.is_clustered();
-    if is_single_redis && !is_set("save") {
+    let replaces_redis = dialect == Dialect::Redis && config.cluster_seeds.is_empty();
+    if replaces_redis && !config.is_clustered() && !is_set("save") {
         config.save.0 = REDIS_SAVE_POINTS.to_vec();
     }
     if is_append_only {
         replace_append_only(config);
     }
     let wants_disk = is_append_only || !config.save.0.is_empty();
-    if !is_set("dir") && (is_single_redis || wants_disk) {
+    if !is_set("dir") && (replaces_redis || wants_disk) {
         config.dir = WORKING_DIRECTORY.to_owned();
     }
     if is_set("save") && !wants_disk && !is_set("save-on-shutdown") {

@@ -3,6 +3,7 @@
 //! the alternative.
 //!
 //! A parameter is never ignored if that would open the server, or change what reaches the disk.
+//! No default loses data that Redis would keep.
 //!
 //! - [`parameters`]: the parameters and values that Larder lacks
 //! - [`disk`]: Redis's defaults for snapshots, and snapshots in place of the append-only file
@@ -18,11 +19,13 @@ mod version;
 
 use std::path::Path;
 
-use crate::choices::Compression;
+use crate::Config;
+use crate::choices::{Compression, EvictionPolicy};
 use crate::sources::{Setting, Source};
+use crate::types::MemoryLimit;
 
 /// The server for which the settings were written. It decides the defaults for the network, the
-/// disk and compression.
+/// disk and the memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]
@@ -32,12 +35,19 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// The default of `compression`. The disk of a Redis is sized for a snapshot of about
-    /// `maxmemory`, and that of a server with compressed values is several times larger.
-    pub(crate) fn default_compression(self) -> Compression {
+    /// The defaults that depend on no other setting.
+    pub(crate) fn defaults(self) -> Config {
         match self {
-            Self::Larder => Compression::Auto,
-            Self::Redis => Compression::No,
+            Self::Larder => Config::default(),
+            Self::Redis => Config {
+                // Redis evicts only if the settings have both a limit and a policy.
+                maxmemory: MemoryLimit::of_bytes(0),
+                maxmemory_policy: EvictionPolicy::NoEviction,
+                // The disk of a Redis is sized for a snapshot of about `maxmemory`, and that of a
+                // server with compressed values is several times larger.
+                compression: Compression::No,
+                ..Config::default()
+            },
         }
     }
 }

@@ -99,6 +99,8 @@ fn the_image_is_small_and_behaves() {
         let limited = [
             "--memory",
             "256m",
+            "--env",
+            "LARDER_MAXMEMORY=auto",
             "--cpus",
             "1",
             "--read-only",

@@ -74,7 +74,7 @@ fn difference(name: &str, value: &str) -> Option<String> {
     }
     if name == "maxmemory-policy" && value == "noeviction" {
         return Some(
-            "must be set if no key may be evicted, because Larder's default is allkeys-lru"
+            "is the default only under Redis's name; otherwise set it if no key may be evicted"
                 .to_owned(),
         );
     }
