@@ -157,8 +157,8 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         bytes => human_memory(bytes),
     };
     let config = hub.config.load();
-    let keys = match config.snapshot_path() {
-        Some(path) if config.saves_unasked() => format!("snapshots go to {}", path.display()),
+    let keys = match config.snapshot_paths() {
+        Some(paths) if config.saves_unasked() => format!("snapshots go to {}", paths.rdb.display()),
         Some(_) => "keys are kept in memory only, unless a client sends SAVE".to_owned(),
         None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
     };

@@ -120,6 +120,20 @@ pub fn replace(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
     sync_directory_of(path)
 }
 
+/// Removes a file, so that not even a power failure brings it back. Returns whether there was one.
+///
+/// # Errors
+/// Those of the system.
+pub fn remove(path: &Path) -> io::Result<bool> {
+    // On a read-only file system, even the removal of a missing file fails.
+    if !path.try_exists()? {
+        return Ok(false);
+    }
+    fs::remove_file(path)?;
+    sync_directory_of(path)?;
+    Ok(true)
+}
+
 /// Makes the name of a file survive a power failure.
 ///
 /// # Errors

@@ -26,7 +26,7 @@ pub mod error;
 pub mod file;
 pub mod param;
 pub mod params;
-mod persistence;
+pub mod persistence;
 pub mod redis;
 mod rules;
 pub mod secret;

@@ -5,8 +5,6 @@
 //! exists only because clients and tools use it with CONFIG GET and SET. One that is `.unlisted()`
 //! works, but only tests and special cases need it.
 
-use std::path::{Path, PathBuf};
-
 use crate::buffer_limits::{ClientsLimit, ScriptsLimit};
 use crate::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, Compression, EvictionPolicy,
@@ -573,11 +571,6 @@ impl Config {
             self.cluster_enabled = true;
             self.databases = DATABASES_MAX as u64;
         }
-    }
-
-    /// Path of the snapshot; `None` without `dir`.
-    pub fn snapshot_path(&self) -> Option<PathBuf> {
-        (!self.dir.is_empty()).then(|| Path::new(&self.dir).join(&self.dbfilename.0))
     }
 
     /// Whether the server saves snapshots in `dir` without a command: periodically, or when it

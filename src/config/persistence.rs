@@ -1,11 +1,12 @@
 //! Value types of the parameters for snapshots and for replication from Redis.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::Config;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
+use larder_base::file::with_suffix;
 
 /// A name without a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,12 +107,27 @@ impl Value for HostAndPort {
     }
 }
 
+/// The names that a snapshot can have in `dir`.
+#[derive(Debug)]
+pub struct SnapshotPaths {
+    pub rdb: PathBuf,
+    /// The file that a stop writes for the next process.
+    pub restart: PathBuf,
+    /// The RDB file after a restart file has taken its place. No start loads it.
+    pub outdated: PathBuf,
+}
+
 impl Config {
-    /// The file that a stop writes for the next process; `None` without `dir`.
-    pub fn restart_path(&self) -> Option<PathBuf> {
-        Some(larder_base::file::with_suffix(
-            &self.snapshot_path()?,
-            ".restart",
-        ))
+    /// `None` without `dir`.
+    pub fn snapshot_paths(&self) -> Option<SnapshotPaths> {
+        if self.dir.is_empty() {
+            return None;
+        }
+        let rdb = Path::new(&self.dir).join(&self.dbfilename.0);
+        Some(SnapshotPaths {
+            restart: with_suffix(&rdb, ".restart"),
+            outdated: with_suffix(&rdb, ".outdated"),
+            rdb,
+        })
     }
 }

@@ -1,5 +1,7 @@
 //! Replaces a snapshot file. The new one is written beside it, synced and renamed, so a crash or a
 //! full disk never harms the last one.
+//!
+//! `dir` has one current snapshot. `README.md` says why that holds after a kill at any step.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,10 +10,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::save::{Recipient, SaveOptions, write_snapshot};
-use larder_base::file::{create, sync_directory_of, with_suffix};
+use larder_base::file::{create, remove, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::text::counted;
 use larder_base::text::human_memory;
+use larder_config::Config;
+use larder_config::persistence::SnapshotPaths;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::SavePace;
 
@@ -90,6 +94,36 @@ impl Drop for ReplacingFile {
     }
 }
 
+/// The file that a start loads, which may be missing; `None` without `dir`.
+pub(crate) fn current_path(config: &Config) -> Option<PathBuf> {
+    let SnapshotPaths { rdb, restart, .. } = config.snapshot_paths()?;
+    // A node loads only the snapshot of its shutdown, so a backup must not hide that one.
+    let is_replaced = rdb.exists() && !config.is_clustered();
+    Some(if restart.exists() && !is_replaced {
+        restart
+    } else {
+        rdb
+    })
+}
+
+/// Renames the RDB file, if there is one. That makes a new restart file the current snapshot.
+fn outdate_rdb_file(paths: &SnapshotPaths) -> io::Result<()> {
+    let name = paths.rdb.display();
+    match fs::rename(&paths.rdb, &paths.outdated) {
+        Ok(()) => {
+            tracing::info!(
+                "renamed {name} to {}, because the restart file has newer keys",
+                paths.outdated.display()
+            );
+            sync_directory_of(&paths.rdb)
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(io::Error::other(format!(
+            "cannot rename the older {name}: {error}; remove it before the next start"
+        ))),
+    }
+}
+
 /// Saves the RDB file or the restart file in `dir`, if there is one, and reports it in the status
 /// and the log.
 ///
@@ -97,13 +131,13 @@ impl Drop for ReplacingFile {
 /// One line for the operator. The last snapshot is unchanged.
 pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow::Result<()> {
     let config = hub.config.load();
-    let Some((rdb_path, restart_path)) = config.snapshot_path().zip(config.restart_path()) else {
+    let Some(paths) = config.snapshot_paths() else {
         return Ok(());
     };
     let path = if recipient == Recipient::Successor {
-        &restart_path
+        &paths.restart
     } else {
-        &rdb_path
+        &paths.rdb
     };
     let started_ms = hub.clock.wall_ms();
     let changes = hub.stats.changes();
@@ -115,17 +149,18 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         save.total_keys = total_keys;
         save.is_flushed = false;
     }
+
+    // So `dir` never needs room for three snapshots. A file that stays does no other harm.
+    let _ = remove(&paths.outdated);
     let attempt = || {
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
         file.commit()?;
-        // The restart file is outdated now. That of a cluster node is removed when the cluster has
-        // decided on its keys.
-        if recipient == Recipient::Anyone
-            && hub.cluster.is_enabled() == options.node.is_some()
-            && restart_path.exists()
-        {
-            fs::remove_file(&restart_path)?;
+        if recipient == Recipient::Successor {
+            outdate_rdb_file(&paths)?;
+        } else if !hub.cluster.is_enabled() || options.node.is_some() {
+            // A running node keeps its restart file until the cluster has decided on its keys.
+            remove(&paths.restart)?;
         }
         Ok(saved)
     };
@@ -140,7 +175,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     // shutdown.
     let result = match result {
         Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {
-            fs::remove_file(&rdb_path)
+            fs::remove_file(&paths.rdb)
                 .map_err(|_| error)
                 .and_then(|()| attempt())
         }

@@ -156,6 +156,8 @@ impl Jobs {
             return;
         }
         self.save = None;
+        // CONFIG SET may have turned `save` off since the start.
+        self.hub.retire_restart_file();
         if self.needs_snapshot(now_ms) {
             self.hub
                 .persistence

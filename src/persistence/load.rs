@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use crate::save::{KEYS_FIELD, NODE_FIELD, REPLACED_FIELD, RESTART_HEAD_SECTIONS, fingerprint};
+use crate::save::{KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
 use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
@@ -21,7 +20,6 @@ use larder_base::slot::SLOT_COUNT;
 use larder_cluster::saved_node::SavedNode;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
-use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
 use larder_hub::memory::allocator;
@@ -59,6 +57,8 @@ pub(crate) struct Loaded {
     pub unknown_level: Option<UnknownLevel>,
     /// The number of keys that a restart file names.
     pub saved_keys: Option<u64>,
+    /// The Unix time that the file names. Files from before Redis 3.2 have none.
+    pub saved_seconds: Option<u64>,
     functions: Vec<Vec<u8>>,
 }
 
@@ -214,37 +214,8 @@ fn field<'a>(head: &'a [(Vec<u8>, Vec<u8>)], wanted: &str) -> Option<&'a [u8]> {
         .map(|(_, value)| &value[..])
 }
 
-/// The file in `dir` that a start loads: the restart file, unless Redis or an operator has put
-/// another RDB file beside it. A cluster node would not load that one. `None` without `dir`.
-pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
-    let rdb_path = config.snapshot_path()?;
-    let restart_path = config.restart_path()?;
-    let is_outdated = || {
-        let present = fingerprint(&rdb_path).filter(|_| !config.is_clustered())?;
-        let file = larder_base::file::open(&restart_path).ok()?;
-        let metadata = file.metadata().ok()?;
-        let head = read_head(&file, metadata.len());
-        let is_older = metadata.modified().ok()? < rdb_path.metadata().ok()?.modified().ok()?;
-        if field(&head, REPLACED_FIELD).map_or(is_older, |replaced| replaced != present) {
-            return Some(true);
-        }
-        // The same RDB file may have been put back. The times tell that, unless the restart file
-        // itself is a later copy.
-        let saved_seconds: u64 = str::from_utf8(field(&head, "ctime")?).ok()?.parse().ok()?;
-        let is_original = metadata
-            .created()
-            .ok()?
-            .duration_since(UNIX_EPOCH)
-            .ok()?
-            .as_secs()
-            <= saved_seconds;
-        Some(is_original && is_older)
-    };
-    Some(if !restart_path.exists() || is_outdated() == Some(true) {
-        rdb_path
-    } else {
-        restart_path
-    })
+fn parse_number(digits: &[u8]) -> Option<u64> {
+    str::from_utf8(digits).ok()?.parse().ok()
 }
 
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
@@ -406,11 +377,12 @@ impl Loader<'_> {
                     self.loaded.lock().functions.push(source.into_owned())
                 }
                 Ok((_, Item::Aux(name, value))) if *name == *KEYS_FIELD.as_bytes() => {
-                    let keys = str::from_utf8(&value)
-                        .ok()
-                        .and_then(|digits| digits.parse().ok());
+                    let keys = parse_number(&value);
                     let saved_keys = &mut self.loaded.lock().saved_keys;
                     *saved_keys = saved_keys.iter().copied().chain(keys).min();
+                }
+                Ok((_, Item::Aux(name, value))) if *name == *TIME_FIELD.as_bytes() => {
+                    self.loaded.lock().saved_seconds = parse_number(&value);
                 }
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),

@@ -1,7 +1,8 @@
 //! The snapshot at the start and at the end of a process.
 //!
 //! A stop writes the *restart file*, which has the stored bytes and is only for Larder. All other
-//! snapshots are RDB files. The start loads the later of the two.
+//! snapshots are RDB files. A single server loads the RDB file if there is one, and otherwise the
+//! restart file. Without `save`, that serves only one start.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,12 +17,12 @@ use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load::{self, Loaded};
 use crate::save::{Recipient, SaveOptions};
-use larder_base::file::{create, create_directory, open, with_suffix};
-use larder_base::text::counted;
-use larder_base::text::human_memory;
+use larder_base::file::{create, create_directory, open, remove, with_suffix};
+use larder_base::text::{counted, duration, human_memory};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::Config;
+use larder_config::persistence::SnapshotPaths;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 
@@ -54,32 +55,35 @@ impl LoadedFile {
     /// Warns that keys of the file were not loaded. It gets a second name, so that the next
     /// snapshot does not destroy them.
     pub fn keep(&self, problem: &str) {
-        let name = self.path.display();
-        match keep_original(&self.path) {
-            Ok(original) => warn!(
-                "{name}: {problem}; the file stays as {}",
-                original.display()
-            ),
-            Err(error) => {
-                warn!(
-                    "{name}: {problem}; the next snapshot replaces it, because no copy can be kept: {error}"
-                );
-            }
-        }
+        keep(&self.path, None, problem);
     }
 
     /// Removes a file that no process can use any more.
     pub fn remove(self) {
-        if let Err(error) = fs::remove_file(&self.path) {
+        if let Err(error) = remove(&self.path) {
             warn!("cannot remove {}: {error}", self.path.display());
         }
     }
 }
 
+/// See [`LoadedFile::keep`]. `opened` is the file, if it is open.
+fn keep(path: &Path, opened: Option<&File>, problem: &str) {
+    let name = path.display();
+    match keep_original(path, opened) {
+        Ok(original) => warn!(
+            "{name}: {problem}; the file stays as {}",
+            original.display()
+        ),
+        Err(error) => warn!("{name}: {problem}; no copy of the file can be kept: {error}"),
+    }
+}
+
 /// Gives a file a second name, and returns that. The first kept file stays until an operator
 /// removes it. Later ones replace each other, so that repeated crashes cannot fill the disk.
-fn keep_original(path: &Path) -> io::Result<PathBuf> {
-    let inode = fs::metadata(path)?.ino();
+fn keep_original(path: &Path, opened: Option<&File>) -> io::Result<PathBuf> {
+    let inode = opened
+        .map_or_else(|| fs::metadata(path), File::metadata)?
+        .ino();
     let first = with_suffix(path, ".original");
     let original = match fs::metadata(&first) {
         Ok(kept) if kept.ino() != inode => with_suffix(path, ".original.2"),
@@ -87,9 +91,16 @@ fn keep_original(path: &Path) -> io::Result<PathBuf> {
     };
     // The link fails if an earlier one cannot be removed.
     let _ = fs::remove_file(&original);
-    // Some file systems have no hard links.
-    fs::hard_link(path, &original)
-        .or_else(|_| io::copy(&mut open(path)?, &mut create(&original)?).map(drop))?;
+    if fs::hard_link(path, &original).is_err() {
+        match opened {
+            // A write during the load has removed the name, or the file system has no hard links.
+            Some(mut file) => {
+                io::copy(&mut file, &mut create(&original)?)?;
+            }
+            // This also works for a file of another user, which can be neither linked nor read.
+            None => fs::rename(path, &original)?,
+        }
+    }
     Ok(original)
 }
 
@@ -106,12 +117,12 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             its other snapshots are backups for `larder import`"
         );
     }
+    let Some((paths, path)) = config.snapshot_paths().zip(file::current_path(config)) else {
+        return Ok(None);
+    };
     // A cluster node creates and checks the directory with its state.
-    if let Some(path) = config
-        .snapshot_path()
-        .filter(|_| !config.is_clustered() && config.saves_unasked())
-    {
-        check_writable(&path).map_err(|why| {
+    if !config.is_clustered() && config.saves_unasked() {
+        check_writable(&paths.rdb).map_err(|why| {
             let dir = std::path::absolute(&config.dir).unwrap_or_default();
             anyhow!(
                 "dir: cannot write to {}: {why}; give this user the directory, or turn snapshots off with --save \"\"",
@@ -119,9 +130,12 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             )
         })?;
     }
-    let Some(path) = choose_file(config) else {
-        return Ok(None);
-    };
+
+    if path == paths.rdb {
+        remove_replaced(&paths);
+    } else if !config.is_clustered() {
+        *hub.persistence.restart_file.lock() = Some(paths.restart);
+    }
     let file = match open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -129,6 +143,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             LoadedFile { path }.keep(&format!(
                 "cannot open the snapshot: {error}; starting without its keys"
             ));
+            hub.retire_restart_file();
             return Ok(None);
         }
     };
@@ -138,21 +153,18 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     Ok(Some(Snapshot { file, bytes, path }))
 }
 
-/// The file in `dir` that this start loads. The log says why, if that is the RDB file although
-/// there is a restart file.
-fn choose_file(config: &Config) -> Option<PathBuf> {
-    let latest = load::latest_path(config)?;
-    if let Some(restart) = config
-        .restart_path()
-        .filter(|path| path.exists() && *path != latest)
-    {
-        warn!(
-            "{} is not loaded, because {} has been replaced since",
-            restart.display(),
-            config.dbfilename.0
-        );
+/// Removes a restart file beside the RDB file that this start loads, so that it cannot become the
+/// current snapshot again.
+fn remove_replaced(paths: &SnapshotPaths) {
+    let name = paths.restart.display();
+    match remove(&paths.restart) {
+        Ok(true) => warn!(
+            "removed {name}, because {} takes its place",
+            paths.rdb.display()
+        ),
+        Ok(false) => {}
+        Err(error) => warn!("cannot remove {name}: {error}"),
     }
-    Some(latest)
 }
 
 /// Checks that a file can be created beside `path`. A full disk passes, because it may have room
@@ -189,6 +201,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         is_outdated,
         unknown_level,
         saved_keys,
+        saved_seconds,
         ..
     } = load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
@@ -198,8 +211,12 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     if !is_outdated {
         let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
         let evicted = hub.keyspace.removals().evicted;
+        let age = saved_seconds.map_or_else(
+            || "unknown".to_owned(),
+            |saved| duration((status.started_ms / 1000).saturating_sub(saved) * 1000),
+        );
         info!(
-            "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted",
+            "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted; the snapshot's age is {age}",
             counted(status.keys, "key"),
             status.expired_keys
         );
@@ -226,8 +243,10 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
     if !problems.is_empty() {
-        loaded.keep(&problems.join("; "));
+        keep(&loaded.path, Some(&file), &problems.join("; "));
     }
+    // The removal is quick while the file is open, because its blocks are freed only afterwards.
+    hub.retire_restart_file();
     Ok(node.map(|node| RestoredNode { node, file: loaded }))
 }
 

@@ -1,14 +1,12 @@
 //! Walks the keys into an RDB file or stream. The calling thread holds a shard's lock for one step
 //! at a time, and never while it writes or sleeps.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
 use larder_base::clock::thread_cpu_ns;
 use larder_base::cpu_yield::yield_cpu;
-use larder_base::crc64::crc64;
 use larder_base::rng::Rng;
 use larder_base::version;
 use larder_cluster::saved_node::SavedNode;
@@ -30,9 +28,8 @@ pub const SLOTS_FIELD: &str = "larder-slots";
 /// The auxiliary field of a restart file with its number of keys. That at its start is an upper
 /// bound.
 pub(crate) const KEYS_FIELD: &str = "larder-keys";
-/// The auxiliary field of a restart file with the [fingerprint] of the RDB file beside it, which is
-/// older.
-pub(crate) const REPLACED_FIELD: &str = "larder-replaces";
+/// Redis's auxiliary field with the Unix time at which the snapshot began.
+pub(crate) const TIME_FIELD: &str = "ctime";
 /// The first sections of a restart file are equal, so that one damaged byte cannot cost the
 /// dictionaries, and with them all keys.
 pub(crate) const RESTART_HEAD_SECTIONS: usize = 2;
@@ -118,7 +115,7 @@ pub(crate) fn write_snapshot(
             .into_iter()
             .map(|value| (DICTIONARY_FIELD, value))
             .collect();
-        fields.extend(restart_fields(hub, options));
+        fields.push((KEYS_FIELD, key_count(hub, options).to_string().into_bytes()));
         for _ in 0..RESTART_HEAD_SECTIONS {
             write_head(hub, &mut writer, options, &fields)?;
         }
@@ -151,7 +148,10 @@ fn write_head(
 ) -> io::Result<()> {
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
-    writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
+    writer.field(
+        TIME_FIELD,
+        (hub.clock.wall_ms() / 1000).to_string().as_bytes(),
+    )?;
     writer.field(
         "used-mem",
         hub.keyspace.plain_bytes().to_string().as_bytes(),
@@ -168,36 +168,14 @@ fn write_head(
     writer.end_section(&mut RecordBuffer::default(), 0)
 }
 
-/// The auxiliary fields that only a restart file has, apart from its dictionaries.
-fn restart_fields(hub: &Hub, options: SaveOptions<'_>) -> Vec<(&'static str, Vec<u8>)> {
-    let config = hub.config.load();
-    let keys: usize = match options.node {
+/// The most keys that a restart file will have.
+fn key_count(hub: &Hub, options: SaveOptions<'_>) -> usize {
+    match options.node {
         Some((_, slots)) => slots.iter().map(|slot| hub.keyspace.slot_len(slot)).sum(),
-        None => (0..config.databases as usize)
+        None => (0..hub.config.load().databases as usize)
             .map(|db| hub.keyspace.entries(db))
             .sum(),
-    };
-    let replaced = config
-        .snapshot_path()
-        .and_then(|path| fingerprint(&path))
-        .unwrap_or_default();
-    vec![
-        (KEYS_FIELD, keys.to_string().into_bytes()),
-        (REPLACED_FIELD, replaced),
-    ]
-}
-
-/// Tells RDB files apart by their first bytes, which have the time, and their last ones, which are
-/// the checksum. Unlike the times of a file, that survives a copy of its folder. `None` if the file
-/// cannot be read.
-pub(crate) fn fingerprint(path: &Path) -> Option<Vec<u8>> {
-    const START_BYTES: u64 = 128;
-    let mut file = larder_base::file::open(path).ok()?;
-    let mut bytes = Vec::new();
-    (&file).take(START_BYTES).read_to_end(&mut bytes).ok()?;
-    file.seek(SeekFrom::End(-(size_of::<u64>() as i64))).ok()?;
-    file.read_to_end(&mut bytes).ok()?;
-    Some(format!("{:016x}", crc64(&bytes)).into_bytes())
+    }
 }
 
 /// Returns the slots that were saved. A restart file has no `version`.

@@ -231,7 +231,8 @@ fn a_restart_copies_stored_bytes_and_flags_and_drops_no_key_without_eviction() {
             .is_error()
     });
     let keys = (1 + 2 * KEYS + refused.expect("a limit")).to_string();
-    assert!(stop(server, &dir).len() < SMALL_LIMIT_BYTES * 6 / 5);
+    let restart_file = stop(server, &dir);
+    assert!(restart_file.len() < SMALL_LIMIT_BYTES * 6 / 5);
 
     let imported = start_loaded(&NEVER);
     let output = larder(
@@ -240,6 +241,8 @@ fn a_restart_copies_stored_bytes_and_flags_and_drops_no_key_without_eviction() {
     );
     assert!(output.status.success(), "{}", output.all());
     let smaller = start_loaded(&[&flags[..], &["--maxmemory", "4mb"]].concat());
+    // The file has served its one start.
+    fs::write(format!("{dir}/dump.rdb.restart"), restart_file).expect("a file");
     for server in [start_loaded(&flags), smaller, imported] {
         let mut client = server.connect();
         client.check("DBSIZE", &keys);
@@ -286,34 +289,6 @@ fn a_damaged_restart_file_costs_its_damaged_part_and_redis_refuses_the_file() {
             server.output()
         );
     }
-}
-
-#[test]
-fn a_start_loads_the_later_of_the_two_files() {
-    let (_dir, dir) = directory();
-    let start = |expected: &str| {
-        let server = start_loaded(&["--dir", &dir]);
-        assert_eq!(
-            server.connect().line("GET k").text(),
-            expected,
-            "{}",
-            server.output()
-        );
-        server
-    };
-    let server = start_loaded(&["--dir", &dir]);
-    server
-        .connect()
-        .check_all("SET k backup => OK\nSAVE => OK\nSET k stop => OK");
-    let backup = fs::read(format!("{dir}/dump.rdb")).expect("a file");
-    stop(server, &dir);
-    // This server is killed.
-    start("stop")
-        .connect()
-        .check_all("SET k save => OK\nSAVE => OK");
-    stop(start("save"), &dir);
-    fs::write(format!("{dir}/dump.rdb"), backup).expect("a file");
-    start("backup");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod attributes;
 mod compression;
+mod current_snapshot;
 mod differential;
 mod estimate;
 mod files;

@@ -74,6 +74,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("python3", "apt-get install python3"),
     ("script --version", "apt-get install bsdutils"),
     ("stdbuf", "apt-get install coreutils"),
+    ("strace", "apt-get install strace"),
     ("stunnel", "apt-get install stunnel4"),
     ("tmux", "apt-get install tmux"),
     (

@@ -47,6 +47,9 @@ pub(crate) fn check(
         if !session.is_internal() && !is_held {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
+            if spec.has(WRITE) && hub.persistence.has(Restriction::Loading) {
+                hub.retire_restart_file();
+            }
         }
         must_wait |= waits_for_snapshot(hub, db, spec, args);
     }

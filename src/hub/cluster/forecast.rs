@@ -101,12 +101,16 @@ impl Hub {
     fn has_room_for_snapshot(&self) -> bool {
         let config = self.config.load();
         let free_bytes = self.free_disk_bytes().unwrap_or(0);
-        // The new snapshot takes the place of an earlier one, which a node would never load.
-        let earlier = config
-            .snapshot_path()
-            .and_then(|path| fs::metadata(path).ok())
-            .filter(|file| file.nlink() == 1);
-        let free_bytes = free_bytes.saturating_add(earlier.map_or(0, |file| file.len()));
+        // The new snapshot takes the place of earlier ones, which a node would never load.
+        let earlier_bytes = config
+            .snapshot_paths()
+            .into_iter()
+            .flat_map(|paths| [paths.rdb, paths.outdated])
+            .filter_map(|path| fs::metadata(path).ok())
+            .filter(|file| file.nlink() == 1)
+            .map(|file| file.len())
+            .sum();
+        let free_bytes = free_bytes.saturating_add(earlier_bytes);
         let has_room = free_bytes >= self.final_snapshot_bytes();
         if !has_room {
             tracing::warn!(

@@ -5,6 +5,7 @@
 //! each batch of requests. The holder of the lock never locks a shard.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
@@ -51,6 +52,9 @@ pub struct Persistence {
     requested: Condvar,
     /// Held during a walk over the keys, of which only one may run.
     pub walk_turn: Mutex<()>,
+    /// The restart file with which a single server has started, until [`Hub::retire_restart_file`]
+    /// removes it.
+    pub restart_file: Mutex<Option<PathBuf>>,
     pub replica_feed: ReplicaFeed,
     /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version
     /// lacks.
@@ -216,6 +220,25 @@ impl Hub {
             Ending::NoSave => false,
         };
         is_wanted && !config.dir.is_empty()
+    }
+
+    /// Removes the restart file of this start, unless `save` will replace it. Otherwise a crash
+    /// would bring its keys back, however old they are by then. Call it before a client can change
+    /// a key. It waits for the disk, but only once.
+    pub fn retire_restart_file(&self) {
+        if !self.config.load().save.0.is_empty() {
+            return;
+        }
+        // The lock makes the writes of other workers wait until the file is gone.
+        let mut restart_file = self.persistence.restart_file.lock();
+        if let Some(path) = restart_file.take()
+            && let Err(error) = larder_base::file::remove(&path)
+        {
+            tracing::warn!(
+                "cannot remove {}: {error}; remove it, or a start after a crash loads its old keys",
+                path.display()
+            );
+        }
     }
 
     /// Sets whether a client repeats the commands of another server.

@@ -73,9 +73,12 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     } else {
         hub.final_snapshot_bytes()
     };
+    // The next snapshot removes that file first.
+    let outdated = config.snapshot_paths()?.outdated;
+    let outdated_bytes = outdated.metadata().map_or(0, |file| file.len());
     Some(DiskRoom {
         needed_bytes,
-        free_bytes: hub.free_disk_bytes()?,
+        free_bytes: hub.free_disk_bytes()?.saturating_add(outdated_bytes),
     })
 }
 

@@ -18,7 +18,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{anyhow, bail, ensure};
 use tracing::info;
 
+use crate::file::current_path;
 use crate::redis::follow::source::ITEM_MAX_BYTES;
+use crate::save::TIME_FIELD;
 use larder_base::clock::Clock;
 use larder_base::file;
 use larder_config::Config;
@@ -122,7 +124,7 @@ pub fn check_keys(
 
 impl Files {
     fn find(names: &AppendOnly, config: &Config) -> Option<Self> {
-        let snapshot = crate::load::latest_path(config)?;
+        let snapshot = current_path(config)?;
         // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no
         // snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {
@@ -208,7 +210,12 @@ fn beginning(snapshot: &Path) -> Option<Beginning> {
             _ => None,
         })
     };
-    let seconds = u64::from(str::from_utf8(&field("ctime")?).ok()?.parse::<u32>().ok()?);
+    let seconds = u64::from(
+        str::from_utf8(&field(TIME_FIELD)?)
+            .ok()?
+            .parse::<u32>()
+            .ok()?,
+    );
     let time = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
     Some(Beginning {
         earliest: field("larder-ver")

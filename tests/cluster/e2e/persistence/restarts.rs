@@ -228,6 +228,24 @@ fn a_snapshot_that_a_node_does_not_load_is_kept() {
     }
 }
 
+/// A kill before the last step of a stop leaves both files, too.
+#[test]
+#[ignore = "nightly"]
+fn a_backup_beside_the_restart_file_costs_a_node_no_key() {
+    let mut cluster = Cluster::start(1, &["--dir", "{dir}"]);
+    cluster.wait_ok();
+    cluster
+        .connect(0)
+        .check_all("SET key old => OK\nSAVE => OK\nSET key new => OK");
+    stop(&mut cluster, 0);
+
+    let dir = cluster.dir(0);
+    fs::rename(dir.join("dump.rdb.outdated"), dir.join("dump.rdb")).expect("a renamed backup");
+    cluster.run(0, 1);
+    cluster.wait_ok();
+    cluster.connect(0).check("GET key", "\"new\"");
+}
+
 /// A supervisor may kill a node before its clients have gone.
 #[test]
 #[ignore = "nightly"]
