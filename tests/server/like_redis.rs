@@ -91,24 +91,27 @@ fn the_defaults_are_those_of_redis() {
             different.push(name);
         }
     }
-    different.sort();
-    // These two make a failover faster, and bound the buffers of clients. Neither costs a key.
-    assert_eq!(different, ["cluster-node-timeout", "maxmemory-clients"]);
+    // Larder's cluster has its own way to detect failures.
+    assert_eq!(different, ["cluster-node-timeout"]);
 }
 
 #[test]
-fn a_full_server_keeps_each_job_that_it_has_accepted() {
+fn a_full_server_delivers_each_job_that_it_has_accepted() {
     const JOBS: usize = 1_000;
     let dir = TempDir::new().expect("a folder");
-    let server = start_as_redis(dir.path(), &["--maxmemory", "8mb"]);
+    let server = start_as_redis(dir.path(), &["--maxmemory", "32mb"]);
     let mut client = server.connect();
-    let job = "j".repeat(20_000);
+    let job = "j".repeat(40_000);
 
     let accepted = (0..JOBS)
         .take_while(|_| !client.cmd(&["LPUSH", "queue", &job]).is_error())
         .count();
     client.check("LLEN queue", &accepted.to_string());
     assert!((1..JOBS).contains(&accepted), "{accepted}");
+    assert_eq!(
+        client.line(&format!("LPOP queue {JOBS}")).items().len(),
+        accepted
+    );
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod version;
 use std::path::Path;
 
 use crate::Config;
+use crate::buffer_limits::ClientsLimit;
 use crate::choices::{Compression, EvictionPolicy};
 use crate::sources::{Setting, Source};
 use crate::types::MemoryLimit;
@@ -43,6 +44,8 @@ impl Dialect {
                 // Redis evicts only if the settings have both a limit and a policy.
                 maxmemory: MemoryLimit::of_bytes(0),
                 maxmemory_policy: EvictionPolicy::NoEviction,
+                // An evicted client loses its replies, which may have the jobs that it has popped.
+                maxmemory_clients: ClientsLimit::Bytes(0),
                 // The disk of a Redis is sized for a snapshot of about `maxmemory`, and that of a
                 // server with compressed values is several times larger.
                 compression: Compression::No,
