@@ -62,7 +62,7 @@ impl<T: Choice> Value for T {
 pub enum EvictionPolicy {
     /// Evicts nothing; writes that need memory fail with OOM.
     NoEviction,
-    /// Evicts any key by recency (Adaptive S3-FIFO).
+    /// Evicts any key, the least recently used first.
     #[default]
     AllKeysLru,
     /// Evicts any key by frequency (S3-FIFO).

@@ -182,7 +182,7 @@ parameters! {
         /// are evicted for larger requests and replies, up to half of `maxmemory`. Beyond the
         /// limit, the largest clients are disconnected.
         maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "auto").mutable();
-        /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO,
+        /// Eviction policy when `maxmemory` is reached. The `lru` policies use the last access,
         /// the `lfu` policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
         /// Whether strings and small hashes are compressed in memory, with a dictionary that is

@@ -163,6 +163,9 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
             opcode::IDLE => meta.idle_seconds = reader.number()?,
             opcode::FREQUENCY => meta.counter = Some(reader.byte()?),
             opcode::RAW if format.vendor == Vendor::Larder => meta.raw = true,
+            opcode::ACCESSED_MS if format.vendor == Vendor::Larder => {
+                meta.accessed_ms = Some(reader.ms()?)
+            }
             opcode::SELECT_DB => return Ok(Item::SelectDb(reader.number()?)),
             opcode::FUNCTION => return Ok(Item::Function(reader.string()?)),
             opcode::AUX => match reader.string()? {

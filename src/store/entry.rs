@@ -5,9 +5,7 @@
 //! 0      kind (2 bits) · form of the expiration (2 bits) · raw encoding · has attributes · queue (2 bits)
 //! 1      slack: bytes after the value (6 bits; 63: the cell's last two bytes hold it) · frequency (2 bits)
 //! 2      length of the key; a key above 255 bytes is stored in the object
-//! 3–4    access clock for OBJECT IDLETIME: seconds, wraps after 18 hours
-//! 5      segment of the eviction queue that holds the entry
-//! 6      era of the last access (`eviction/eras.rs`)
+//! 3–6    stamp: the time of the last access (`eviction/clock.rs`)
 //! 7–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
@@ -26,8 +24,6 @@ use larder_base::text::same_bytes;
 
 /// Bytes before the expiration.
 pub const HEADER_BYTES: usize = 7;
-/// Position of the era in the header.
-pub(crate) const ERA_AT: usize = 6;
 /// Longest key that is stored in the entry itself.
 pub(crate) const INLINE_KEY_MAX: usize = 255;
 /// Highest access frequency that is counted.
@@ -67,13 +63,13 @@ pub enum EntryKind {
     Compressed = RAW,
 }
 
-/// The S3-FIFO queue that holds an entry.
+/// The eviction queue that holds an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Queue {
     /// The policy does not evict the entry.
     None = 0,
-    /// The queue of new entries.
+    /// The queue of new entries under S3-FIFO, and the only one under the other policies.
     Small = 1,
     /// The queue of entries that were accessed again.
     Main = 2,
@@ -171,7 +167,7 @@ impl EntryContent<'_> {
     }
 }
 
-/// Writes an entry, without a stale mark. Queue, segment, frequency, access clock and era remain.
+/// Writes an entry, without a stale mark. Queue, frequency and stamp remain.
 #[inline(always)]
 pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
     let (expiry_flags, stored) = encode_expiry(content.metadata.expires_at_ms, origin_ms);
@@ -270,13 +266,13 @@ pub fn size(cell: &[u8]) -> usize {
 }
 
 /// Initializes the header of a newly allocated cell.
-pub fn reset(cell: &mut [u8], clock: u16) {
+pub fn reset(cell: &mut [u8], stamp: u32) {
     cell[0] = 0;
     cell[1] = 0;
-    cell[3..5].copy_from_slice(&clock.to_le_bytes());
+    set_stamp(cell, stamp);
 }
 
-/// Copies queue, segment, frequency, access clock and era from another entry's header.
+/// Copies queue, frequency and stamp from another entry's header.
 pub(crate) fn copy_access_stats(cell: &mut [u8], from: &[u8; HEADER_BYTES]) {
     cell[0] = from[0] & (0b11 << QUEUE_SHIFT);
     cell[1] = from[1] & !SLACK_MASK;
@@ -439,60 +435,37 @@ pub(crate) fn set_frequency(cell: &mut [u8], frequency: u8) {
     cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
-/// Whether the entry has the highest frequency, this access clock and this era, so that another
-/// access changes nothing.
+/// Whether the entry has the highest frequency and this stamp, so that another access changes
+/// nothing.
 #[inline]
-pub(crate) fn is_touched(cell: &[u8], clock: u16, era: u8) -> bool {
-    cell[ERA_AT] == era && frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
+pub(crate) fn is_touched(cell: &[u8], new_stamp: u32) -> bool {
+    stamp(cell) == new_stamp && frequency(cell) == FREQUENCY_MAX
 }
 
-/// Records an access: raises the frequency, and sets the access clock and the era. Returns whether
-/// that has changed the entry.
+/// Records an access: raises the frequency, and sets the stamp. Returns whether that has changed
+/// the entry.
 #[inline(always)]
-pub fn touch(cell: &mut [u8], clock: u16, era: u8) -> bool {
+pub(crate) fn touch(cell: &mut [u8], stamp: u32) -> bool {
     // Without a store, the cores that read a hot key can all keep its cache line.
-    if is_touched(cell, clock, era) {
+    if is_touched(cell, stamp) {
         return false;
     }
     if frequency(cell) < FREQUENCY_MAX {
         cell[1] += 1 << FREQUENCY_SHIFT;
     }
-    set_access_clock(cell, clock);
-    set_era(cell, era);
+    set_stamp(cell, stamp);
     true
 }
 
-/// The era of the last access, modulo 2^8.
-#[inline]
-pub(crate) fn era(cell: &[u8]) -> u8 {
-    cell[ERA_AT]
+/// The access clock at the last access. Under S3-FIFO, that when the entry joined its queue.
+#[inline(always)]
+pub(crate) fn stamp(cell: &[u8]) -> u32 {
+    read_number::<4>(&cell[3..HEADER_BYTES]) as u32
 }
 
-#[inline]
-pub(crate) fn set_era(cell: &mut [u8], era: u8) {
-    cell[ERA_AT] = era;
-}
-
-#[inline]
-pub(crate) fn set_access_clock(cell: &mut [u8], clock: u16) {
-    cell[3..5].copy_from_slice(&clock.to_le_bytes());
-}
-
-/// The access clock: seconds modulo 2^16.
-pub(crate) fn access_clock(cell: &[u8]) -> u16 {
-    u16::from_le_bytes([cell[3], cell[4]])
-}
-
-/// The queue segment that holds the entry. Undefined outside a queue.
-#[inline]
-pub(crate) fn segment_id(cell: &[u8]) -> u8 {
-    cell[5]
-}
-
-/// Records the queue segment that holds the entry.
-#[inline]
-pub(crate) fn set_segment_id(cell: &mut [u8], segment_id: u8) {
-    cell[5] = segment_id;
+#[inline(always)]
+pub(crate) fn set_stamp(cell: &mut [u8], stamp: u32) {
+    cell[3..HEADER_BYTES].copy_from_slice(&stamp.to_le_bytes());
 }
 
 #[cfg(test)]
@@ -531,7 +504,6 @@ mod tests {
                 reset(&mut cell, 77);
                 set_queue(&mut cell, Queue::Main);
                 set_frequency(&mut cell, 2);
-                set_segment_id(&mut cell, 200);
                 write(&mut cell, &content, ORIGIN_MS);
                 let read = (key(&cell), payload(&cell), expires_at_ms(&cell, ORIGIN_MS));
                 assert_eq!(read, (&b"abc"[..], &b"12345"[..], expiry));
@@ -539,11 +511,11 @@ mod tests {
                     (kind(&cell), queue(&cell), frequency(&cell), is_raw(&cell)),
                     (EntryKind::Inline, Queue::Main, 2, true)
                 );
-                assert_eq!((segment_id(&cell), access_clock(&cell)), (200, 77));
-                touch(&mut cell, 78, 0);
-                touch(&mut cell, 79, 0);
+                assert_eq!(stamp(&cell), 77);
+                touch(&mut cell, 78);
+                touch(&mut cell, 79);
                 assert_eq!(
-                    (frequency(&cell), access_clock(&cell), payload(&cell)),
+                    (frequency(&cell), stamp(&cell), payload(&cell)),
                     (3, 79, &b"12345"[..])
                 );
                 assert_eq!(length(&cell), cell.len() - slack);

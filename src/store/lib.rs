@@ -37,7 +37,7 @@
 //! compression/  compressed strings, and the training of their dictionaries
 //! memory/       allocation, defragmentation and maxmemory
 //! expiry/       expirations of keys and hash fields
-//! eviction/     policies and S3-FIFO
+//! eviction/     the policies, and the order of eviction
 //! curve/        the hit ratio with more or less memory, from simulations of the policy
 //! observe/      WATCH, blocked clients, keyspace events, client-side caching and fill leases
 //! transfer/     copies of slots and the log of their changes, for migration and replication

@@ -1,4 +1,4 @@
-//! One shard of the keyspace: its databases, their memory usage, eviction and defragmentation.
+//! One shard of the keyspace: its databases, their memory usage and defragmentation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,25 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::db::Db;
 use super::key::ShardMap;
 use crate::compression::shared::ShardCompression;
-use crate::eviction::decisions::MAIN;
-use crate::eviction::eras::{Eras, Rank};
+use crate::eviction::clock::SharedClock;
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::{EvictionSlice, Stop};
-use crate::eviction::victims::Evictor;
-use crate::keyspace::rounds::Quota;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
-use crate::shard_set::ShardSet;
 use crate::write_order::{REMEMBERED_WRITES, WriteHistory};
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
 use larder_base::slot::Slot;
 
-/// Evictions in one slice, that is under one hold of a shard's lock.
-const EVICTIONS_PER_SLICE: usize = 64;
 /// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a
 /// little before they cease to count as available.
 const SPARSE_SHARE: usize = 72;
@@ -48,19 +41,17 @@ pub struct Shard {
     pub(super) dbs: [Option<Box<Db>>; DATABASES_MAX],
     /// The database at index 0 of `dbs`.
     pub(super) first_db: usize,
-    number: usize,
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
-    pub(super) eras: Arc<Eras>,
+    clock: Arc<SharedClock>,
     pub(super) rules: Option<Arc<RuleSet>>,
     /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes);
     /// `None` until a rule pins keys.
     pub(super) published_pinned_bytes: Option<i64>,
     pub(super) rng: Rng,
-    /// The amounts that eviction may still take from the small and from the main queues in their
-    /// present rounds.
-    pub(super) quotas: [Quota; 2],
+    /// Whether the shard's [report](crate::eviction::search) is outdated.
+    pub(super) needs_report: bool,
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::observe::events`]).
     pub(super) events_enabled: bool,
@@ -84,29 +75,27 @@ const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
 
 impl Shard {
     pub(super) fn new(
-        number: usize,
         shard_map: ShardMap,
         policy: Policy,
         seed: u64,
         expiry_origin_ms: u64,
         copy_losses: Arc<AtomicU64>,
-        eras: Arc<Eras>,
+        clock: Arc<SharedClock>,
     ) -> Self {
         let first_db = shard_map.database_slot().map_or(0, Slot::database);
         Self {
             dbs: Default::default(),
-            number,
             first_db,
             index_mask: if first_db == 0 { usize::MAX } else { 0 },
             history: WriteHistory::new(REMEMBERED_WRITES, shard_map.slots_per_shard()),
             shard_map,
             expiry_origin_ms,
             policy,
-            eras,
+            clock,
             rules: None,
             published_pinned_bytes: None,
             rng: Rng::seeded(seed),
-            quotas: Default::default(),
+            needs_report: false,
             removals: RemovalStats::default(),
             events_enabled: false,
             modified_keys_enabled: false,
@@ -146,7 +135,7 @@ impl Shard {
         if self.modified_keys_enabled {
             db.observers.set_modified_keys_enabled(true);
         }
-        db.eviction.eras = Arc::clone(&self.eras);
+        db.table.clock.shared = Arc::clone(&self.clock);
         db.compressor.set(&self.compression.setting);
         self.dbs[index] = Some(db);
         self.pass_rules(index);
@@ -206,6 +195,7 @@ impl Shard {
         let mut taken = self.dbs[number & self.index_mask].take()?;
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();
+        self.needs_report = true;
         self.removals = self.removals + taken.removals;
         if let Some(observers) = taken.observers.take() {
             self.db(number).adopt_observers(observers, Some(&taken), 0);
@@ -286,82 +276,13 @@ impl Shard {
                     reusable: db.reusable_bytes() as i64,
                 };
                 delta = delta + (used - std::mem::replace(&mut db.published_usage, used));
+                self.needs_report |= std::mem::take(&mut db.eviction.needs_report);
                 if !db.garbage.is_empty() {
                     garbage.append(&mut db.garbage);
                 }
             }
         }
         delta
-    }
-
-    /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the
-    /// freed bytes.
-    #[inline]
-    pub(super) fn evict_bytes(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
-        if !self.eras.is_clearing() {
-            return self.evict_victims(bytes, slice);
-        }
-        let freed = self.clear_rank(bytes, slice);
-        slice.stop_for_clearing();
-        freed
-    }
-
-    fn evict_victims(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
-        let mut freed = 0;
-        while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE && slice.stop.is_none() {
-            slice.wanted_bytes = (bytes - freed) as usize;
-            let Some(bytes) = self.evict(slice) else {
-                break;
-            };
-            freed += bytes as i64;
-        }
-        freed
-    }
-
-    /// As [`Self::evict_bytes`], for the entries of the lowest rank while that is being cleared.
-    #[cold]
-    pub(super) fn clear_rank(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
-        let rank = self.eras.lowest();
-        slice.cleared_rank = Some(rank);
-        // A change of the policy may be on its way through the shards, and then has no order to
-        // keep.
-        if !self.policy.is_lru() {
-            self.eras.cancel_clearing();
-            return 0;
-        }
-        let freed = self.evict_victims(bytes, slice);
-        let next = self
-            .dbs()
-            .map(|(_, db)| db.eviction.scan.lowest)
-            .min()
-            .unwrap_or(Rank::MAX);
-        if next > rank {
-            self.eras.report(ShardSet::of(self.number), rank, next);
-        }
-        self.quotas[MAIN].spend(freed);
-        freed
-    }
-
-    /// Evicts from the database that is largest without its pinned keys, or else from any. Returns
-    /// the freed bytes, or `None` if no entry may be evicted.
-    fn evict(&mut self, slice: &mut EvictionSlice) -> Option<usize> {
-        self.touched_dbs = u16::MAX;
-        let Self { dbs, rng, .. } = self;
-        let fullest = dbs.iter_mut().flatten().max_by_key(|db| {
-            db.used_bytes()
-                .saturating_sub(db.eviction.queues.pinned_bytes())
-        })?;
-        let freed = Evictor::new(fullest).evict(rng, slice);
-        if freed.is_some() || slice.stop.is_some() {
-            return freed;
-        }
-        for db in dbs.iter_mut().flatten() {
-            let freed = Evictor::new(db).evict(rng, slice);
-            if freed.is_some() || matches!(slice.stop, Some(Stop::Clearing)) {
-                return freed;
-            }
-        }
-        None
     }
 
     /// Defragments databases whose free cells exceed their share. Returns true if work remains.

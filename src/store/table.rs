@@ -12,6 +12,7 @@ use crate::attributes::{Attributes, Freshness};
 use crate::compression::values::{self, CompressedValue, CompressedValues, Head, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
+use crate::eviction::clock::AccessClock;
 use crate::expiry::stale;
 use crate::index::{Index, KeyHash};
 use crate::key::{Key, ShardMap};
@@ -23,8 +24,6 @@ use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
 
-/// Time after which the access clock wraps.
-pub const ACCESS_CLOCK_PERIOD_MS: u64 = 1000 << u16::BITS;
 /// Entries that are removed together. More would not stay in the cache between the steps.
 pub(crate) const REMOVALS_MAX: usize = 64;
 /// Prefetched bytes of an entry for its header, its expiration and most keys.
@@ -39,6 +38,7 @@ pub(crate) struct EntryTable {
     pub(crate) shard_map: ShardMap,
     /// Base of the short form of expirations ([`entry::expires_at_ms`]).
     pub(crate) expiry_origin_ms: u64,
+    pub(crate) clock: AccessClock,
     pub(crate) arena: Arena,
     pub(crate) index: Index,
     pub(crate) objects: ObjectTable,
@@ -65,6 +65,7 @@ impl EntryTable {
             index: Index::new(shard_map.slots_per_shard()),
             shard_map,
             expiry_origin_ms,
+            clock: AccessClock::default(),
             arena: Arena::default(),
             objects: ObjectTable::default(),
             compressed_values: CompressedValues::default(),
@@ -308,9 +309,15 @@ impl EntryTable {
         self.freshness(handle, now_ms) == Freshness::Fresh
     }
 
-    /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
+    /// The Unix time of the last access; see [`AccessClock::accessed_ms`].
+    #[inline]
+    pub(crate) fn accessed_ms(&self, handle: Handle) -> u64 {
+        self.clock.accessed_ms(self.arena.cell(handle))
+    }
+
+    /// Seconds since the last access.
     pub(crate) fn idle_seconds(&self, handle: Handle, now_ms: u64) -> u64 {
-        u64::from(access_clock(now_ms).wrapping_sub(entry::access_clock(self.arena.cell(handle))))
+        now_ms.saturating_sub(self.accessed_ms(handle)) / 1000
     }
 
     /// Bytes of cell and object.
@@ -422,12 +429,6 @@ impl EntryTable {
         };
         from(drawn).or_else(|| from(LocalSlot::FIRST))
     }
-}
-
-/// The access clock: seconds modulo 2^16.
-#[inline]
-pub(crate) fn access_clock(now_ms: u64) -> u16 {
-    (now_ms / 1000) as u16
 }
 
 /// The key of an entry, for callers that have borrowed other parts of the table.

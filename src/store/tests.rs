@@ -17,8 +17,8 @@ use super::keyspace::guard::ShardGuard;
 use super::local_slot::LocalSlot;
 use crate::compression::Mode;
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::EvictionSlice;
-use crate::eviction::victims::Evictor;
+use crate::eviction::tests::evict_one;
+use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::ActiveExpiry;
 use crate::memory::defrag::Defragmenter;
 use larder_base::rng::Rng;
@@ -326,49 +326,25 @@ impl World {
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
         let before = guard.db(db).entries();
-        // A short victim may need some steps of clearing first. Other databases take no part here.
-        let evicted = loop {
-            let eras = &guard.eras.clone();
-            let cleared_rank = eras.is_clearing().then(|| eras.lowest());
-            let mut slice = EvictionSlice {
-                cleared_rank,
-                ..EvictionSlice::default()
-            };
-            let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut slice);
-            if evicted.is_some() || !eras.is_clearing() {
-                break evicted;
-            }
-            let next = guard.db(db).eviction.scan.lowest;
-            if next > eras.lowest() {
-                eras.report(keyspace.all_shards(), eras.lowest(), next);
-            }
-        };
-        assert_eq!(
-            before - guard.db(db).entries(),
-            usize::from(evicted.is_some())
-        );
+        let evicted = evict_one(guard.db(db), &mut self.rng);
+        assert_eq!(before - guard.db(db).entries(), usize::from(evicted));
         if policy == Policy::NoEviction {
-            assert_eq!(evicted, None);
+            assert!(!evicted);
         }
         let held = guard.db(db);
-        let rebuilding = held.eviction.queue_rebuild_slab.is_some();
         if !policy.is_volatile() && policy != Policy::NoEviction {
-            assert_eq!(
-                evicted.is_some(),
-                before > 0,
-                "there was something to evict"
-            );
+            assert_eq!(evicted, before > 0, "there was something to evict");
         }
         self.model[db].retain(|key, (_, expires_at_ms)| {
             let found = held.peek(&keyspace.shard_map().key(key)).is_some();
             assert!(
                 found
-                    || evicted.is_some()
+                    || evicted
                     || expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms),
                 "an entry disappeared without eviction"
             );
             assert!(
-                found || rebuilding || !policy.is_volatile() || expires_at_ms.is_some(),
+                found || !policy.is_volatile() || expires_at_ms.is_some(),
                 "evicted without an expiration"
             );
             found
@@ -382,7 +358,7 @@ impl World {
         for db in 0..DBS as usize {
             // Sometimes the queue rebuild continues during the next operations.
             if self.rng.below(3) > 0 {
-                while Evictor::new(guard.db(db)).rebuild_queues_slice() {}
+                while Evictor::new(guard.db(db)).rebuild(&mut EvictionSlice::default()) {}
             }
         }
     }

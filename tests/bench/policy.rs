@@ -1,23 +1,24 @@
-//! Miss ratios of the eviction policy within this process, compared with simulated ratios as goals.
+//! Miss ratios of the LRU and LFU policies within this process, beside an exact LRU that holds as
+//! many keys as the LRU policy does.
 //!
-//! All entries have the same size, with keys of 16 bytes and values of 8. The capacity is a number
-//! of entries. For each trace and capacity the output shows the miss ratio, the goal and their
-//! quotient, which may be at most 1.02. It does so with one shard, and with sixteen that evict
-//! independently. Then it shows the cost of a hit, and of a miss with its insertion and eviction.
-//! The exit status is 1 if one shard misses a goal.
+//! Keys have 16 bytes and values 100, in sixteen shards. The wall clock stands still, which is the
+//! worst case for the order. The exit status is 1 if the LRU policy misses 1 % more than the exact
+//! one.
+//!
+//! Last, it reads all keys of one large shard, and shows the longest eviction after that.
 //!
 //! `cargo bench --bench policy [-- TRACE…]` runs only these traces.
 
 mod traces;
 
+use std::collections::{HashMap, VecDeque};
 use std::process::ExitCode;
 
-use larder::base::rng::Rng;
-use larder::store::db::{Db, ExpiryUpdate, NewString};
+use larder::base::clock::thread_cpu_ns;
+use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
-use larder::store::eviction::s3fifo::EvictionSlice;
-use larder::store::eviction::victims::Evictor;
 use larder::store::key::ShardMap;
+use larder::store::keyspace::Keyspace;
 
 use traces::{SPECS, Spec, Trace};
 
@@ -25,67 +26,49 @@ use traces::{SPECS, Spec, Trace};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const REQUESTS: usize = 10_000_000;
-/// Capacities in permille of the distinct keys of a trace.
-const CAPACITIES: [usize; 4] = [1, 10, 100, 200];
-/// Miss ratios of the policy in a simulation at [`CAPACITIES`], in percent.
-const GOALS: [(&str, [f64; 4]); 6] = [
-    ("zipf-0.7", [89.2, 77.6, 55.4, 45.0]),
-    ("zipf-0.99", [52.4, 36.5, 21.0, 16.6]),
-    ("zipf-1.1", [35.5, 21.9, 11.7, 9.4]),
-    ("scan", [60.6, 50.5, 43.5, 41.9]),
-    ("one-hit", [59.1, 48.5, 40.9, 39.2]),
-    ("drifting", [54.5, 39.9, 23.2, 18.3]),
-];
-/// Largest accepted quotient of a miss ratio and its goal.
-const ACCEPTED: f64 = 1.02;
+const REQUESTS: usize = 2_000_000;
+const LIMITS_MB: [u64; 2] = [4, 16];
+/// Largest accepted quotient of the misses of the LRU policy and of an exact LRU.
+const ACCEPTED: f64 = 1.01;
 const NOW_MS: u64 = 1_800_000_000_000;
 const VALUE: NewString<'static> = NewString {
-    bytes: b"8 bytes.",
+    bytes: &[b'v'; 100],
     raw: false,
 };
 
-/// Shards with a fixed capacity in entries.
-struct Cache {
-    layout: ShardMap,
-    shards: Vec<Db>,
-    capacity: usize,
-    rng: Rng,
+fn cache(shard_bits: u32, policy: Policy, limit_bytes: u64) -> Keyspace {
+    Keyspace::new(
+        ShardMap::seeded(shard_bits, 1),
+        policy,
+        limit_bytes,
+        1,
+        NOW_MS,
+    )
 }
 
-impl Cache {
-    fn new(shard_bits: u32, capacity: usize) -> Self {
-        let layout = ShardMap::seeded(shard_bits, 1);
-        let shards = (0..layout.shards())
-            .map(|_| Db::new(layout.clone(), Policy::AllkeysLru, NOW_MS))
-            .collect();
-        Self {
-            capacity: (capacity >> shard_bits).max(1),
-            layout,
-            shards,
-            rng: Rng::seeded(1),
-        }
+/// A cache-aside read, which stores a missing key. Returns whether it was a hit.
+fn request(cache: &Keyspace, number: u32, now_ms: u64) -> bool {
+    let bytes = key_bytes(number);
+    let key = cache.shard_map().key(&bytes);
+    if cache
+        .lock(key.shard)
+        .db(0)
+        .read(&key, now_ms, |_| ())
+        .is_some()
+    {
+        return true;
     }
 
-    /// A cache-aside read, which stores a missing key. Returns whether it was a hit.
-    fn request(&mut self, number: u32) -> bool {
-        let bytes = key_bytes(number);
-        let key = self.layout.key(&bytes);
-        let shard = &mut self.shards[key.shard];
-        if let Some(found) = shard.find(&key, NOW_MS) {
-            shard.touch(found, NOW_MS);
-            return true;
-        }
-        while shard.entries() >= self.capacity {
-            Evictor::new(shard)
-                .evict(&mut self.rng, &mut EvictionSlice::default())
-                .expect("an entry can be evicted");
-        }
-        shard
-            .set_string(&key, None, VALUE, ExpiryUpdate::Clear, NOW_MS)
-            .expect("the arena is not full");
-        false
-    }
+    cache
+        .reclaimer(key.shard)
+        .before_write(VALUE.bytes.len())
+        .expect("an entry can be evicted");
+    cache
+        .lock(key.shard)
+        .db(0)
+        .set_string(&key, None, VALUE, ExpiryUpdate::Clear, now_ms)
+        .expect("the arena is not full");
+    false
 }
 
 /// The number as 16 decimal digits.
@@ -101,86 +84,79 @@ fn key_bytes(number: u32) -> [u8; 16] {
     bytes
 }
 
-fn miss_percent(trace: &[u32], shard_bits: u32, capacity: usize) -> f64 {
-    let mut cache = Cache::new(shard_bits, capacity);
-    let misses = trace
-        .iter()
-        .filter(|&&number| !cache.request(number))
-        .count();
+fn miss_percent(trace: &[u32], mut is_hit: impl FnMut(u32) -> bool) -> f64 {
+    let misses = trace.iter().filter(|&&number| !is_hit(number)).count();
     misses as f64 * 100.0 / trace.len() as f64
 }
 
-fn distinct(trace: &[u32]) -> usize {
-    let mut seen = vec![false; trace.iter().max().map_or(0, |&max| max as usize + 1)];
-    trace
-        .iter()
-        .filter(|&&number| !std::mem::replace(&mut seen[number as usize], true))
-        .count()
+/// An exact LRU is a window of the last requests that has at most `capacity` distinct keys.
+fn exact_lru(capacity: usize) -> impl FnMut(u32) -> bool {
+    let mut window = VecDeque::new();
+    let mut counts = HashMap::<u32, usize>::new();
+    move |number| {
+        let is_hit = counts.contains_key(&number);
+        window.push_back(number);
+        *counts.entry(number).or_default() += 1;
+        while counts.len() > capacity
+            && let Some(oldest) = window.pop_front()
+        {
+            if let Some(count @ 2..) = counts.remove(&oldest) {
+                counts.insert(oldest, count - 1);
+            }
+        }
+        is_hit
+    }
 }
 
-/// Prints the results of a trace. Returns false if a goal is missed.
-fn run(spec: &Spec, goals: [f64; 4]) -> bool {
+/// Prints the results of a trace. Returns false if the LRU policy misses too often.
+fn run(spec: &Spec) -> bool {
     let trace: Vec<u32> = Trace::new(spec).take(REQUESTS).collect();
-    let footprint = distinct(&trace);
-    let capacities = CAPACITIES.map(|permille| footprint * permille / 1000);
-    let (one, sixteen) = std::thread::scope(|scope| {
-        let sixteen = scope.spawn(|| capacities.map(|capacity| miss_percent(&trace, 4, capacity)));
-        (
-            capacities.map(|capacity| miss_percent(&trace, 0, capacity)),
-            sixteen.join().expect("the process ends"),
-        )
-    });
-    let mut met = true;
-    for (at, goal) in goals.into_iter().enumerate() {
-        met &= one[at] <= goal * ACCEPTED;
+    let mut is_met = true;
+    for limit_mb in LIMITS_MB {
+        let caches =
+            [Policy::AllkeysLru, Policy::AllkeysLfu].map(|policy| cache(4, policy, limit_mb << 20));
+        let [lru, lfu] = caches
+            .each_ref()
+            .map(|cache| miss_percent(&trace, |number| request(cache, number, NOW_MS)));
+        let keys = caches[0].entries(0);
+        let exact = miss_percent(&trace, exact_lru(keys));
+
+        is_met &= lru <= exact * ACCEPTED;
         println!(
-            "{:<10} {:>9} {:>5.1} % {:>8.2} {:>8.1} {:>7.3} {:>12.2} {:>7.3}",
-            spec.name,
-            capacities[at],
-            CAPACITIES[at] as f64 / 10.0,
-            one[at],
-            goal,
-            one[at] / goal,
-            sixteen[at],
-            sixteen[at] / one[at]
+            "{:<10} {keys:>9} {exact:>9.2} {lru:>9.2} {lfu:>9.2}",
+            spec.name
         );
     }
-    met
+    is_met
 }
 
-/// Measures the cost of requests in ns of CPU time, which depends little on other load.
-fn costs() {
-    const CAPACITY: u32 = 500_000;
-    const ROUNDS: u32 = 3_000_000;
-    let mut rng = Rng::seeded(3);
-    let mut cache = Cache::new(0, CAPACITY as usize);
-    for number in 0..CAPACITY {
-        cache.request(number);
+/// Measures CPU time, which depends little on other load.
+fn evict_after_reads_of_all_keys(policy: Policy) {
+    const KEYS: u32 = 20_000_000;
+    const WRITES: u32 = 1_000_000;
+    let cache = cache(0, policy, 0);
+    for step in 0..3 * KEYS {
+        request(&cache, step % KEYS, NOW_MS + u64::from(step / 100));
     }
-    let ns = |started: u64| (cpu_ns() - started) as f64 / f64::from(ROUNDS);
-    let started = cpu_ns();
-    let hits = (0..ROUNDS)
-        .filter(|_| cache.request(rng.below(u64::from(CAPACITY)) as u32))
-        .count();
-    println!("hit: {:.0} ns ({hits} of {ROUNDS})", ns(started));
-    let started = cpu_ns();
-    let hits = (0..ROUNDS)
-        .filter(|&number| cache.request(CAPACITY + number))
-        .count();
-    println!(
-        "miss, insertion, eviction: {:.0} ns ({hits} hits)",
-        ns(started)
-    );
-}
+    cache.set_limit_bytes(cache.counted_bytes());
 
-/// CPU time of this thread so far.
-fn cpu_ns() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    schedstat
-        .split(' ')
-        .next()
-        .and_then(|ns| ns.parse().ok())
-        .unwrap_or(0)
+    let mut times_ns = Vec::new();
+    let mut peak_bytes = 0;
+    for number in KEYS..KEYS + WRITES {
+        let started_ns = thread_cpu_ns();
+        request(&cache, number, NOW_MS + u64::from(number));
+        times_ns.push(thread_cpu_ns() - started_ns);
+        peak_bytes = peak_bytes.max(cache.counted_bytes());
+    }
+
+    times_ns.sort_unstable();
+    println!(
+        "{policy:?}, {KEYS} keys that were all read: writes take {} ns on average, {} µs at p99.99 and {} µs at most, and exceed the limit by {} KB",
+        times_ns.iter().sum::<u64>() / u64::from(WRITES),
+        times_ns[times_ns.len() - times_ns.len() / 10_000] / 1000,
+        times_ns[times_ns.len() - 1] / 1000,
+        peak_bytes.saturating_sub(cache.limit_bytes()) >> 10
+    );
 }
 
 fn main() -> ExitCode {
@@ -188,29 +164,23 @@ fn main() -> ExitCode {
         .skip(1)
         .filter(|argument| !argument.starts_with("--"))
         .collect();
-    println!("trace        entries   share   miss %     goal   ratio    16 shards   ratio");
-    let mut met = true;
-    for (name, goals) in GOALS {
-        if wanted.is_empty() || wanted.iter().any(|one| one == name) {
-            let spec = SPECS
-                .iter()
-                .find(|spec| spec.name == name)
-                .expect("every goal has its trace");
-            met &= run(spec, goals);
+    println!("misses, %       keys exact LRU       LRU       LFU");
+    let mut is_met = true;
+    for spec in &SPECS {
+        if wanted.is_empty() || wanted.iter().any(|name| name == spec.name) {
+            is_met &= run(spec);
         }
     }
-    costs();
-    println!(
-        "{}",
-        if met {
-            "every goal is met"
-        } else {
-            "a goal is missed"
-        }
-    );
-    if met {
+
+    if wanted.is_empty() {
+        evict_after_reads_of_all_keys(Policy::AllkeysLru);
+        evict_after_reads_of_all_keys(Policy::AllkeysLfu);
+    }
+
+    if is_met {
         ExitCode::SUCCESS
     } else {
+        println!("the LRU policy misses more often than an exact LRU");
         ExitCode::FAILURE
     }
 }

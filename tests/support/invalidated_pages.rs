@@ -2,13 +2,14 @@
 //! counter for 0, so a page that outlives its counter is served again.
 
 use super::client::{Client, encode};
+use super::server::wait_until;
 
 const PAGES: usize = 100;
 /// Rounds of a flood, each of about 100 KB.
 const ROUNDS: usize = 200;
 
 /// Sends a line for each number, which replaces `#`. Returns the integer replies.
-fn for_numbers(client: &mut Client, line: &str, count: usize) -> Vec<i64> {
+pub fn for_numbers(client: &mut Client, line: &str, count: usize) -> Vec<i64> {
     let request = |number: usize| {
         encode(
             &line
@@ -27,103 +28,49 @@ fn for_numbers(client: &mut Client, line: &str, count: usize) -> Vec<i64> {
     integers
 }
 
-/// The other keys that fill the cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flood {
-    UnreadPages,
-    PagesInUse,
-    ShortKeys,
-    /// Their memory is freed after their write.
-    Scripts,
+/// Writes and reads about 100 KB of other pages.
+pub fn flood(client: &mut Client, round: usize) {
+    let key = format!("other:{round}:#");
+    for_numbers(client, &format!("SET {key} {}", "x".repeat(1000)), 100);
+    for_numbers(client, &format!("TOUCH {key} {key}"), 100);
 }
 
-impl Flood {
-    pub const ALL: [Self; 4] = [
-        Self::UnreadPages,
-        Self::PagesInUse,
-        Self::ShortKeys,
-        Self::Scripts,
-    ];
-
-    pub fn write(self, round: usize, client: &mut Client) {
-        let key = format!("other:{round}:#");
-        let (line, count) = match self {
-            Self::UnreadPages | Self::PagesInUse => {
-                (format!("SET {key} {} EX 1000", "x".repeat(1000)), 100)
-            }
-            Self::ShortKeys => (format!("SET {key} {}", "x".repeat(60)), 1000),
-            Self::Scripts => (
-                format!("EVAL return(redis.call('SETRANGE',KEYS[1],5000,1)) 1 {key}"),
-                20,
-            ),
-        };
-        for_numbers(client, &line, count);
-        if matches!(self, Self::PagesInUse | Self::Scripts) {
-            for_numbers(client, &format!("TOUCH {key} {key}"), count);
-        }
+/// Caches and reads the keys `page:#`, and later increments their counters `tag:#`, as Drupal does.
+pub fn publish_and_invalidate(client: &mut Client) {
+    for_numbers(client, &format!("SET page:# {}", "x".repeat(1000)), PAGES);
+    for _ in 0..3 {
+        for_numbers(client, "GET page:#", PAGES);
     }
+
+    wait_until(
+        "a second has passed, which Redis needs to tell two uses apart",
+        || !for_numbers(client, "OBJECT IDLETIME page:#", PAGES).contains(&0),
+    );
+    for_numbers(client, "INCR tag:#", PAGES);
 }
 
-/// The commands of an application for the counter `tag:#` of the key `page:#`.
-#[derive(Clone, Copy, Debug)]
-pub struct Site {
-    /// It runs before the page is cached.
-    pub before: &'static str,
-    pub invalidation: &'static str,
-    pub page_db: usize,
+/// Checks that no page has outlived its counter, and touches neither. Returns the number of
+/// counters.
+fn check(client: &mut Client) -> usize {
+    let counters = for_numbers(client, "EXISTS tag:#", PAGES);
+    let pages = for_numbers(client, "EXISTS page:#", PAGES);
+    let revived = pages
+        .iter()
+        .zip(&counters)
+        .filter(|(page, counter)| page > counter)
+        .count();
+    assert_eq!(revived, 0, "pages have outlived their counters");
+    counters.iter().sum::<i64>() as usize
 }
 
-impl Site {
-    pub const DRUPAL: Self = Self {
-        before: "GET tag:#",
-        invalidation: "INCR tag:#",
-        page_db: 0,
-    };
-
-    fn for_pages(self, client: &mut Client, line: &str) -> Vec<i64> {
-        client.check(&format!("SELECT {}", self.page_db), "OK");
-        let integers = for_numbers(client, line, PAGES);
-        client.check("SELECT 0", "OK");
-        integers
-    }
-
-    pub fn publish_and_invalidate(self, client: &mut Client) {
-        for_numbers(client, self.before, PAGES);
-        self.for_pages(client, &format!("SET page:# {} EX 1000", "x".repeat(1000)));
-        for _ in 0..3 {
-            self.for_pages(client, "GET page:#");
+/// Checks after each round of a flood, until the counters are evicted.
+pub fn check_under_flood(client: &mut Client) {
+    assert_eq!(check(client), PAGES);
+    for round in 0..ROUNDS {
+        flood(client, round);
+        if check(client) == 0 {
+            return;
         }
-        for_numbers(client, self.invalidation, PAGES);
     }
-
-    /// Checks that no page has outlived its counter, and touches neither. Returns the number of
-    /// counters.
-    pub fn check(self, client: &mut Client) -> usize {
-        let counters = for_numbers(client, "EXISTS tag:#", PAGES);
-        let pages = self.for_pages(client, "EXISTS page:#");
-        let revived = pages
-            .iter()
-            .zip(&counters)
-            .filter(|(page, counter)| page > counter)
-            .count();
-        assert_eq!(revived, 0, "pages have outlived their counters: {self:?}");
-        counters.iter().sum::<i64>() as usize
-    }
-
-    /// Checks after each round of a flood, until the counters are evicted. Only keys that nobody
-    /// reads never displace them.
-    pub fn check_under(self, flood: Flood, client: &mut Client) {
-        assert_eq!(self.check(client), PAGES);
-        for round in 0..ROUNDS {
-            flood.write(round, client);
-            if self.check(client) == 0 {
-                return;
-            }
-        }
-        assert_eq!(
-            flood,
-            Flood::UnreadPages,
-            "the counters are never evicted: {self:?}"
-        );
-    }
+    panic!("the counters are never evicted");
 }

@@ -24,7 +24,6 @@ use larder_store::keyspace::guard::ShardGuard;
 use larder_store::memory::stats::RemovalStats;
 use larder_store::shard::Shard;
 use larder_store::shard_set::ShardSet;
-use larder_store::table::ACCESS_CLOCK_PERIOD_MS;
 
 const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 
@@ -121,8 +120,8 @@ impl<'a> Data<'a> {
 
     /// Makes expired keys and hash fields count as present.
     pub(crate) fn ignore_expiry(&mut self) {
-        // This time lies in 1970, and has the same access clock as the present.
-        self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
+        self.keyspace.follow_time(self.now_ms);
+        self.now_ms = 0;
     }
 
     /// Returns the session's database in the key's shard, if the shard is locked and the database
@@ -494,10 +493,10 @@ impl<'a> Data<'a> {
         found
     }
 
-    /// As [`Data::find_for_update`], to change the key's expiration. This resets its idle time, as
-    /// in Redis. It does not protect the key from eviction, because many clients send EXPIRE after
-    /// each write.
-    pub(crate) fn find_for_expiry(&mut self, key: &Key<'_>) -> Option<Found> {
+    /// As [`Data::find_for_update`], for a write that may leave the value as it is. That is a use
+    /// for LRU, as in Redis. It does not raise the frequency, because many clients send EXPIRE
+    /// after each write.
+    pub(crate) fn find_and_use(&mut self, key: &Key<'_>) -> Option<Found> {
         let found = self.find_for_update(key)?;
         if self.read_mode & read_mode::NO_TOUCH == 0 {
             let now_ms = self.now_ms;

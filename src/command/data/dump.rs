@@ -215,7 +215,7 @@ fn find_replaced(
     key: &Key<'_>,
     options: RestoreOptions,
 ) -> Result<Option<Found>, Error> {
-    let found = cx.data.find_for_update(key);
+    let found = cx.data.find_and_use(key);
     if found.is_some() && !options.replace {
         Err(Error::BusyKey)
     } else {

@@ -320,7 +320,7 @@ fn set_expiry(
     if expires_at_ms <= cx.data.now_ms() as i64 {
         cx.record_deletion(&key);
     }
-    let Some(found) = cx.data.find_for_expiry(&key) else {
+    let Some(found) = cx.data.find_and_use(&key) else {
         cx.reply.integer(0);
         return Ok(());
     };
@@ -394,7 +394,7 @@ fn reply_expiry(
 
 fn persist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let found = cx.data.find_for_expiry(&key);
+    let found = cx.data.find_and_use(&key);
     let db = cx.data.db(&key);
     let Some(found) = found.filter(|&found| db.expires_at_ms(found).is_some()) else {
         cx.reply.integer(0);

@@ -236,7 +236,7 @@ fn renamenx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Error> {
     let from = cx.data.key(&args[1]);
     let to = cx.data.key(&args[2]);
-    if cx.data.find_for_update(&from).is_none() {
+    if cx.data.find_and_use(&from).is_none() {
         // The client wants the key gone, and a fill would bring it back.
         cx.record_deletion(&from);
         return Err(Error::NoSuchKey);
@@ -244,7 +244,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     if from.bytes == to.bytes {
         return Ok(replace);
     }
-    if cx.data.find_for_update(&to).is_some() && !replace {
+    if cx.data.find_and_use(&to).is_some() && !replace {
         return Ok(false);
     }
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for

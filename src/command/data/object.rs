@@ -1,7 +1,7 @@
 //! OBJECT: how a value is stored, and how often it is used.
 //!
 //! As in Redis, FREQ needs an LFU policy, and IDLETIME any other: clients find out the kind of
-//! policy by the error. The idle time wraps after 18 hours and the frequency ends at 3, which is
+//! policy by the error. The idle time wraps after 199 days and the frequency ends at 3, which is
 //! enough for the eviction policies.
 
 use crate::admin::introspect::help_row;

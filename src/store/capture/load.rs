@@ -9,7 +9,6 @@ use crate::db::put::NewValue;
 use crate::entry::Metadata;
 use crate::key::ShardMap;
 use crate::keyspace::{Keyspace, OutOfMemory};
-use crate::table::access_clock;
 
 /// Keys that are stored under one hold of a shard's lock.
 pub const LOADED_PER_STEP: usize = 256;
@@ -46,15 +45,15 @@ impl LoadedKey<'_> {
             raw: meta.raw,
             attributes: meta.attributes,
         };
-        // The access clock cannot tell longer idle times apart.
-        let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
-        let stored = db.put(key, found, value, metadata, accessed_ms);
-        if meta.counter.is_some() {
-            let (queue, frequency) = meta.queue_and_frequency();
-            db.restore_access_stats(key, queue, frequency, access_clock(accessed_ms));
-        }
-        db.forget_order(key);
-        stored.is_ok()
+        db.put_transferred(
+            key,
+            found,
+            value,
+            metadata,
+            meta.access_stats(now_ms),
+            now_ms,
+        )
+        .is_ok()
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::attributes::{Attributes, Freshness};
 use crate::capture::field_ttls::FieldTtlKeys;
+use crate::db::put::AccessStats;
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::value::rdb::{self, Dialect, kind, opcode};
 
@@ -40,6 +41,9 @@ pub struct KeyMeta<'a> {
     pub expires_at_ms: Option<u64>,
     pub attributes: Attributes<'a>,
     pub idle_seconds: u64,
+    /// The Unix time of the last access. Only a restart file has it. Unlike idle times, it keeps
+    /// the order however long the save and the load take.
+    pub accessed_ms: Option<u64>,
     /// Redis's logarithmic access counter.
     pub counter: Option<u8>,
     /// See [`Metadata::raw`](crate::entry::Metadata::raw). Only a restart file has it.
@@ -67,11 +71,17 @@ impl KeyMeta<'_> {
         Some(counter).filter(|counter| *counter != COUNTER_NEW)
     }
 
-    /// The reverse of [`Self::counter_of`], for any counter.
-    pub(crate) fn queue_and_frequency(&self) -> (Queue, u8) {
-        match self.counter.unwrap_or(COUNTER_NEW) {
+    /// The eviction state of a key that is loaded at `now_ms`.
+    pub(crate) fn access_stats(&self, now_ms: u64) -> AccessStats {
+        let (queue, frequency) = match self.counter.unwrap_or(COUNTER_NEW) {
             counter @ COUNTER_MAIN.. => (Queue::Main, FREQUENCY_MAX.min(counter - COUNTER_MAIN)),
             counter => (Queue::Small, counter.saturating_sub(COUNTER_NEW)),
+        };
+        let by_idle_time = now_ms.saturating_sub(self.idle_seconds.saturating_mul(1000));
+        AccessStats {
+            queue,
+            frequency,
+            accessed_ms: self.accessed_ms.unwrap_or(by_idle_time),
         }
     }
 }
@@ -154,6 +164,10 @@ impl RecordBuffer {
         }
         if let Some(counter) = meta.counter {
             out.extend_from_slice(&[opcode::FREQUENCY, counter]);
+        }
+        if let Some(accessed_ms) = meta.accessed_ms {
+            out.push(opcode::ACCESSED_MS);
+            out.extend_from_slice(&accessed_ms.to_le_bytes());
         }
         if meta.raw {
             out.push(opcode::RAW);

@@ -224,7 +224,12 @@ fn begin_record(
         expires_at_ms,
         attributes,
         idle_seconds,
-        counter,
+        accessed_ms: open
+            .dictionaries
+            .is_some()
+            .then(|| table.accessed_ms(handle)),
+        // RESTORE takes either, so under LRU a counter would cost an imported key its idle time.
+        counter: counter.filter(|_| table.clock.is_lfu),
         raw: raw && open.dictionaries.is_some(),
     };
     if meta.has_expired(now_ms) {

@@ -52,7 +52,7 @@ pub struct Prediction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Obstacle {
     NoLimit,
-    /// The policy is not one of S3-FIFO.
+    /// The policy is neither LRU nor LFU.
     OtherPolicy,
     /// `maxmemory` is below [`LIMIT_MIN_BYTES`].
     SmallLimit,
@@ -80,7 +80,7 @@ impl Setup {
     fn obstacle(self) -> Option<Obstacle> {
         if self.limit_bytes == 0 {
             Some(Obstacle::NoLimit)
-        } else if self.policy == Policy::NoEviction || !self.policy.uses_queues() {
+        } else if !self.policy.is_lru() && !self.policy.is_lfu() {
             Some(Obstacle::OtherPolicy)
         } else {
             (self.limit_bytes < LIMIT_MIN_BYTES).then_some(Obstacle::SmallLimit)

@@ -22,12 +22,14 @@ use crate::curve::forecast::{Forecast, Obstacle, Prediction, ReadTotals, Setup};
 use crate::curve::simulation::{Read, Stored};
 use crate::curve::table::KeyId;
 use crate::db::{Db, Found};
-use crate::eviction::eras::is_short;
+use crate::entry::{self, Queue};
 use crate::eviction::policy::Policy;
 use larder_base::lock::Mutex;
 
-/// Memory of an entry in the eviction queues and ghosts, which [`Db::entry_bytes`] leaves out.
-const QUEUE_BYTES: usize = 8;
+/// Memory of an entry in the eviction queue, which [`Db::entry_bytes`] leaves out.
+const LRU_BYTES: usize = 1;
+/// The same for the two queues and the ghosts of S3-FIFO.
+const LFU_BYTES: usize = 4;
 
 /// A command's use of a key for which [`Curve::samples`] is true.
 #[derive(Clone, Copy, Debug)]
@@ -51,14 +53,17 @@ impl SampledKey {
         let ttl_seconds = db
             .expires_at_ms(found)
             .map_or(0, |at_ms| at_ms.saturating_sub(self.now_ms) / 1000);
+        let queue = entry::queue(db.table.arena.cell(db.handle(found)));
+        let queue_bytes = if db.eviction.policy.is_lfu() {
+            LFU_BYTES
+        } else {
+            LRU_BYTES
+        };
         Stored {
-            bytes: db.entry_bytes(found) + QUEUE_BYTES,
+            bytes: db.entry_bytes(found) + queue_bytes,
             expires_at_ms,
             ttl_seconds: u16::try_from(ttl_seconds).unwrap_or(u16::MAX),
-            is_short: db.eviction.keeps_order() && is_short(&db.table, db.handle(found)),
-            is_evictable: db
-                .eviction
-                .is_evictable(&db.table, &db.observers, db.handle(found)),
+            is_evictable: matches!(queue, Queue::Small | Queue::Main),
         }
     }
 }

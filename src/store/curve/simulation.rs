@@ -7,8 +7,9 @@
 
 use super::table::{KeyId, Place, TABLE_BYTES_PER_KEY, Table};
 use crate::entry::{FREQUENCY_MAX, Queue};
-use crate::eviction::decisions::{Candidate, Decisions, MAIN, SMALL};
+use crate::eviction::ghost::GhostQueue;
 use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo;
 
 /// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are
 /// resized.
@@ -34,8 +35,6 @@ pub(super) struct Stored {
     /// The TTL that a fill of the key gives.
     pub ttl_seconds: u16,
     pub is_evictable: bool,
-    /// It is a short key under an LRU policy, which skips the small queue.
-    pub is_short: bool,
 }
 
 /// The circumstances of a read.
@@ -50,7 +49,9 @@ pub(super) struct Read {
 #[derive(Debug)]
 pub(super) struct Simulation {
     table: Table,
-    decisions: Decisions,
+    /// Under LRU, only the small queue is used, and there are no frequencies or ghosts.
+    is_lfu: bool,
+    ghosts: GhostQueue,
     hash_bound: u64,
     /// The memory for the entries of all keys, sampled or not.
     room_bytes: f64,
@@ -65,7 +66,8 @@ impl Simulation {
     pub(crate) fn new(keys: usize, policy: Policy) -> Self {
         Self {
             table: Table::new(keys),
-            decisions: Decisions::new(policy.is_lfu()),
+            is_lfu: policy.is_lfu(),
+            ghosts: GhostQueue::default(),
             hash_bound: HASH_BOUND_MAX,
             room_bytes: 0.0,
             when_full: None,
@@ -113,7 +115,7 @@ impl Simulation {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.table.heap_bytes() + self.decisions.bytes()
+        self.table.heap_bytes() + self.ghosts.bytes()
     }
 
     /// The TTL of a key's last write; `None` if the key is unknown.
@@ -129,8 +131,10 @@ impl Simulation {
         let Some(place) = self.find(id, read.now_ms) else {
             return false;
         };
+        if read.counts_access {
+            self.touch(place);
+        }
         let entry = self.table.entry(place);
-        entry.frequency = (entry.frequency + u8::from(read.counts_access)).min(FREQUENCY_MAX);
         // The key may be gone in a way that no simulation sees, such as PURGE. So only the first
         // real miss counts as a hit.
         let was_missed = std::mem::replace(&mut entry.awaits_fill, !read.is_real_hit);
@@ -146,7 +150,6 @@ impl Simulation {
         if std::mem::take(&mut entry.awaits_fill) {
             return;
         }
-        entry.frequency = (entry.frequency + 1).min(FREQUENCY_MAX);
         if stored.is_evictable == (entry.queue() == Queue::Pinned) {
             self.table.requeue(
                 place,
@@ -157,7 +160,19 @@ impl Simulation {
                 },
             );
         }
+        self.touch(place);
         self.update(place, stored);
+    }
+
+    #[inline]
+    fn touch(&mut self, place: Place) {
+        let entry = self.table.entry(place);
+        if self.is_lfu {
+            entry.frequency = (entry.frequency + 1).min(FREQUENCY_MAX);
+        } else {
+            let queue = entry.queue();
+            self.table.requeue(place, queue);
+        }
     }
 
     /// Adds a key that this cache does not have.
@@ -171,10 +186,8 @@ impl Simulation {
         if id.hash >= self.hash_bound {
             return;
         }
-        let queue = if stored.is_evictable && stored.is_short {
-            Queue::Main
-        } else if stored.is_evictable {
-            self.decisions.admit(id.hash, self.table.queued_keys())
+        let queue = if stored.is_evictable {
+            s3fifo::first_queue(&mut self.ghosts, id.hash)
         } else {
             Queue::Pinned
         };
@@ -241,29 +254,26 @@ impl Simulation {
     /// Evicts one entry; false if there is none to evict. Each entry that stays loses frequency, so
     /// this ends.
     fn evict(&mut self) -> bool {
-        let bytes = self.table.queued_bytes();
-        let mean_bytes = (bytes[SMALL] + bytes[MAIN]) / self.table.queued_keys().max(1);
         loop {
-            let is_in_small = self.decisions.examines_small(self.table.queued_bytes());
-            let queue = if is_in_small {
-                Queue::Small
-            } else {
-                Queue::Main
-            };
+            let queue = s3fifo::next_queue(
+                self.table.queued_bytes(Queue::Small),
+                self.table.queued_bytes(Queue::Main),
+            );
             let Some(place) = self.table.oldest(queue) else {
                 return false;
             };
             let entry = self.table.entry(place);
-            let candidate = Candidate {
-                is_in_small,
-                frequency: entry.frequency,
-                bytes: entry.bytes(),
-            };
-            let Some(kept) = self.decisions.kept_frequency(candidate, mean_bytes) else {
+            let Some(kept) = s3fifo::kept_frequency(queue, entry.frequency) else {
                 let hash = entry.id().hash;
                 self.table.remove(place);
-                self.decisions
-                    .remember_evicted(queue, hash, self.table.queued_keys());
+                if self.is_lfu {
+                    s3fifo::remember_evicted(
+                        &mut self.ghosts,
+                        queue,
+                        hash,
+                        self.table.queued_keys(),
+                    );
+                }
                 return true;
             };
             entry.frequency = kept;

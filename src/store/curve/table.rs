@@ -2,7 +2,6 @@
 //! queues.
 
 use crate::entry::Queue;
-use crate::eviction::decisions::{MAIN, SMALL};
 
 /// The position of an entry in its table.
 pub(super) type Place = u16;
@@ -118,12 +117,9 @@ impl Table {
         self.queues[Queue::Small as usize].entries + self.queues[Queue::Main as usize].entries
     }
 
-    /// The simulated memory of the small and of the main queue.
-    pub(crate) fn queued_bytes(&self) -> [usize; 2] {
-        let mut bytes = [0; 2];
-        bytes[SMALL] = self.queues[Queue::Small as usize].bytes;
-        bytes[MAIN] = self.queues[Queue::Main as usize].bytes;
-        bytes
+    /// The simulated memory of a queue.
+    pub(crate) fn queued_bytes(&self, queue: Queue) -> usize {
+        self.queues[queue as usize].bytes
     }
 
     /// The real memory of this table.

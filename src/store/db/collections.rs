@@ -12,7 +12,6 @@
 //! An edit leaves a hash plain and flags it as `raw`, because more edits usually follow. A later
 //! sweep compresses it.
 
-use super::put::Write;
 use super::{Db, Found};
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::hash_fields::next_field_expiry_ms;
@@ -137,7 +136,6 @@ impl Db {
             std::mem::replace(&mut object.value, Value::Str(bytes::Bytes::new()))
         })?;
         self.eviction
-            .queues
             .resized(&self.table.arena, self.handle(found), before, after);
         self.compressor.taken_bytes = before - after;
         Some(value)
@@ -182,7 +180,7 @@ impl Db {
             None,
             value.into_value(),
             Metadata::default(),
-            Write::value(now_ms),
+            self.write_at(now_ms),
         )?;
         Ok((edited.result, KeyOutcome::Created))
     }
@@ -257,7 +255,7 @@ impl Db {
             Some(found),
             value.into_value(),
             metadata,
-            Write::value(now_ms),
+            self.write_at(now_ms),
         )?;
         Ok((edited.result, KeyOutcome::Changed))
     }
@@ -311,7 +309,6 @@ impl Db {
         if after != before {
             self.has_changed = true;
             self.eviction
-                .queues
                 .resized(&self.table.arena, self.handle(found), before, after);
         }
         if !edited.changed {

@@ -125,7 +125,7 @@ impl Db {
             attributes: attributes.as_attributes(),
         };
         matches!(
-            self.put_compressed(key, Some(found), plain, metadata, Write::value(now_ms)),
+            self.put_compressed(key, Some(found), plain, metadata, self.write_at(now_ms)),
             Some(Ok(()))
         )
     }

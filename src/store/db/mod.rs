@@ -32,7 +32,7 @@
 //! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once,
 //! under its key's hash. An entry is in the expiry index if and only if it has an expiration, there
 //! under its deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may
-//! evict it; during a queue rebuild, evictable entries may be missing.
+//! evict it, except in the slots that await the rebuild of the queues.
 
 pub mod collections;
 pub(crate) mod compress;
@@ -45,6 +45,7 @@ pub mod string_edit;
 
 pub use self::read::{PlainHash, ReadEntry};
 use crate::compression::compressor::Compressor;
+use crate::entry::Queue;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::EvictionState;
 use crate::expiry::hash_fields::FieldExpiry;
@@ -124,10 +125,12 @@ impl Db {
     /// Creates an empty database. Expirations near `expiry_origin_ms` (Unix ms) take the fewest
     /// bytes.
     pub fn new(shard_map: ShardMap, policy: Policy, expiry_origin_ms: u64) -> Self {
+        let mut table = EntryTable::new(shard_map, expiry_origin_ms);
+        table.clock.is_lfu = policy.is_lfu();
         Self {
             has_changed: true,
             published_usage: MemoryUsage::default(),
-            table: EntryTable::new(shard_map, expiry_origin_ms),
+            table,
             expiry: ExpiryIndex::default(),
             field_expiry: FieldExpiry::default(),
             attribute_index: AttributeIndex::default(),
@@ -218,7 +221,7 @@ impl Db {
     pub fn overhead_bytes(&self) -> usize {
         let indexes =
             self.table.index.bytes() + self.expiry_index_bytes() + self.attribute_index.bytes();
-        indexes + self.eviction.queues.bytes() + self.observers.bytes()
+        indexes + self.eviction.heap_bytes() + self.observers.bytes()
     }
 
     /// The part of [`Db::overhead_bytes`] that expirations take.
@@ -228,7 +231,7 @@ impl Db {
 
     /// The part of [`Db::overhead_bytes`] that eviction queues and ghosts take.
     pub fn ghost_bytes(&self) -> usize {
-        self.eviction.queues.bytes()
+        self.eviction.heap_bytes()
     }
 
     /// Bytes of free cells: resident memory that new entries fill first.
@@ -248,7 +251,7 @@ impl Db {
 
     /// Bytes of the entries that this node may evict, if its policy evicts at all.
     pub fn evictable_bytes(&self) -> usize {
-        self.eviction.queues.queued_bytes().iter().sum()
+        self.eviction.queued_bytes(Queue::Small) + self.eviction.queued_bytes(Queue::Main)
     }
 
     /// Whether only another node may evict the keys of a slot.
@@ -293,17 +296,13 @@ impl Db {
         table.index.validate(|handle| table.key_hash(handle).hash);
         self.expiry
             .validate(|handle| table.deadline_ms(handle).unwrap());
-        let queued = self
-            .eviction
-            .queues
-            .validate(&table.arena, |_, handle| table.footprint(handle));
+        self.eviction.validate(table, &self.observers);
         assert_eq!(table.index.entries(), table.arena.live_count());
         let used =
             || (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0));
         self.field_expiry.validate(table, used());
         self.attribute_index.validate(table, used());
         let mut with_ttl = 0;
-        let mut evictable = 0;
         let mut objects = 0;
         for handle in used() {
             let indexed = table
@@ -311,7 +310,6 @@ impl Db {
                 .find(table.key_hash(handle), |other| other == handle);
             assert!(indexed.is_some(), "an entry is missing in the index");
             with_ttl += usize::from(table.expires_at_ms(handle).is_some());
-            evictable += usize::from(self.eviction.is_evictable(table, &self.observers, handle));
             objects += usize::from(table.belongings(handle).object.is_some());
         }
         table.objects.validate(objects);
@@ -320,9 +318,5 @@ impl Db {
             .validate(used().filter_map(|handle| table.compressed(handle)));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
-        assert!(
-            self.eviction.queue_rebuild_slab.is_some() || evictable == queued,
-            "{evictable} evictable, {queued} queued"
-        );
     }
 }

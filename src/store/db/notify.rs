@@ -55,7 +55,7 @@ impl Db {
         } = self;
         EntryEncoder {
             table,
-            queues: &mut eviction.queues,
+            eviction,
             has_changed,
         }
     }
@@ -72,7 +72,7 @@ impl Db {
         } = self;
         let encoder = EntryEncoder {
             table,
-            queues: &mut eviction.queues,
+            eviction,
             has_changed,
         };
         Some(LogWriter {
@@ -204,7 +204,7 @@ impl Db {
 
     /// See [`LogWriter::add_access`].
     #[inline(never)]
-    pub(crate) fn log_first_access(&mut self, handle: Handle) {
+    pub(crate) fn log_access(&mut self, handle: Handle) {
         if let Some(mut writer) = self.log_writer() {
             writer.add_access(handle);
         }

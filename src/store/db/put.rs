@@ -11,26 +11,23 @@ use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
-use crate::eviction::eras::is_short;
+use crate::eviction::policy::Policy;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
 use crate::observe::change::{Edit, KeyState};
-use crate::table::access_clock;
 use crate::value::Value;
 
-/// The part of an entry that a write makes new. A new value counts as an access, at the time of
-/// `clock`.
+/// The part of an entry that a write makes new. A new value counts as an access.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Write {
-    Value {
-        clock: u16,
-    },
+    Value,
+    /// A value from a file or from another node, which brings its own [`AccessStats`].
+    Transferred,
     /// The value is the old string and `length` more bytes from `offset` on, so replicas need only
     /// those.
     Appended {
-        clock: u16,
         offset: u16,
         length: u16,
     },
@@ -42,24 +39,14 @@ pub(super) enum Write {
 
 impl Write {
     #[inline(always)]
-    pub(super) fn value(now_ms: u64) -> Self {
-        Self::Value {
-            clock: access_clock(now_ms),
-        }
-    }
-
-    #[inline(always)]
-    fn access_clock(self) -> Option<u16> {
-        match self {
-            Self::Value { clock } | Self::Appended { clock, .. } => Some(clock),
-            Self::Expiry | Self::Form => None,
-        }
+    fn is_access(self) -> bool {
+        matches!(self, Self::Value | Self::Appended { .. })
     }
 
     #[inline(always)]
     fn edit(self) -> Option<Edit> {
         match self {
-            Self::Value { .. } => Some(Edit::Whole),
+            Self::Value | Self::Transferred => Some(Edit::Whole),
             Self::Appended { offset, length, .. } => {
                 Some(Edit::Range(offset.into(), length.into()))
             }
@@ -67,6 +54,15 @@ impl Write {
             Self::Form => None,
         }
     }
+}
+
+/// What eviction knows of an entry, in a form that holds outside this process.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AccessStats {
+    pub(crate) queue: Queue,
+    pub(crate) frequency: u8,
+    /// Unix time.
+    pub(crate) accessed_ms: u64,
 }
 
 /// A value to be stored.
@@ -104,6 +100,13 @@ impl ExpiryUpdate {
 }
 
 impl Db {
+    /// The write of a new value at this Unix time.
+    #[inline(always)]
+    pub(super) fn write_at(&self, now_ms: u64) -> Write {
+        self.table.clock.follow(now_ms);
+        Write::Value
+    }
+
     /// Stores a value with its metadata under a key, replacing any present entry. `found` must come
     /// from [`Db::find`] or [`Db::peek`] in the same call.
     pub fn put(
@@ -114,7 +117,7 @@ impl Db {
         metadata: Metadata<'_>,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        self.put_value(key, found, value, metadata, Write::value(now_ms))
+        self.put_value(key, found, value, metadata, self.write_at(now_ms))
     }
 
     #[inline]
@@ -152,7 +155,7 @@ impl Db {
         expiry: ExpiryUpdate,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        self.write_string(key, found, new, expiry, Write::value(now_ms))
+        self.write_string(key, found, new, expiry, self.write_at(now_ms))
     }
 
     #[inline(always)]
@@ -217,8 +220,8 @@ impl Db {
         }
 
         entry::write(cell, &content, origin_ms);
-        if let Some(clock) = write.access_clock() {
-            entry::touch(cell, clock, self.eviction.eras.now());
+        if write.is_access() {
+            self.table.clock.touch(cell);
         }
 
         if old_ms != expires_at_ms {
@@ -272,7 +275,7 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let value = NewValue::Decoded(value);
         if expiry == ExpiryUpdate::Keep {
-            return self.put_edited(key, found, value, false, Write::value(now_ms));
+            return self.put_edited(key, found, value, false, self.write_at(now_ms));
         }
         let metadata = Metadata {
             expires_at_ms: expiry.resolve(|| None),
@@ -562,8 +565,7 @@ impl Db {
 
         let handle = self.table.arena.allocate(length)?;
         let cell = self.table.arena.cell_mut(handle);
-        entry::reset(cell, write.access_clock().unwrap_or(0));
-        entry::set_era(cell, self.eviction.eras.now());
+        entry::reset(cell, self.table.clock.now() as u32);
         entry::write(cell, content, self.table.expiry_origin_ms);
         self.table.link(key.hashed, handle)?;
 
@@ -573,13 +575,16 @@ impl Db {
                 self.table.deadline_ms(other).unwrap_or(0)
             });
         }
-        self.eviction.admit(
-            &mut self.table,
-            &self.observers,
-            key.hashed,
-            handle,
-            expires_at_ms,
-        );
+
+        let bytes = self.table.footprint(handle);
+        let is_copy = self.observers.is_replica_slot(key.hashed.slot);
+        self.eviction
+            .admit(&mut self.table, key.hashed, handle, bytes, is_copy);
+        // If the clock gained during a load, the later keys would seem younger.
+        if write.is_access() {
+            self.eviction.needs_report |= self.table.clock.fill(bytes);
+        }
+
         if matches!(content.kind, EntryKind::Packed | EntryKind::Object) {
             self.field_expiry.update(&self.table, handle, None, handle);
         }
@@ -635,18 +640,16 @@ impl Db {
         }
 
         if new != old {
-            // The header names the segment of the eviction queue, so the entry keeps its place
-            // there.
             let header = entry::header(self.table.arena.cell(old));
             entry::copy_access_stats(self.table.arena.cell_mut(new), &header);
             self.table.index.replace(key.hashed, old, new);
-            self.table.arena.free(old);
+            self.eviction.free_cell(&mut self.table.arena, old);
         }
 
         let cell = self.table.arena.cell_mut(new);
         entry::write(cell, content, origin_ms);
-        if let Some(clock) = write.access_clock() {
-            entry::touch(cell, clock, self.eviction.eras.now());
+        if write.is_access() {
+            self.table.clock.touch(cell);
         }
 
         let Metadata {
@@ -671,21 +674,18 @@ impl Db {
         }
 
         let bytes = self.table.footprint(new);
-        if new != old {
+        if bytes != bytes_before {
             self.eviction
-                .queues
-                .relocated(&self.table.arena, new, bytes_before, bytes);
-        } else if bytes != bytes_before {
-            self.eviction
-                .queues
                 .resized(&self.table.arena, new, bytes_before, bytes);
         }
-        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the
-        // slab of the new cell.
+        // A volatile policy evicts only keys with a TTL.
         if new != old || old_deadline_ms.is_some() != expires_at_ms.is_some() {
             self.has_changed = true;
-            self.eviction
-                .update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
+            self.eviction.update(
+                &mut self.table,
+                new,
+                self.observers.is_replica_slot(key.hashed.slot),
+            );
         }
 
         if let Some(edit) = edit {
@@ -711,53 +711,56 @@ impl Db {
                 self.table.deadline_ms(handle).unwrap_or(0)
             });
         }
+        if self.eviction.policy == Policy::VolatileTtl {
+            self.follow_rank(new);
+        }
         // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
         self.has_changed |= self.expiry.bytes() != index_bytes;
     }
 
-    /// Gives a long key the oldest era, because a load or a copy brings keys in no particular
-    /// order. It may be a page that any of the short keys has invalidated, so it must leave before
-    /// them.
-    pub(crate) fn forget_order(&mut self, key: &Key<'_>) {
-        if let Some(handle) = self
-            .table
-            .peek(key)
-            .filter(|&handle| !is_short(&self.table, handle))
-        {
-            entry::set_era(
-                self.table.arena.cell_mut(handle),
-                self.eviction.eras.oldest_whole(),
-            );
-            self.eviction.include_in_scan(&self.table, handle);
-        }
+    /// Tells eviction of an entry whose rank may have fallen.
+    #[inline(never)]
+    fn follow_rank(&mut self, handle: Handle) {
+        self.has_changed = true;
+        self.eviction.cover(&self.table, handle);
     }
 
-    /// Restores the queue, frequency and last access that an entry had elsewhere.
-    pub(crate) fn restore_access_stats(
+    /// Gives an entry a stamp that may be older than its present one.
+    pub(crate) fn set_stamp(&mut self, handle: Handle, stamp: u32) {
+        entry::set_stamp(self.table.arena.cell_mut(handle), stamp);
+        self.follow_rank(handle);
+    }
+
+    /// As [`Db::put`], for an entry that keeps the place in the order of eviction that it had in
+    /// another process.
+    pub(crate) fn put_transferred(
         &mut self,
         key: &Key<'_>,
-        queue: Queue,
-        frequency: u8,
-        access_clock: u16,
-    ) {
-        let Some(found) = self.peek(key) else { return };
-        let handle = self.handle(found);
+        found: Option<Found>,
+        value: NewValue<'_>,
+        metadata: Metadata<'_>,
+        stats: AccessStats,
+        now_ms: u64,
+    ) -> Result<(), ArenaFull> {
+        self.put_value(key, found, value, metadata, Write::Transferred)?;
+        let Some(handle) = self.table.peek(key) else {
+            return Ok(());
+        };
+
         let cell = self.table.arena.cell_mut(handle);
-        entry::set_access_clock(cell, access_clock);
-        // A replica has its entries in no queue. When it becomes the primary, the frequency selects
-        // the queue.
-        let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
-        entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
-        if queue == Queue::Main && entry::queue(cell) == Queue::Small {
-            self.has_changed = true;
-            let bytes = self.table.footprint(handle);
-            self.eviction
-                .queues
-                .remove(&mut self.table.arena, handle, bytes);
-            self.eviction
-                .queues
-                .push(&mut self.table.arena, Queue::Main, handle, bytes);
-        }
+        entry::set_stamp(cell, self.table.clock.stamp_at(stats.accessed_ms, now_ms));
+        entry::set_frequency(cell, stats.frequency);
+
+        let queue = if stats.queue == Queue::Main {
+            Queue::Main
+        } else {
+            Queue::Small
+        };
+        let is_copy = self.observers.is_replica_slot(key.hashed.slot);
+        self.has_changed |= !is_copy;
+        self.eviction
+            .move_to(&mut self.table, handle, is_copy, queue);
+        Ok(())
     }
 }
 

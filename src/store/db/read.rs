@@ -9,10 +9,11 @@ use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
+use crate::eviction::clock::AccessClock;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::table::{ValueBuffer, access_clock};
+use crate::table::ValueBuffer;
 use crate::value::hash::{Hash, HashRef};
 use crate::value::{ValueRef, ValueType};
 
@@ -88,25 +89,24 @@ impl Db {
 
     /// Finds the key's entry if it is fresh, and if [`Db::touch`] would change nothing.
     pub fn peek_touched(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        self.table.clock.follow(now_ms);
         let is_touched = |found: &Found| {
-            entry::is_touched(
-                self.table.arena.cell(found.handle),
-                access_clock(now_ms),
-                self.eviction.eras.now(),
-            )
+            let cell = self.table.arena.cell(found.handle);
+            entry::is_touched(cell, self.table.clock.stamp_after_access(cell))
         };
         self.peek(key)
             .filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
     }
 
-    /// Records an access: frequency and access clock.
+    /// Records an access: frequency and stamp.
     pub fn touch(&mut self, found: Found, now_ms: u64) {
         let handle = self.handle(found);
         let cell = self.table.arena.cell_mut(handle);
-        let is_first = is_unread(cell);
-        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
-        if is_first && self.observers.is_active() {
-            self.log_first_access(handle);
+        let is_logged = self.observers.is_active() && is_news_to_replicas(&self.table.clock, cell);
+        self.table.clock.follow(now_ms);
+        self.table.clock.touch(cell);
+        if is_logged {
+            self.log_access(handle);
         }
     }
 
@@ -132,8 +132,9 @@ impl Db {
             self.expire_found(key.hashed, found, now_ms);
             return None;
         }
-        let is_first = self.observers.is_active() && is_unread(cell);
-        let is_hot = !entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
+        let is_logged = self.observers.is_active() && is_news_to_replicas(&self.table.clock, cell);
+        self.table.clock.follow(now_ms);
+        let is_hot = !self.table.clock.touch(cell);
         let result = with(ReadEntry {
             found,
             is_hot,
@@ -141,8 +142,8 @@ impl Db {
             objects: &self.table.objects,
             compressed_values: &self.table.compressed_values,
         });
-        if is_first {
-            self.log_first_access(found.handle);
+        if is_logged {
+            self.log_access(found.handle);
         }
         Some(result)
     }
@@ -242,13 +243,19 @@ impl Db {
         self.table.expires_at_ms(self.handle(found))
     }
 
-    /// Sets the access clock of an entry, and leaves its frequency as it is.
+    /// Records an access for LRU, and leaves the frequency as it is.
     pub fn reset_idle_time(&mut self, found: Found, now_ms: u64) {
         let handle = self.handle(found);
-        entry::set_access_clock(self.table.arena.cell_mut(handle), access_clock(now_ms));
+        let cell = self.table.arena.cell_mut(handle);
+        let is_logged = self.observers.is_active() && self.table.clock.enters_era(cell);
+        self.table.clock.follow(now_ms);
+        entry::set_stamp(cell, self.table.clock.stamp_after_access(cell));
+        if is_logged {
+            self.log_access(handle);
+        }
     }
 
-    /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
+    /// Seconds since the last access. It wraps after 199 days.
     pub fn idle_seconds(&self, found: Found, now_ms: u64) -> u64 {
         self.table.idle_seconds(self.handle(found), now_ms)
     }
@@ -300,8 +307,8 @@ impl Db {
     }
 }
 
-/// Whether the next access is the first one of a new entry, which replicas must learn of.
+/// Whether the next access is the first one of a new entry, or the first in this era.
 #[inline(always)]
-fn is_unread(cell: &[u8]) -> bool {
-    entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main
+fn is_news_to_replicas(clock: &AccessClock, cell: &[u8]) -> bool {
+    entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main || clock.enters_era(cell)
 }

@@ -44,15 +44,13 @@ impl Db {
                 .unlink(&self.table, hashed.slot, handle);
         }
         let bytes = self.table.footprint(handle);
-        self.eviction
-            .queues
-            .remove(&mut self.table.arena, handle, bytes);
+        self.eviction.remove(&mut self.table.arena, handle, bytes);
         self.table.index.remove(hashed, handle, mode);
         if let Some(object) = self.table.release(self.table.belongings(handle)) {
             self.garbage.push(object);
         }
         // The cell goes last, because all other parts find their references to it by its contents.
-        self.table.arena.free(handle);
+        self.eviction.free_cell(&mut self.table.arena, handle);
     }
 
     /// Removes the stale entry of a key for which [`Db::find`] has returned `None`, if there is

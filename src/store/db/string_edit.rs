@@ -15,7 +15,6 @@ use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
 use crate::memory::object::Object;
 use crate::observe::change::Edit;
-use crate::table::access_clock;
 use crate::value::Value;
 
 /// The buffer of a string that is being edited.
@@ -165,10 +164,10 @@ impl Db {
             // Too long for any entry: the buffer itself becomes the value.
             let value = NewValue::Decoded(Value::Str(Bytes::from(buffer.into_boxed_slice())));
             return self
-                .put_edited(key, found, value, true, Write::value(now_ms))
+                .put_edited(key, found, value, true, self.write_at(now_ms))
                 .map(|()| length);
         }
-        let mut write = Write::value(now_ms);
+        let mut write = self.write_at(now_ms);
         // Only the log gains from knowing that the old bytes stay, so no other write pays for the
         // comparison.
         if let Some(found) = found
@@ -182,7 +181,6 @@ impl Db {
             const { assert!(CELL_BYTES_MAX <= u16::MAX as usize) };
             let offset = (length - added.len()) as u16;
             write = Write::Appended {
-                clock: access_clock(now_ms),
                 offset,
                 length: added.len() as u16,
             };
@@ -245,10 +243,10 @@ impl Db {
         entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
-        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
+        self.table.clock.follow(now_ms);
+        self.table.clock.touch(cell);
         let after = self.table.footprint(self.handle(found));
         self.eviction
-            .queues
             .resized(&self.table.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
@@ -265,7 +263,8 @@ impl Db {
         }
         entry::payload_mut(cell).copy_from_slice(value);
         entry::clear_cost(cell);
-        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
+        self.table.clock.follow(now_ms);
+        self.table.clock.touch(cell);
         self.notify_edit(key, found, Edit::Whole);
         true
     }
@@ -330,7 +329,8 @@ impl Db {
             EntryKind::Packed | EntryKind::Compressed => return None,
         };
         let cell = self.table.arena.cell_mut(self.handle(found));
-        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
+        self.table.clock.follow(now_ms);
+        self.table.clock.touch(cell);
         if changes > 0 {
             entry::set_raw(cell);
             entry::clear_cost(cell);
@@ -353,12 +353,21 @@ impl Db {
         now_ms: u64,
     ) {
         let Some(found) = self.peek(key) else { return };
-        let cell = self.table.arena.cell_mut(self.handle(found));
-        if let Some(seconds) = idle_seconds {
-            // The access clock wraps, so longer idle times are capped.
-            let seconds = u16::try_from(seconds).unwrap_or(u16::MAX);
-            entry::set_access_clock(cell, access_clock(now_ms).wrapping_sub(seconds));
+        // As in Redis, the LFU policies have no idle time.
+        if let Some(seconds) = idle_seconds
+            && !self.eviction.policy.is_lfu()
+        {
+            let idle_ms = seconds.unsigned_abs().saturating_mul(1000);
+            self.set_stamp(
+                found.handle,
+                self.table
+                    .clock
+                    .stamp_at(now_ms.saturating_sub(idle_ms), now_ms),
+            );
+            self.log_access(found.handle);
         }
+
+        let cell = self.table.arena.cell_mut(self.handle(found));
         if let Some(freq) = freq {
             // In Redis a new entry starts at 5, and each further step takes more accesses.
             entry::set_frequency(

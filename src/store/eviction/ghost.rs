@@ -17,16 +17,16 @@ pub(crate) struct GhostQueue {
     /// Read-only buckets of the former size, and the insertions after which they are dropped.
     previous: Buckets,
     previous_insertions_left: usize,
-    len: usize,
-    previous_len: usize,
 }
 
 type Buckets = Box<[[u16; WAYS]]>;
 
 impl GhostQueue {
     /// Number of remembered keys.
-    pub(crate) fn entries(&self) -> usize {
-        self.len + self.previous_len
+    #[cfg(test)]
+    fn entries(&self) -> usize {
+        let all = self.buckets.iter().chain(&self.previous).flatten();
+        all.filter(|&&fingerprint| fingerprint != 0).count()
     }
 
     /// Heap memory in bytes.
@@ -42,7 +42,6 @@ impl GhostQueue {
             let buckets = vec![[0; WAYS]; wanted + wanted / 8].into_boxed_slice();
             self.previous = std::mem::replace(&mut self.buckets, buckets);
             self.previous_insertions_left = entries;
-            self.previous_len = std::mem::take(&mut self.len);
         }
     }
 
@@ -51,14 +50,11 @@ impl GhostQueue {
         let Some(bucket) = bucket(&mut self.buckets, hash) else {
             return;
         };
-        let dropped = bucket[WAYS - 1];
         bucket.copy_within(0..WAYS - 1, 1);
         bucket[0] = fingerprint(hash);
-        self.len += usize::from(dropped == 0);
         if !self.previous.is_empty() {
             self.previous_insertions_left = self.previous_insertions_left.saturating_sub(1);
             if self.previous_insertions_left == 0 {
-                self.previous_len = 0;
                 self.previous = Buckets::default();
             }
         }
@@ -66,13 +62,7 @@ impl GhostQueue {
 
     /// Removes a key; true if it was remembered.
     pub(crate) fn take(&mut self, hash: u64) -> bool {
-        if take_from(&mut self.buckets, hash) {
-            self.len -= 1;
-            return true;
-        }
-        let taken = take_from(&mut self.previous, hash);
-        self.previous_len -= usize::from(taken);
-        taken
+        take_from(&mut self.buckets, hash) || take_from(&mut self.previous, hash)
     }
 }
 

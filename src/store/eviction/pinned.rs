@@ -117,7 +117,9 @@ impl Shard {
     pub(crate) fn pass_rules(&mut self, index: usize) {
         if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[index]) {
             let rules = rules.of_db(self.first_db + index);
-            db.eviction.set_rules(rules);
+            self.touched_dbs |= 1 << index;
+            db.has_changed = true;
+            db.eviction.set_rules(&db.table, rules);
             db.compressor.set_rules(rules);
         }
     }
@@ -127,7 +129,7 @@ impl Shard {
     pub(crate) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
         let bytes = self
             .dbs()
-            .map(|(_, db)| db.eviction.queues.pinned_bytes())
+            .map(|(_, db)| db.eviction.pinned_bytes())
             .sum::<usize>() as i64;
         let change = bytes - self.published_pinned_bytes.unwrap_or(0);
         if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
@@ -143,8 +145,7 @@ mod tests {
 
     use crate::db::{ExpiryUpdate, NewString};
     use crate::eviction::policy::Policy;
-    use crate::eviction::s3fifo::EvictionSlice;
-    use crate::eviction::victims::Evictor;
+    use crate::eviction::tests::evict_all;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
     use larder_base::rules::definition::parse_lines;
@@ -192,21 +193,6 @@ mod tests {
                 )
                 .expect("room");
         }
-    }
-
-    /// Evicts until no entry of a database may be evicted, and returns the number of entries that
-    /// stay.
-    fn evict_all(keyspace: &Keyspace, db: usize) -> usize {
-        let mut shard = keyspace.lock(0);
-        let has_ended = (0..10 * KEYS).any(|_| {
-            let mut slice = EvictionSlice::default();
-            shard.evict_bytes(i64::MAX, &mut slice);
-            slice.evicted == 0 && !slice.is_exhausted()
-        });
-        assert!(has_ended);
-        while Evictor::new(shard.db(db)).rebuild_queues_slice() {}
-        shard.db(db).validate();
-        shard.db(db).entries()
     }
 
     #[test]

@@ -5,15 +5,15 @@
 pub enum Policy {
     /// Evicts nothing: writes fail instead.
     NoEviction,
-    /// Adaptive S3-FIFO over all entries.
+    /// The least recently used entry.
     #[default]
     AllkeysLru,
-    /// S3-FIFO with a fixed small queue over all entries.
+    /// S3-FIFO over all entries.
     AllkeysLfu,
     AllkeysRandom,
-    /// Adaptive S3-FIFO over entries with an expiration.
+    /// The least recently used entry with an expiration.
     VolatileLru,
-    /// S3-FIFO with a fixed small queue over entries with an expiration.
+    /// S3-FIFO over entries with an expiration.
     VolatileLfu,
     /// A random entry with an expiration.
     VolatileRandom,
@@ -38,21 +38,18 @@ impl Policy {
         )
     }
 
-    /// Whether the S3-FIFO queues choose the victims.
-    pub(crate) fn uses_queues(self) -> bool {
-        !matches!(
-            self,
-            Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl
-        )
+    #[inline]
+    pub(crate) fn is_random(self) -> bool {
+        matches!(self, Self::AllkeysRandom | Self::VolatileRandom)
     }
 
-    /// Whether short keys [outlive older ones](super::eras).
     #[inline]
     pub(crate) fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }
 
-    /// Whether the small queue's share is fixed.
+    /// Whether S3-FIFO chooses the victims.
+    #[inline]
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }

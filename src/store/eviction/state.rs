@@ -1,21 +1,28 @@
 //! The entries of one database in one shard that this node may evict: the policy, the rules and the
 //! queues.
+//!
+//! A change of a slot's role, of the policy or of the rules changes who belongs in which queue. The
+//! *rebuild* then visits the keys of just the slots concerned, in slices. Eviction ends it before
+//! it takes the next victim.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
-use super::eras::{Eras, RankScan, is_short};
+use super::clock::{STEP_MS, tick_of};
+use super::ghost::GhostQueue;
 use super::policy::Policy;
-use super::s3fifo::S3Fifo;
+use super::queue::{LAST_RANK, NO_RANK, Rank, RankedQueue, Verdict};
+use super::s3fifo;
 use crate::entry::{self, Queue};
-use crate::index::KeyHash;
-use crate::memory::arena::Handle;
-use crate::observe::registry::ObserverRegistry;
+use crate::index::{KeyHash, ScanPosition};
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::{Arena, Handle};
 use crate::table::EntryTable;
 use larder_base::rules::lookup::RuleTable;
 
-/// A database reports the bytes of its new keys to the eras in steps of this size.
-const FILL_STEP_BYTES: usize = 16 * 1024;
+/// Estimated bytes of a pinned entry in the index and the expiry index.
+const PINNED_INDEX_BYTES: usize = 12;
 
 /// The pinned keys of all shards.
 #[derive(Debug, Default)]
@@ -28,50 +35,148 @@ pub(crate) struct PinnedTotal {
 /// The eviction state of one database in one shard.
 #[derive(Debug)]
 pub(crate) struct EvictionState {
-    pub(crate) queues: S3Fifo,
-    pub(super) policy: Policy,
-    pub(crate) eras: Arc<Eras>,
-    pub(crate) scan: RankScan,
-    /// Bytes of new keys that the eras have not counted yet.
-    filled_bytes: usize,
+    pub(crate) policy: Policy,
+    small: RankedQueue,
+    main: RankedQueue,
+    /// Entries in both queues.
+    entries: usize,
+    /// Memory of the entries in [`Queue::Pinned`].
+    pinned_bytes: usize,
+    ghosts: GhostQueue,
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
-    pub(super) pins_any: bool,
-    /// Next slab of the queue rebuild that follows a change of the policy, the rules or the replica
-    /// slots.
-    pub(crate) queue_rebuild_slab: Option<usize>,
+    pins_any: bool,
+    /// The slots that the rebuild has yet to visit, each with its progress.
+    pub(super) rebuild: BTreeMap<LocalSlot, ScanPosition>,
+    /// A [bound](Self::bound) has fallen or the queues have grown, so the release of the lock must
+    /// renew the shard's [report](super::search).
+    pub(crate) needs_report: bool,
 }
 
 impl EvictionState {
     pub(crate) fn new(policy: Policy) -> Self {
         Self {
-            queues: S3Fifo::new(policy.is_lfu()),
             policy,
-            eras: Arc::default(),
-            scan: RankScan::default(),
-            filled_bytes: 0,
+            small: RankedQueue::new(Queue::Small),
+            main: RankedQueue::new(Queue::Main),
+            entries: 0,
+            pinned_bytes: 0,
+            ghosts: GhostQueue::default(),
             rules: None,
             pins_any: false,
-            queue_rebuild_slab: None,
+            rebuild: BTreeMap::new(),
+            needs_report: false,
         }
     }
 
-    /// Changes the policy. The queue rebuild then updates the queues.
-    pub(crate) fn set_policy(&mut self, policy: Policy) {
-        let membership_changes = policy.is_volatile() != self.policy.is_volatile();
+    /// Changes the policy, and starts the rebuild if that has other queues or ranks.
+    pub(crate) fn set_policy(&mut self, table: &mut EntryTable, policy: Policy) {
+        let kind = |policy: Policy| {
+            [
+                policy.is_volatile(),
+                policy.is_lfu(),
+                policy == Policy::VolatileTtl,
+            ]
+        };
+        if kind(policy) != kind(self.policy) {
+            self.ghosts = GhostQueue::default();
+            self.rebuild_all(table);
+        }
         self.policy = policy;
-        self.queues.set_share_fixed(policy.is_lfu());
-        if membership_changes {
-            self.queue_rebuild_slab = Some(0);
-        }
+        table.clock.is_lfu = policy.is_lfu();
     }
 
-    pub(super) fn set_rules(&mut self, rules: &Arc<RuleTable>) {
-        let pinned_before = self.pins_any;
+    pub(super) fn set_rules(&mut self, table: &EntryTable, rules: &Arc<RuleTable>) {
+        if self.pins_any || rules.pins_any() {
+            self.rebuild_all(table);
+        }
         self.pins_any = rules.pins_any();
         self.rules = Some(Arc::clone(rules));
-        if pinned_before || self.pins_any {
-            self.queue_rebuild_slab = Some(0);
+    }
+
+    fn rebuild_all(&mut self, table: &EntryTable) {
+        for slot in table.shard_map.local_slots() {
+            self.rebuild_slot(table, slot);
+        }
+    }
+
+    /// Lets the rebuild visit the keys of a slot.
+    pub(crate) fn rebuild_slot(&mut self, table: &EntryTable, slot: LocalSlot) {
+        if table.index.slot_len(slot) > 0 {
+            self.rebuild.insert(slot, ScanPosition::default());
+            self.needs_report = true;
+        }
+    }
+
+    /// Heap memory of queues and ghosts in bytes.
+    #[inline]
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.small.heap_bytes() + self.main.heap_bytes() + self.ghosts.bytes()
+    }
+
+    /// Memory of the pinned entries in bytes.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        self.pinned_bytes
+    }
+
+    /// Bytes of the entries in the small or in the main queue.
+    #[inline]
+    pub(crate) fn queued_bytes(&self, queue: Queue) -> usize {
+        self.ranked(queue).map_or(0, |queue| queue.entry_bytes)
+    }
+
+    /// No entry that belongs in a queue has a lower rank; [`NO_RANK`] if there is none.
+    #[inline]
+    pub(super) fn bound(&self, queue: Queue) -> Rank {
+        if self.rebuild.is_empty() {
+            self.ranked(queue).map_or(NO_RANK, RankedQueue::bound)
+        } else {
+            0
+        }
+    }
+
+    #[inline]
+    fn ranked(&self, queue: Queue) -> Option<&RankedQueue> {
+        match queue {
+            Queue::None | Queue::Pinned => None,
+            Queue::Small => Some(&self.small),
+            Queue::Main => Some(&self.main),
+        }
+    }
+
+    #[inline]
+    fn ranked_mut(&mut self, queue: Queue) -> Option<&mut RankedQueue> {
+        match queue {
+            Queue::None | Queue::Pinned => None,
+            Queue::Small => Some(&mut self.small),
+            Queue::Main => Some(&mut self.main),
+        }
+    }
+
+    /// Gives the rank of an entry by its handle and its cell.
+    #[inline(always)]
+    fn ranking(policy: Policy, table: &EntryTable) -> impl Fn(Handle, &[u8]) -> Rank {
+        let now = table.clock.now();
+        move |handle, cell| {
+            if policy == Policy::VolatileTtl {
+                rank_by_expiration(table, handle)
+            } else {
+                tick_of(cell, now)
+            }
+        }
+    }
+
+    /// See [`RankedQueue::visit`].
+    #[inline]
+    pub(super) fn visit(
+        &mut self,
+        table: &EntryTable,
+        queue: Queue,
+        decide: impl FnMut(Handle) -> Verdict,
+    ) {
+        let rank_of = Self::ranking(self.policy, table);
+        if let Some(queue) = self.ranked_mut(queue) {
+            queue.visit(&table.arena, rank_of, decide);
         }
     }
 
@@ -90,119 +195,225 @@ impl EvictionState {
         rule.is_some_and(|rule| rule.options.is_pinned)
     }
 
-    /// Counts the eviction of an entry for its rule, if no command has accessed the entry. It has
-    /// left `queue`.
-    pub(super) fn count_if_unread(&self, table: &EntryTable, handle: Handle, queue: Queue) {
-        let Some(rules) = &self.rules else { return };
-        if queue == Queue::Small
+    /// Records the eviction of an entry that has left `queue`: for its rule if no command has
+    /// accessed it, and for S3-FIFO.
+    #[inline]
+    pub(super) fn record_eviction(
+        &mut self,
+        table: &EntryTable,
+        hashed: KeyHash,
+        handle: Handle,
+        queue: Queue,
+    ) {
+        if let Some(rules) = &self.rules
+            && queue == Queue::Small
             && entry::frequency(table.arena.cell(handle)) == 0
             && let Some(rule) = rules.find(table.key(handle))
         {
             rule.stats.unread_evictions.increment();
         }
+
+        if self.policy.is_lfu() {
+            s3fifo::remember_evicted(&mut self.ghosts, queue, hashed.hash, self.entries);
+        }
     }
 
-    /// Whether an entry belongs in a queue. A copy does not, because only its primary evicts.
-    pub(crate) fn is_evictable(
+    /// Where an entry belongs. That is `by_s3fifo` if an LFU policy may evict it. The copy of a
+    /// primary's key belongs in no queue, because only the primary evicts it.
+    #[inline(always)]
+    fn queue_for(
         &self,
         table: &EntryTable,
-        observers: &ObserverRegistry,
         handle: Handle,
-    ) -> bool {
-        (!self.policy.is_volatile() || table.expires_at_ms(handle).is_some())
-            && !self.is_pinned(table, handle)
-            && !observers.is_replica_entry(table, handle)
-    }
-
-    /// Whether short keys outlive older ones.
-    #[inline]
-    pub(crate) fn keeps_order(&self) -> bool {
-        self.policy.is_lru() && self.eras.has_shards()
-    }
-
-    /// Tells the scan of an entry that has moved or has become older.
-    #[inline(never)]
-    pub(crate) fn include_in_scan(&mut self, table: &EntryTable, handle: Handle) {
-        self.scan.include(self.eras.rank(table, handle));
-    }
-
-    /// Moves an entry that could not be evicted out of the eras that are being cleared. Such
-    /// entries keep their order.
-    pub(super) fn carry_over(&mut self, table: &mut EntryTable, handle: Handle) {
-        let cell = table.arena.cell_mut(handle);
-        if self.eras.first_rank(entry::era(cell)) <= self.eras.lowest() {
-            entry::set_era(cell, self.eras.oldest_whole());
+        is_copy: bool,
+        by_s3fifo: Queue,
+    ) -> Queue {
+        // This comes first, because copies count towards the share of pinned entries.
+        if self.is_pinned(table, handle) {
+            Queue::Pinned
+        } else if is_copy || self.policy.is_volatile() && table.expires_at_ms(handle).is_none() {
+            Queue::None
+        } else if self.policy.is_lfu() {
+            by_s3fifo
+        } else {
+            Queue::Small
         }
-        self.include_in_scan(table, handle);
     }
 
-    /// Adds a new entry with this expiration to its queue, if it belongs in one.
+    /// Adds a new entry of `bytes` to its queue, if it belongs in one.
     #[inline]
     pub(crate) fn admit(
         &mut self,
         table: &mut EntryTable,
-        observers: &ObserverRegistry,
         hashed: KeyHash,
         handle: Handle,
-        expires_at_ms: Option<u64>,
+        bytes: usize,
+        is_copy: bool,
     ) {
-        let bytes = table.footprint(handle);
-        let keeps_order = self.keeps_order();
-        self.filled_bytes += bytes;
-        if self.filled_bytes >= FILL_STEP_BYTES && keeps_order {
-            self.eras.fill(std::mem::take(&mut self.filled_bytes));
+        let mut queue = self.queue_for(table, handle, is_copy, Queue::Small);
+        if queue == Queue::Small && self.policy.is_lfu() {
+            queue = s3fifo::first_queue(&mut self.ghosts, hashed.hash);
         }
-        if self.is_pinned(table, handle) {
-            self.queues
-                .push(&mut table.arena, Queue::Pinned, handle, bytes);
-        } else if (!self.policy.is_volatile() || expires_at_ms.is_some())
-            && !observers.is_replica_slot(hashed.slot)
-        {
-            // In the small queue a short key would be due at once, and take all older keys with it.
-            if keeps_order && is_short(table, handle) {
-                self.queues
-                    .push(&mut table.arena, Queue::Main, handle, bytes);
-            } else {
-                self.queues
-                    .admit(&mut table.arena, handle, hashed.hash, bytes);
-            }
+        self.push(table, queue, handle, bytes);
+    }
+
+    /// Puts an entry where it belongs, after a change of its cell, its expiration or its slot's
+    /// role.
+    pub(crate) fn update(&mut self, table: &mut EntryTable, handle: Handle, is_copy: bool) {
+        let cell = table.arena.cell(handle);
+        let by_s3fifo = match entry::queue(cell) {
+            queue @ (Queue::Small | Queue::Main) => queue,
+            // A replica learns only of the first access, so that has to suffice.
+            _ if entry::frequency(cell) > 0 => Queue::Main,
+            _ => Queue::Small,
+        };
+        self.move_to(table, handle, is_copy, by_s3fifo);
+    }
+
+    /// As [`Self::update`], for an entry whose queue under S3-FIFO is known.
+    pub(crate) fn move_to(
+        &mut self,
+        table: &mut EntryTable,
+        handle: Handle,
+        is_copy: bool,
+        by_s3fifo: Queue,
+    ) {
+        let wanted = self.queue_for(table, handle, is_copy, by_s3fifo);
+        let cell = table.arena.cell_mut(handle);
+        if by_s3fifo == Queue::Main && wanted != Queue::Main {
+            // With a frequency, the entry returns to the main queue when it may be evicted again.
+            entry::set_frequency(cell, entry::frequency(cell).max(1));
+        }
+
+        if entry::queue(cell) == wanted {
+            self.cover(table, handle);
+        } else {
+            let bytes = table.footprint(handle);
+            self.remove(&mut table.arena, handle, bytes);
+            self.push(table, wanted, handle, bytes);
         }
     }
 
-    /// Moves an entry into or out of the queues, which have exactly the evictable entries. One that
-    /// is in none joins `new_queue`. Returns whether the entry has moved.
-    pub(crate) fn update_queue(
+    /// Adds an entry of `bytes` that is in no queue, at the place of its rank.
+    #[inline]
+    pub(super) fn push(
         &mut self,
         table: &mut EntryTable,
-        observers: &ObserverRegistry,
+        queue: Queue,
         handle: Handle,
         bytes: usize,
-        new_queue: Queue,
-    ) -> bool {
-        let queue = entry::queue(table.arena.cell(handle));
-        if self.scan.is_running() {
-            self.include_in_scan(table, handle);
+    ) {
+        entry::set_queue(table.arena.cell_mut(handle), queue);
+        self.cover(table, handle);
+        if let Some(queue) = self.ranked_mut(queue) {
+            queue.entry_bytes += bytes;
+            self.entries += 1;
+        } else if queue == Queue::Pinned {
+            self.pinned_bytes += bytes + PINNED_INDEX_BYTES;
         }
-        let wanted = match queue {
-            // This comes first, because pinned entries count towards their share also in a replica
-            // slot.
-            _ if self.is_pinned(table, handle) => Queue::Pinned,
-            _ if !self.is_evictable(table, observers, handle) => Queue::None,
-            Queue::None | Queue::Pinned => new_queue,
-            Queue::Small | Queue::Main => queue,
-        };
-        if wanted == queue {
-            return false;
-        }
-        self.carry_over(table, handle);
-        // With a frequency, a later rebuild puts the entry back into the main queue.
-        let cell = table.arena.cell_mut(handle);
-        entry::set_frequency(
-            cell,
-            entry::frequency(cell).max(u8::from(queue == Queue::Main)),
-        );
-        self.queues.remove(&mut table.arena, handle, bytes);
-        self.queues.push(&mut table.arena, wanted, handle, bytes);
-        true
     }
+
+    /// See [`RankedQueue::cover`].
+    #[inline]
+    pub(crate) fn cover(&mut self, table: &EntryTable, handle: Handle) {
+        let policy = self.policy;
+        let cell = table.arena.cell(handle);
+        if let Some(queue) = self.ranked_mut(entry::queue(cell)) {
+            let rank = Self::ranking(policy, table)(handle, cell);
+            let is_head = rank < queue.bound();
+            queue.cover(&table.arena, handle, rank);
+            self.needs_report |= is_head;
+        }
+    }
+
+    /// Removes an entry of `bytes` from its queue, if it is in one.
+    #[inline]
+    pub(crate) fn remove(&mut self, arena: &mut Arena, handle: Handle, bytes: usize) {
+        let cell = arena.cell_mut(handle);
+        if let Some(queue) = self.ranked_mut(entry::queue(cell)) {
+            queue.entry_bytes -= bytes;
+            self.entries -= 1;
+        } else if entry::queue(cell) == Queue::Pinned {
+            self.pinned_bytes -= bytes + PINNED_INDEX_BYTES;
+        }
+        entry::set_queue(cell, Queue::None);
+    }
+
+    /// Follows a change of an entry's size.
+    pub(crate) fn resized(
+        &mut self,
+        arena: &Arena,
+        handle: Handle,
+        bytes_before: usize,
+        bytes: usize,
+    ) {
+        let queue = entry::queue(arena.cell(handle));
+        if let Some(queue) = self.ranked_mut(queue) {
+            queue.entry_bytes = queue.entry_bytes + bytes - bytes_before;
+        } else if queue == Queue::Pinned {
+            self.pinned_bytes = self.pinned_bytes + bytes - bytes_before;
+        }
+    }
+
+    /// Frees the cell of an entry that was removed or has moved.
+    #[inline]
+    pub(crate) fn free_cell(&mut self, arena: &mut Arena, handle: Handle) {
+        let was_last = arena.free(handle);
+        if was_last {
+            self.small.forget_slab(handle.slab());
+            self.main.forget_slab(handle.slab());
+        }
+    }
+
+    /// Checks every invariant; for tests.
+    #[cfg(test)]
+    pub(crate) fn validate(
+        &self,
+        table: &EntryTable,
+        observers: &crate::observe::registry::ObserverRegistry,
+    ) {
+        let rank_of = Self::ranking(self.policy, table);
+        let mut bytes = [0; 4];
+        let mut entries = [0; 4];
+        for handle in (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0))
+        {
+            let cell = table.arena.cell(handle);
+            let queue = entry::queue(cell);
+            bytes[queue as usize] += table.footprint(handle);
+            entries[queue as usize] += 1;
+
+            let slot = table.slot(handle);
+            if self.rebuild.contains_key(&slot) || observers.is_paused(slot) {
+                continue;
+            }
+            let by_s3fifo = if queue == Queue::Main {
+                queue
+            } else {
+                Queue::Small
+            };
+            assert_eq!(
+                queue,
+                self.queue_for(table, handle, observers.is_replica_slot(slot), by_s3fifo)
+            );
+            if let Some(queue) = self.ranked(queue) {
+                let rank = rank_of(handle, cell);
+                assert!(queue.covers(handle, rank) && queue.bound() <= rank);
+            }
+        }
+
+        let [_, small, main, pinned] = entries;
+        assert_eq!(self.entries, small + main);
+        let pinned_bytes = self.pinned_bytes - pinned * PINNED_INDEX_BYTES;
+        assert_eq!(
+            bytes[1..],
+            [self.small.entry_bytes, self.main.entry_bytes, pinned_bytes]
+        );
+    }
+}
+
+/// It is as coarse as the access clock, so that eviction does not change shards for each victim.
+#[inline(never)]
+fn rank_by_expiration(table: &EntryTable, handle: Handle) -> Rank {
+    let deadline_ms = table.deadline_ms(handle).unwrap_or(u64::MAX);
+    (deadline_ms / STEP_MS).min(LAST_RANK)
 }

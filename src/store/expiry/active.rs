@@ -150,8 +150,7 @@ impl<'a> ActiveExpiry<'a> {
             return 0;
         };
         let cell = self.db.table.arena.cell(handle);
-        let clock = entry::access_clock(cell);
-        let era = entry::era(cell);
+        let stamp = entry::stamp(cell);
         let frequency = entry::frequency(cell);
         let edited = self
             .db
@@ -165,11 +164,8 @@ impl<'a> ActiveExpiry<'a> {
         // Expiry is no access, so the previous access statistics are restored.
         if let Some(found) = self.db.peek(&key) {
             let cell = self.db.table.arena.cell_mut(found.handle);
-            entry::touch(cell, clock, era);
             entry::set_frequency(cell, frequency);
-            self.db
-                .eviction
-                .include_in_scan(&self.db.table, found.handle);
+            self.db.set_stamp(found.handle, stamp);
         }
         // In a hidden slot, the slot's owner counts and publishes them.
         if !self.db.observers.is_hidden(key.hashed.slot) {

@@ -348,15 +348,9 @@ impl ExpiryIndex {
     }
 
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.
-    pub(crate) fn first_set(&self, now_ms: u64) -> Option<impl Iterator<Item = Handle>> {
+    fn first_set(&self, now_ms: u64) -> Option<impl Iterator<Item = Handle>> {
         let (&(first_ms, _), set) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
         (first_ms.max(self.earliest_ms) <= now_ms).then(|| set.iter())
-    }
-
-    /// The entry that expires first; `None` if the index is empty.
-    pub(crate) fn next_to_expire(&self, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
-        let (_, set) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
-        set.iter().min_by_key(|&handle| (expiry_of(handle), handle))
     }
 
     /// A random entry, roughly uniform over the range of expirations.

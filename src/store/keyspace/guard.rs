@@ -104,6 +104,9 @@ impl ShardGuard<'_> {
     #[inline(always)]
     fn publish_changes(&mut self, garbage: &mut Vec<Object>) -> MemoryUsage {
         let delta = self.take_deltas(garbage);
+        if std::mem::take(&mut self.needs_report) {
+            self.keyspace.reports.renew(self);
+        }
         if self.published_pinned_bytes.is_some() {
             let total = &self.keyspace.pinned;
             self.publish_pinned_bytes(total);

@@ -11,10 +11,8 @@
 //! entirely available to entries.
 //!
 //! - [`guard`]: the exclusive and the shared lock of a shard
-//! - `rounds`: the choice of the shard to evict from
 
 pub mod guard;
-pub(crate) mod rounds;
 
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering,
@@ -25,7 +23,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use self::guard::{ShardGuard, SharedGuard};
-use self::rounds::Rounds;
 use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
@@ -33,10 +30,11 @@ use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::compression::shared::Compression;
 use crate::curve::forecast::ReadTotals;
 use crate::curve::{Curve, RealCache};
-use crate::eviction::eras::Eras;
+use crate::eviction::clock::SharedClock;
 use crate::eviction::policy::Policy;
+use crate::eviction::search::Reports;
 use crate::eviction::state::PinnedTotal;
-use crate::eviction::victims::Evictor;
+use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::memory::ledger::Ledger;
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
@@ -81,7 +79,7 @@ enum DeferredDrop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
     None,
-    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is
+    /// Defragmentation, a sweep, or a rebuild of the eviction queues. None of them is
     /// urgent.
     Housekeeping,
     /// Expired entries, memory above the limit, or sparse slabs just below it. Without this work,
@@ -102,9 +100,8 @@ pub struct Keyspace {
     evicts: AtomicBool,
     /// Whether the policy also evicts keys without a TTL.
     evicts_any_key: AtomicBool,
-    pub(super) rounds: Rounds,
-    /// The eras of each shard. The hash shards share theirs.
-    eras: Box<[Arc<Eras>]>,
+    pub(super) reports: Reports,
+    clock: Arc<SharedClock>,
     /// See [`Keyspace::set_expiry_delay_ms`].
     expiry_delay_ms: AtomicU64,
     pub(super) pinned: PinnedTotal,
@@ -153,17 +150,16 @@ impl Keyspace {
     ) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
         let copy_losses = Arc::default();
-        let eras = Eras::of_shards(&shard_map);
+        let clock = Arc::default();
         let shards = (0..shard_map.shards())
             .map(|number| SharedShard {
                 shard: RwLock::new(Shard::new(
-                    number,
                     shard_map.of_shard(number),
                     policy,
                     seed ^ number as u64,
                     now_ms,
                     Arc::clone(&copy_losses),
-                    Arc::clone(&eras[number]),
+                    Arc::clone(&clock),
                 )),
                 used: AtomicI64::new(0),
                 reusable: AtomicI64::new(0),
@@ -173,7 +169,7 @@ impl Keyspace {
             .collect();
         let drops_pending = Arc::new(AtomicUsize::new(0));
         let keyspace = Self {
-            rounds: Rounds::new(shard_map.shards()),
+            reports: Reports::new(shard_map.shards(), policy),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
             ledger: Ledger::new(REUSABLE_MIN_BYTES * shard_map.hash_shards()),
@@ -181,7 +177,7 @@ impl Keyspace {
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
             evicts_any_key: AtomicBool::new(policy.is_allkeys()),
-            eras,
+            clock,
             expiry_delay_ms: AtomicU64::new(0),
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
@@ -375,6 +371,7 @@ impl Keyspace {
     pub fn set_policy(&self, policy: Policy) {
         let mut current = self.policy.lock();
         *current = policy;
+        self.reports.set_policy(policy);
         self.evicts
             .store(policy != Policy::NoEviction, Ordering::Relaxed);
         self.evicts_any_key
@@ -382,9 +379,9 @@ impl Keyspace {
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
-            shard.eras.cancel_clearing();
             for db in shard.dbs_mut() {
-                db.eviction.set_policy(policy);
+                db.has_changed = true;
+                db.eviction.set_policy(&mut db.table, policy);
             }
         }
     }
@@ -455,9 +452,13 @@ impl Keyspace {
     pub fn set_limit_bytes(&self, limit_bytes: u64) {
         self.prepare_for_limit(Budget::of(limit_bytes).limit);
         self.ledger.set_limit_bytes(limit_bytes);
-        for eras in &self.eras {
-            eras.set_limit(self.ledger.budget().limit.cast_unsigned());
-        }
+        self.clock
+            .set_limit(self.ledger.budget().limit.cast_unsigned());
+    }
+
+    /// Tells the access clock the Unix time, for a command that passes another one with its keys.
+    pub fn follow_time(&self, now_ms: u64) {
+        self.clock.follow(now_ms);
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free cells that count
@@ -520,7 +521,7 @@ impl Keyspace {
                 removals |= ActiveExpiry::new(db).expire_fields(now_ms, FIELDS_PER_SLICE);
             }
             housekeeping |= db.fill_leases().forget_slice(now_ms);
-            housekeeping |= Evictor::new(db).rebuild_queues_slice();
+            housekeeping |= Evictor::new(db).rebuild(&mut EvictionSlice::default());
         }
         housekeeping |= self.sweep_slice(&mut guard);
         // During mass removals, most entries that defragmentation would move are about to be
@@ -535,7 +536,7 @@ impl Keyspace {
             !in_burst
         };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
-        self.rounds.report_surplus(&guard);
+        self.reports.renew(&guard);
         drop(guard);
         removals |= may_remove && self.reclaimer(shard).drain();
         match (removals || housekeeping && is_tight, housekeeping) {

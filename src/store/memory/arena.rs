@@ -3,7 +3,7 @@
 //! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of
 //! 50–400 bytes than all other overhead. Classes here are one byte apart up to 512 bytes, at most
 //! 0.8 % up to 4 KiB, and 6.3 % above. A cell is named by a [`Handle`] of four bytes (slab and cell
-//! number). Index, queues and expiry index therefore pay four bytes for a reference, and all code
+//! number). Index and expiry index therefore pay four bytes for a reference, and all code
 //! is bounds-checked and safe.
 //!
 //! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a
@@ -18,6 +18,8 @@
 //! free cell is in its class's `partial` list exactly once, except a retired slab, which is being
 //! emptied. A class's `free` counts the free cells of the slabs in that list. The first byte of a
 //! cell is 0 if and only if the cell is free (it contains the entry's kind bits).
+
+use std::ops::Range;
 
 use crate::cpu;
 use larder_base::rng::Rng;
@@ -88,7 +90,8 @@ impl Handle {
         Self((slab << CELL_BITS) | cell as u32)
     }
 
-    const fn slab(self) -> usize {
+    /// Number of the slab.
+    pub(crate) const fn slab(self) -> usize {
         (self.0 >> CELL_BITS) as usize
     }
 
@@ -364,8 +367,8 @@ impl Arena {
         larger.or_else(|| newest(self.class_to_fill(bytes)))
     }
 
-    /// Frees a cell, and the slab's memory if this was its last used cell.
-    pub(crate) fn free(&mut self, handle: Handle) {
+    /// Frees a cell, and the slab's memory if this was its last used cell. Returns whether it was.
+    pub(crate) fn free(&mut self, handle: Handle) -> bool {
         let number = handle.slab() as u32;
         let slab = &mut self.slabs[handle.slab()];
         let cell_bytes = slab.cell_bytes as usize;
@@ -393,6 +396,7 @@ impl Arena {
         if empty {
             self.release_slab(number);
         }
+        empty
     }
 
     /// The bytes of a used cell.
@@ -561,27 +565,30 @@ impl Arena {
             .map(move |cell| Handle::new(slab as u32, cell as u16))
     }
 
-    /// The byte at `offset` of each cell of `slab` from cell number `from` on, whether it is used
-    /// or not.
-    pub(crate) fn header_bytes(
-        &self,
-        slab: usize,
-        from: usize,
-        offset: usize,
-    ) -> impl ExactSizeIterator<Item = u8> {
-        let own = &self.slabs[slab];
-        let cell_bytes = usize::from(own.cell_bytes).max(1);
-        own.data
-            .get(from * cell_bytes + offset..own.bump as usize * cell_bytes)
-            .unwrap_or_default()
-            .iter()
-            .step_by(cell_bytes)
-            .copied()
+    /// Number of the cells of a slab, used or not.
+    pub(crate) fn slab_cells(&self, slab: usize) -> usize {
+        self.slabs[slab].cells.into()
     }
 
-    /// The handle of a cell, if it is used.
-    pub(crate) fn used_cell(&self, slab: usize, cell: usize) -> Option<Handle> {
-        Some(Handle::new(slab as u32, cell as u16)).filter(|&handle| self.cell(handle)[0] != 0)
+    /// The cells of `slab` with these numbers, used or free, as far as they were ever used. They
+    /// are prefetched together.
+    #[inline]
+    pub(crate) fn cells(
+        &self,
+        slab: usize,
+        numbers: Range<usize>,
+    ) -> impl Iterator<Item = (Handle, &[u8])> {
+        let own = &self.slabs[slab];
+        // This lets the compiler drop the bounds checks within a header.
+        let cell_bytes = usize::from(own.cell_bytes).max(CELL_BYTES_MIN);
+        let end = own.data.len().min(numbers.end * cell_bytes);
+        let cells = own.data[numbers.start * cell_bytes..end].chunks_exact(cell_bytes);
+        for cell in cells.clone() {
+            cpu::prefetch_start(&cell[0]);
+        }
+        numbers
+            .map(move |number| Handle::new(slab as u32, number as u16))
+            .zip(cells)
     }
 
     fn add_slab(&mut self, class: usize) -> Result<u32, ArenaFull> {

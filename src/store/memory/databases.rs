@@ -8,12 +8,13 @@
 //!
 //! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts
 //! in that database alone, or fails if the policy finds no victim there. Otherwise all shards take
-//! part in eviction alike (`keyspace/rounds.rs`).
+//! part in eviction alike (`eviction/search.rs`).
 
 use std::sync::atomic::Ordering;
 
-use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::search::VictimSearch;
 use crate::keyspace::{Keyspace, OutOfMemory};
+use crate::shard_set::ShardSet;
 use larder_base::slot::Slot;
 
 impl Keyspace {
@@ -89,20 +90,22 @@ impl Keyspace {
         if self.compression.spares_keys() && sweep() {
             return Ok(());
         }
+        let mut search = VictimSearch::new(self, shard, ShardSet::of(shard), 0);
         for _ in 0..slices {
             let bytes = self.outgrown_bytes(shard);
             if bytes == 0 {
                 break;
             }
-            let mut guard = self.lock(shard);
-            // The write will wait for the script. And a node that has only a copy forwards it.
-            if self.is_reserved(shard) || guard.dbs().all(|(_, db)| db.entries() == 0) {
-                break;
-            }
-            let mut slice = EvictionSlice::default();
-            guard.evict_bytes(bytes, &mut slice);
-            if slice.evicted == 0 && !slice.is_exhausted() {
-                drop(guard);
+            if search
+                .run_slice(bytes, &|shard| Some(self.lock(shard)))
+                .is_none()
+            {
+                // The write will wait for the script. And a node that has only a copy forwards it.
+                if search.has_skipped_shards()
+                    || self.lock(shard).dbs().all(|(_, db)| db.entries() == 0)
+                {
+                    break;
+                }
                 let has_swept = self.hurry_sweep() && sweep();
                 return if has_swept || self.outgrown_bytes(shard) == 0 {
                     Ok(())

@@ -3,7 +3,7 @@
 
 use crate::compression::sweep::Sweeper;
 use crate::db::Db;
-use crate::entry::{self, Queue};
+use crate::entry;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::memory::arena::Handle;
 
@@ -86,12 +86,9 @@ impl<'a> Defragmenter<'a> {
         db.table.index.replace(hashed, old, new);
         let footprint = db.table.footprint(new);
         db.eviction
-            .queues
-            .relocated(&db.table.arena, new, footprint_before, footprint);
-        // A queue rebuild may already have passed the entry's new slab.
-        db.eviction
-            .update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
-        db.table.arena.free(old);
+            .resized(&db.table.arena, new, footprint_before, footprint);
+        db.eviction.cover(&db.table, new);
+        db.eviction.free_cell(&mut db.table.arena, old);
         Some(new)
     }
 }

@@ -7,8 +7,8 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::eviction::search::VictimSearch;
 use crate::keyspace::guard::ShardGuard;
-use crate::keyspace::rounds::VictimSearch;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory, UNPUBLISHED_BYTES_MAX};
 use larder_base::budget::{SMALL_WRITE_BYTES, UNLIMITED};
 
@@ -194,15 +194,20 @@ impl<'a> Reclaimer<'a> {
         if !keyspace.evicts() {
             return without_victim();
         }
-        let mut search = VictimSearch::new(keyspace, self.fuller_shard());
+        let mut search = VictimSearch::new(
+            keyspace,
+            self.fuller_shard(),
+            keyspace.all_shards(),
+            signed(wanted_bytes),
+        );
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;
-        for slices_left in (0..slices).rev() {
+        for _ in 0..slices {
             let bytes = excess_bytes();
             if bytes <= 0 {
                 break;
             }
-            match search.run_slice(bytes + batch_bytes, slices_left == 0, &lock) {
+            match search.run_slice(bytes + batch_bytes, &lock) {
                 Some(bytes) => freed += bytes,
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction
                 // frees the memory.
@@ -213,9 +218,9 @@ impl<'a> Reclaimer<'a> {
         Ok(freed)
     }
 
-    /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins
-    /// there. So the free cells stay evenly spread, and the next writes fill them before
-    /// defragmentation has to move any entry.
+    /// The writer's shard, or a random other one if that has fewer free cells. Eviction prefers it
+    /// among entries of one rank. So the free cells stay evenly spread, and the next writes fill
+    /// them before defragmentation has to move any entry.
     fn fuller_shard(self) -> usize {
         let Self {
             keyspace,

@@ -76,6 +76,8 @@ pub(crate) struct Observers {
     pub(super) hidden_with_ttl: usize,
     /// Number of slots of which this node is a replica.
     pub(super) replica_slots: usize,
+    /// Number of the slots that are being handed over.
+    pub(super) paused_slots: usize,
     /// `None` if no other node is a replica of these slots.
     pub(crate) log: Option<Box<ReplicationLog>>,
     /// The slot that a snapshot has saved in part.

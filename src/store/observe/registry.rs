@@ -488,14 +488,25 @@ impl ObserverRegistry {
 
     /// Sets whether a logged slot is being handed over, so that none of its keys may be evicted.
     pub(crate) fn set_paused(&mut self, slot: LocalSlot, slot_count: usize, is_paused: bool) {
-        if let Some(observers) = &mut self.active {
-            let flags = observers.flags_mut(slot, slot_count);
-            *flags = if is_paused {
-                *flags | PAUSED
+        if self.is_paused(slot) != is_paused
+            && let Some(observers) = &mut self.active
+        {
+            *observers.flags_mut(slot, slot_count) ^= PAUSED;
+            if is_paused {
+                observers.paused_slots += 1;
             } else {
-                *flags & !PAUSED
-            };
+                observers.paused_slots -= 1;
+            }
         }
+    }
+
+    /// Whether an entry is in a paused slot. The slot is computed only if there is any.
+    #[inline]
+    pub(crate) fn is_paused_entry(&self, table: &EntryTable, handle: Handle) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|observers| observers.paused_slots > 0)
+            && self.is_paused(table.slot(handle))
     }
 
     #[inline]

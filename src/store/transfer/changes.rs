@@ -87,9 +87,9 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Replicates the first access to an entry. Replicas see no reads, so a promoted one would
-    /// otherwise evict hot keys as if they were cold. This costs at most one record for each
-    /// inserted key.
+    /// Replicates an access to an entry: its first one, and the first in each era of the
+    /// [access clock](crate::eviction::clock). Replicas see no reads, so a promoted one would
+    /// otherwise evict hot keys as if they were cold.
     ///
     /// The record is not a write, so no reply waits for its acknowledgement.
     pub(crate) fn add_access(&mut self, handle: Handle) {
@@ -192,6 +192,7 @@ impl LogWriter<'_> {
         let record = Record::Expiry {
             key: table.key(handle),
             expires_at_ms: table.expires_at_ms(handle),
+            accessed_ms: table.accessed_ms(handle),
         };
         put_frame(slot, &mut self.log.records, |out| record.encode_into(out));
     }
@@ -222,7 +223,7 @@ impl LogWriter<'_> {
         }
         let EntryEncoder {
             table,
-            queues,
+            eviction,
             has_changed,
         } = &mut self.encoder;
         let edited = table
@@ -241,7 +242,7 @@ impl LogWriter<'_> {
             });
         if let Some((true, before, after)) = edited {
             self.log.list(key.bytes);
-            queues.resized(&table.arena, handle, before, after);
+            eviction.resized(&table.arena, handle, before, after);
             **has_changed = true;
         }
     }

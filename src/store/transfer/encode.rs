@@ -3,7 +3,7 @@
 use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
-use crate::eviction::s3fifo::S3Fifo;
+use crate::eviction::state::EvictionState;
 use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::memory::arena::Handle;
@@ -31,8 +31,8 @@ const _: () = assert!(
 /// changes no key.
 pub(crate) struct EntryEncoder<'a> {
     pub(crate) table: &'a mut EntryTable,
-    /// They count the bytes of a value, which a tracker changes.
-    pub(crate) queues: &'a mut S3Fifo,
+    /// It counts the bytes of a value, which a tracker changes.
+    pub(crate) eviction: &'a mut EvictionState,
     /// The database's flag that its memory usage may have changed.
     pub(crate) has_changed: &'a mut bool,
 }
@@ -181,7 +181,7 @@ impl EntryEncoder<'_> {
             expires_at_ms,
             queue: entry::queue(bytes),
             frequency: entry::frequency(bytes),
-            access_clock: entry::access_clock(bytes),
+            accessed_ms: self.table.clock.accessed_ms(bytes),
         })
     }
 
@@ -244,7 +244,7 @@ impl EntryEncoder<'_> {
         // The names that a tracker records count as memory of the value.
         if before != after {
             *self.has_changed = true;
-            self.queues
+            self.eviction
                 .resized(&self.table.arena, handle, before, after);
         }
         Some(result)

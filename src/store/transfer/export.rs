@@ -170,6 +170,7 @@ impl SlotExport {
                 Record::Expiry {
                     key: name,
                     expires_at_ms,
+                    accessed_ms: db.table.accessed_ms(handle),
                 }
                 .encode_into(out.records_mut());
             }

@@ -15,7 +15,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
-use crate::db::put::NewValue;
+use crate::db::put::{AccessStats, NewValue};
 use crate::db::{Db, Found};
 use crate::entry::Metadata;
 use crate::key::Key;
@@ -202,8 +202,14 @@ struct IncomingEntry<'a> {
 enum IncomingChange<'a> {
     Entry(IncomingEntry<'a>),
     Absent,
-    Patch { offset: usize, bytes: &'a [u8] },
-    Expiry(Option<u64>),
+    Patch {
+        offset: usize,
+        bytes: &'a [u8],
+    },
+    Expiry {
+        expires_at_ms: Option<u64>,
+        accessed_ms: u64,
+    },
 }
 
 /// Short changes of one shard.
@@ -256,13 +262,11 @@ impl IncomingSlots {
 
     /// Converts the times of an entry to this node's clock.
     fn localized(&self, meta: EntryMeta) -> EntryMeta {
-        // The access clock wraps, and so does the difference.
-        let offset_seconds = self.clock_offset_ms.div_euclid(1000) as u16;
         EntryMeta {
             expires_at_ms: meta
                 .expires_at_ms
                 .map(|expires_at_ms| self.local_ms(expires_at_ms)),
-            access_clock: meta.access_clock.wrapping_add(offset_seconds),
+            accessed_ms: self.local_ms(meta.accessed_ms),
             ..meta
         }
     }
@@ -426,11 +430,7 @@ impl IncomingSlots {
         if !db.observers.is_hidden(key.hashed.slot) {
             return Err(ApplyError::UnexpectedSlot(key.slot));
         }
-        Ok(HiddenKey {
-            db,
-            key,
-            is_copy: self.is_copy,
-        })
+        Ok(HiddenKey { db, key })
     }
 
     fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
@@ -677,7 +677,10 @@ impl IncomingSlots {
                 }
                 IncomingChange::Absent => target.put(None, now_ms).map(|()| true),
                 IncomingChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
-                IncomingChange::Expiry(expires_at_ms) => target.set_expiry(expires_at_ms, now_ms),
+                IncomingChange::Expiry {
+                    expires_at_ms,
+                    accessed_ms,
+                } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
             }?;
             if !is_applied {
                 self.lost_keys.push(LostKey::from(&key));
@@ -716,11 +719,16 @@ impl IncomingSlots {
             }
             Record::Absent { key } => (key, IncomingChange::Absent),
             Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
-            Record::Expiry { key, expires_at_ms } => (
+            Record::Expiry {
                 key,
-                IncomingChange::Expiry(
-                    expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
-                ),
+                expires_at_ms,
+                accessed_ms,
+            } => (
+                key,
+                IncomingChange::Expiry {
+                    expires_at_ms: expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+                    accessed_ms: self.local_ms(accessed_ms),
+                },
             ),
             _ => return Ok(None),
         }))
@@ -736,20 +744,19 @@ impl IncomingSlots {
 struct HiddenKey<'a> {
     db: &'a mut Db,
     key: &'a Key<'a>,
-    is_copy: bool,
 }
 
 impl HiddenKey<'_> {
     /// Takes the value out of the entry; `None` if the key does not exist.
     fn take_value(self) -> Option<Value> {
-        let Self { db, key, .. } = self;
+        let Self { db, key } = self;
         let found = db.peek(key)?;
         db.take_value(found).or_else(|| db.copy_value(found))
     }
 
     /// Stores an incoming value, or removes the key.
     fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
-        let Self { db, key, .. } = self;
+        let Self { db, key } = self;
         let found = db.peek(key);
         let is_live = |IncomingEntry {
                            meta, attributes, ..
@@ -782,11 +789,12 @@ impl HiddenKey<'_> {
             probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)),
             ..*key
         };
-        db.put(key, found, value, metadata, now_ms)?;
-        db.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
-        if self.is_copy {
-            db.forget_order(key);
-        }
+        let stats = AccessStats {
+            queue: meta.queue,
+            frequency: meta.frequency,
+            accessed_ms: meta.accessed_ms,
+        };
+        db.put_transferred(key, found, value, metadata, stats, now_ms)?;
         db.sweep_after_edit();
         Ok(())
     }
@@ -794,7 +802,7 @@ impl HiddenKey<'_> {
     /// Writes bytes into an incoming string. Returns false if the key is no string of at least
     /// `offset` bytes.
     fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key, .. } = self;
+        let Self { db, key } = self;
         let is_long_enough = |found: &Found| {
             db.string(*found)
                 .is_some_and(|string| string.len() >= offset)
@@ -813,12 +821,21 @@ impl HiddenKey<'_> {
 
     /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key
     /// does not exist.
-    fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key, .. } = self;
+    fn set_expiry(
+        self,
+        expires_at_ms: Option<u64>,
+        accessed_ms: u64,
+        now_ms: u64,
+    ) -> Result<bool, ApplyError> {
+        let Self { db, key } = self;
         let Some(found) = db.peek(key) else {
             return Ok(false);
         };
         db.touch(found, now_ms);
+        db.set_stamp(
+            db.handle(found),
+            db.table.clock.stamp_at(accessed_ms, now_ms),
+        );
         if db.expires_at_ms(found) != expires_at_ms {
             db.set_expiry(key, found, expires_at_ms)?;
         }

@@ -8,11 +8,11 @@
 //!   4 first   metadata · slot (2 bytes) · key bytes · value bytes · part bytes · part
 //!   5 part    part bytes · part
 //!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
-//!   7 expiry  key bytes · key · expiration (0: none)         the key was accessed, and has this expiration
+//!   7 expiry  key bytes · key · expiration (0: none) · last access
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
 //!           the first and 2 for the last · 36 changed elements of one)
-//!           · last access (2 bytes, seconds modulo 2^16) · expiration, if flagged
+//!           · last access (8 bytes, little-endian) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```
 //! Numbers without a given width are LEB128 in their shortest form. An entry of more than
@@ -132,8 +132,8 @@ pub struct EntryMeta {
     pub queue: Queue,
     /// Accesses since eviction last examined the entry, up to [`FREQUENCY_MAX`].
     pub frequency: u8,
-    /// Time of the last access: seconds modulo 2^16.
-    pub access_clock: u16,
+    /// Unix time of the last access.
+    pub accessed_ms: u64,
 }
 
 /// An item of the stream to another node, which applies each as a whole.
@@ -172,6 +172,7 @@ pub enum Record<'a> {
     Expiry {
         key: &'a [u8],
         expires_at_ms: Option<u64>,
+        accessed_ms: u64,
     },
 }
 
@@ -241,10 +242,15 @@ impl Record<'_> {
                 put_varint(out, *offset as u64);
                 put_bytes(out, bytes);
             }
-            Self::Expiry { key, expires_at_ms } => {
+            Self::Expiry {
+                key,
+                expires_at_ms,
+                accessed_ms,
+            } => {
                 out.push(head(EXPIRY));
                 put_bytes(out, key);
                 put_varint(out, expires_at_ms.unwrap_or(0));
+                out.extend_from_slice(&accessed_ms.to_le_bytes());
             }
         }
     }
@@ -316,6 +322,7 @@ impl<'a> Record<'a> {
                 Self::Expiry {
                     key,
                     expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0),
+                    accessed_ms: input.time()?,
                 }
             }
             _ => return Err(RecordError::Unknown),
@@ -345,13 +352,11 @@ impl EntryMeta {
         };
         let queue = (queue as u8) << QUEUE_SHIFT;
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
-        let [clock_low, clock_high] = self.access_clock.to_le_bytes();
         out.extend_from_slice(&[
             u8::from(self.raw) | expiry | queue | frequency | has_attributes,
             self.body.number(),
-            clock_low,
-            clock_high,
         ]);
+        out.extend_from_slice(&self.accessed_ms.to_le_bytes());
         if let Some(expires_at_ms) = self.expires_at_ms {
             put_varint(out, expires_at_ms);
         }
@@ -372,7 +377,7 @@ impl EntryMeta {
         if flags & !FLAGS != 0 {
             return Err(RecordError::Unknown);
         }
-        let access_clock = u16::from_le_bytes([input.byte()?, input.byte()?]);
+        let accessed_ms = input.time()?;
         let expires_at_ms = if flags & HAS_EXPIRY != 0 {
             Some(input.varint()?)
         } else {
@@ -391,7 +396,7 @@ impl EntryMeta {
                 expires_at_ms,
                 queue,
                 frequency,
-                access_clock,
+                accessed_ms,
             },
             attributes,
         ))
@@ -420,6 +425,15 @@ impl<'a> RecordReader<'a> {
         let (&byte, rest) = self.rest.split_first().ok_or(RecordError::Truncated)?;
         self.rest = rest;
         Ok(byte)
+    }
+
+    fn time(&mut self) -> Result<u64, RecordError> {
+        let (&bytes, rest) = self
+            .rest
+            .split_first_chunk()
+            .ok_or(RecordError::Truncated)?;
+        self.rest = rest;
+        Ok(u64::from_le_bytes(bytes))
     }
 
     fn varint(&mut self) -> Result<u64, RecordError> {
@@ -492,16 +506,16 @@ mod tests {
             option::of(any::<u64>()),
             queue,
             0..=3u8,
-            any::<u16>(),
+            any::<u64>(),
         )
             .prop_map(
-                |(body, raw, expires_at_ms, queue, frequency, access_clock)| EntryMeta {
+                |(body, raw, expires_at_ms, queue, frequency, accessed_ms)| EntryMeta {
                     body,
                     raw,
                     expires_at_ms,
                     queue,
                     frequency,
-                    access_clock,
+                    accessed_ms,
                 },
             )
     }
@@ -540,6 +554,7 @@ mod tests {
             Record::Expiry {
                 key,
                 expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0),
+                accessed_ms: meta.accessed_ms,
             },
         ]
     }

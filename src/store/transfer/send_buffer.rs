@@ -181,7 +181,7 @@ impl SendBuffer {
             expires_at_ms: Some(0),
             queue: Queue::None,
             frequency: 0,
-            access_clock: 0,
+            accessed_ms: 0,
         };
         self.push_shared(key, slot, meta, Attributes::default(), Bytes::new());
     }

@@ -40,7 +40,7 @@ impl<'a> SlotRole<'a> {
     }
 
     /// Sets whether this node is a replica of the hidden slot, whose keys only the primary then
-    /// evicts. The queue rebuild updates the eviction queues.
+    /// evicts. The rebuild of the eviction queues later visits these keys, and no others.
     pub fn set_replica(&mut self, is_replica: bool) {
         let db = &mut *self.db;
         debug_assert!(
@@ -52,13 +52,16 @@ impl<'a> SlotRole<'a> {
         }
         let slot_count = db.table.shard_map.slots_per_shard();
         db.observers_mut().toggle_replica(self.slot, slot_count);
-        if db.table.index.slot_len(self.slot) > 0 {
-            db.eviction.queue_rebuild_slab = Some(0);
-        }
+        db.eviction.rebuild_slot(&db.table, self.slot);
     }
 
     /// Sets whether the logged slot is being handed over, so that none of its keys may be evicted.
     pub fn set_paused(&mut self, is_paused: bool) {
+        // Eviction may have postponed some of its keys.
+        if !is_paused && self.db.observers.is_paused(self.slot) {
+            self.db.has_changed = true;
+            self.db.eviction.rebuild_slot(&self.db.table, self.slot);
+        }
         self.db.observers.set_paused(
             self.slot,
             self.db.table.shard_map.slots_per_shard(),

@@ -194,7 +194,7 @@ class Filling:
             keys -= count
 
     def until_steady(self, cache):
-        """Writes until as many keys are evicted as held, or the corpus ends. Larder's ghost queues are full by then."""
+        """Writes until as many keys are evicted as held, or the corpus ends."""
         evicted_before = cache.number("evicted_keys")
         while self.step(cache):
             missing = cache.count_keys() - (cache.number("evicted_keys") - evicted_before)

@@ -5,7 +5,8 @@ use std::thread;
 
 use support::client::Client;
 use support::cluster::{Cluster, ClusterClient};
-use support::invalidated_pages::{Flood, Site};
+use support::invalidated_pages::{check_under_flood, flood, for_numbers, publish_and_invalidate};
+use support::server::wait_until;
 use support::server::{SetOnDrop, steady};
 
 const VALUE_BYTES: usize = 4000;
@@ -98,7 +99,7 @@ fn full_nodes_with_volumes_keep_their_keys_while_clients_write() {
 
 /// The keys reach the last node as changes of its primary, or as a copy.
 #[test]
-fn counters_outlive_their_pages_on_the_next_owner() {
+fn the_next_owner_evicts_in_the_order_of_the_last_use() {
     for replicas in ["1", "0"] {
         let flags = [
             "--maxmemory",
@@ -114,11 +115,20 @@ fn counters_outlive_their_pages_on_the_next_owner() {
         cluster.wait_ok();
         let mut client =
             Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
-        Site::DRUPAL.publish_and_invalidate(&mut client);
+        for_numbers(&mut client, "SET session:# value", 100);
+        for_numbers(&mut client, "GET session:#", 100);
+        publish_and_invalidate(&mut client);
         for round in 0..20 {
-            Flood::PagesInUse.write(1000 + round, &mut client);
+            flood(&mut client, 1000 + round);
         }
+        // The sessions are the oldest keys, unless the next owner knows of these reads.
+        wait_until("the counters are older", || {
+            !for_numbers(&mut client, "OBJECT IDLETIME tag:#", 100).contains(&0)
+        });
+        for_numbers(&mut client, "GET session:#", 100);
+
         assert_eq!(cluster.stop(1), Some(0));
-        Site::DRUPAL.check_under(Flood::PagesInUse, &mut client);
+        check_under_flood(&mut client);
+        assert_eq!(for_numbers(&mut client, "EXISTS session:#", 100), [1; 100]);
     }
 }

@@ -64,7 +64,7 @@ fn all_kinds_of_records_are_frozen() {
         expires_at_ms: Some(4_000_000_000_000),
         queue: Queue::Main,
         frequency: 1,
-        access_clock: 0x0304,
+        accessed_ms: 1_800_000_000_000,
     };
     let simple = EntryMeta {
         raw: false,
@@ -104,10 +104,12 @@ fn all_kinds_of_records_are_frozen() {
         Record::Expiry {
             key: b"k",
             expires_at_ms: meta.expires_at_ms,
+            accessed_ms: meta.accessed_ms,
         },
         Record::Expiry {
             key: b"k",
             expires_at_ms: None,
+            accessed_ms: meta.accessed_ms,
         },
     ];
     let mut written = Vec::from_iter(records.iter().map(encode));

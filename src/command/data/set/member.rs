@@ -167,8 +167,8 @@ fn smove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let source = cx.data.key(&args[1]);
     let destination = cx.data.key(&args[2]);
     let member = &args[3];
-    cx.data.find_for_update(&destination);
-    if cx.data.find_for_update(&source).is_none() {
+    cx.data.find_and_use(&destination);
+    if cx.data.find_and_use(&source).is_none() {
         cx.reply.integer(0);
         return Ok(());
     }

@@ -64,7 +64,7 @@ pub(crate) fn get_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>
 /// Finds the key's string for a write, which counts neither as a hit nor as a miss.
 #[inline]
 pub(crate) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
-    let found = cx.data.find_for_update(key);
+    let found = cx.data.find_and_use(key);
     require_string(cx, key, found)
 }
 

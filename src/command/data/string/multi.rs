@@ -173,7 +173,7 @@ fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result
     if options.condition != SetCondition::Always {
         for bytes in pairs.iter().step_by(2) {
             let key = cx.data.key(bytes);
-            let found = cx.data.find_for_update(&key);
+            let found = cx.data.find_and_use(&key);
             if !options.condition.holds(cx.data.db(&key), found)? {
                 if found.is_none() {
                     stop_fills(cx, pairs);

@@ -221,8 +221,10 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     let found = if options.get {
         get_string(cx, &key)?
-    } else {
+    } else if options.condition == SetCondition::Always {
         cx.data.find_for_update(&key)
+    } else {
+        cx.data.find_and_use(&key)
     };
     let writes = options.condition == SetCondition::Always
         || options.condition.holds(cx.data.db(&key), found)?
@@ -322,7 +324,7 @@ fn store_with_attributes(
 fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     Fill::without_token(cx, &key, false);
-    let found = cx.data.find_for_update(&key);
+    let found = cx.data.find_and_use(&key);
     let is_absent = !cx.is_overtaken(&key) && (found.is_none() || refresh::hides(cx, &key));
     if is_absent {
         store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;

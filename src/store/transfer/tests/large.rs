@@ -367,7 +367,7 @@ fn parts_out_of_sequence_are_rejected() {
         expires_at_ms: None,
         queue: Queue::None,
         frequency: 0,
-        access_clock: 0,
+        accessed_ms: 0,
     };
     let part = |key: &str, value: &[u8], is_first: bool, is_last: bool| {
         let mut record = Vec::new();

@@ -11,8 +11,7 @@ use crate::db::ExpiryUpdate;
 use crate::db::collections::{EditOutcome, KeyOutcome};
 use crate::entry::INLINE_KEY_MAX;
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::EvictionSlice;
-use crate::eviction::victims::Evictor;
+use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::keyspace::{Backlog, Keyspace};
 use crate::local_slot::LocalSlot;
@@ -314,7 +313,7 @@ impl World {
                 ActiveExpiry::new(db).expire(*now_ms, 50);
             }),
             30..=39 => each_shard(primary, |db| {
-                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
+                evict_one(db, rng);
             }),
             40..=48 => each_shard(primary, |db| {
                 Defragmenter::new(db).defrag_slice(true);

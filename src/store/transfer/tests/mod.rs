@@ -11,8 +11,7 @@ use std::collections::HashMap;
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::EvictionSlice;
-use crate::eviction::victims::Evictor;
+use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::index::ScanPosition;
 use crate::key::ShardMap;
@@ -434,18 +433,15 @@ fn without_room_nothing_arrives_under_noeviction() {
         }
     }
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
-    while Evictor::new(target.lock(0).db(0))
-        .evict(&mut Rng::seeded(1), &mut EvictionSlice::default())
-        .is_some()
-    {}
+    while evict_one(target.lock(0).db(0), &mut Rng::seeded(1)) {}
     assert_eq!(entries(&target, &migrating_slots()).len(), 0);
     each_shard(&target, |db| db.validate());
 }
 
 #[test]
 fn what_was_hot_stays_hot() {
-    let source = keyspace(0, Policy::AllkeysLru, 1);
-    let target = keyspace(0, Policy::AllkeysLru, 2);
+    let source = keyspace(0, Policy::AllkeysLfu, 1);
+    let target = keyspace(0, Policy::AllkeysLfu, 2);
     let hot = b"{a}hot";
     let cold = b"{a}cold";
     set(&source, hot, b"v", ExpiryUpdate::Clear, START_MS - 90_000);
@@ -467,8 +463,7 @@ fn what_was_hot_stays_hot() {
         );
     }
     for _ in 0..50 {
-        Evictor::new(source.lock(0).db(0))
-            .evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
+        evict_one(source.lock(0).db(0), &mut Rng::seeded(1));
     }
     set(&source, cold, b"v", ExpiryUpdate::Clear, START_MS);
     let mut export =
@@ -488,7 +483,6 @@ fn what_was_hot_stays_hot() {
         )
     };
     assert_eq!(meta(&source, hot).0, entry::Queue::Main);
-    assert_eq!(meta(&source, hot).2, 60);
     for key in [&hot[..], cold] {
         assert_eq!(meta(&source, key), meta(&target, key));
     }

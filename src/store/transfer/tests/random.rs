@@ -15,8 +15,7 @@ use super::{
 use crate::compression::Mode;
 use crate::db::ExpiryUpdate;
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::EvictionSlice;
-use crate::eviction::victims::Evictor;
+use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::index::scan::ScanCursor;
 use crate::keyspace::Keyspace;
@@ -115,10 +114,10 @@ impl World {
                 ActiveExpiry::new(db).expire(*now_ms, 50);
             }),
             24..=28 => each_shard(&self.source, |db| {
-                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
+                evict_one(db, rng);
             }),
             29..=32 if self.evicts => each_shard(&self.target, |db| {
-                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
+                evict_one(db, rng);
             }),
             33..=34 => each_shard(&self.source, |db| {
                 Defragmenter::new(db).defrag_slice(true);

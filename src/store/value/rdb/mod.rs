@@ -111,6 +111,8 @@ pub mod kind {
 pub mod opcode {
     /// The next key was edited, and stays plain. Only Larder's restart file has this.
     pub const RAW: u8 = 203;
+    /// Last access of the next key in Unix ms. Only Larder's restart file has this.
+    pub const ACCESSED_MS: u8 = 204;
     /// Sizes of a slot, as a hint for the reader.
     pub const SLOT_INFO: u8 = 244;
     /// Source of a function library.
