@@ -442,14 +442,15 @@ mod tests {
     }
 
     #[test]
-    fn rewrite_keeps_compression_where_it_is_not_the_default() {
+    fn rewrite_keeps_the_values_that_are_no_defaults_of_redis() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("larder.toml");
         fs::write(&path, "").expect("a file");
-        rewrite(&path, &Config::default(), &[], Dialect::Redis).expect("one change");
+        rewrite(&path, &Config::default(), &[], Dialect::Redis).expect("four changes");
         assert_eq!(
             fs::read_to_string(&path).expect("text"),
-            "compression = \"auto\"\n"
+            "maxmemory = \"auto\"\nmaxmemory-clients = \"auto\"\n\
+             maxmemory-policy = \"allkeys-lru\"\ncompression = \"auto\"\n"
         );
     }
 

@@ -74,7 +74,7 @@ fn difference(name: &str, value: &str) -> Option<String> {
     }
     if name == "maxmemory-policy" && value == "noeviction" {
         return Some(
-            "is the default only under Redis's name; otherwise set it if no key may be evicted"
+            "must be set if no key may be evicted, unless Larder runs under Redis's name"
                 .to_owned(),
         );
     }
