@@ -125,12 +125,9 @@ fn guard_does_not_harm_applications_after_a_pause() {
 
 #[test]
 #[ignore = "nightly: it takes minutes"]
-fn all_applications_fare_no_worse_than_on_redis_in_small_caches() {
+fn all_applications_fare_no_worse_than_on_redis_in_caches_that_turn_over() {
     if has_redis() {
-        run_applications(
-            "gateway",
-            &["--on", "node", "--evict", "30", "--rounds", "3"],
-        );
+        run_applications("gateway", &["--on", "node", "--evict", "--rounds", "3"]);
     }
 }
 

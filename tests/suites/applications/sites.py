@@ -40,6 +40,7 @@ SHORT_TOKEN_SECONDS = 4
 SHORT_TOKENS = 10
 POLL_SECONDS = 0.05
 SESSION_SECONDS = 1440
+WANTED_PAGE = "/account/orders?status=open&sort=newest&page=2"
 
 
 @dataclasses.dataclass(eq=False)
@@ -182,6 +183,14 @@ def two_logouts():
     return [logout_and_login(visitor), logout_and_login(visitor)]
 
 
+def first_login():
+    """The form writes a new session once, with the page to return to. Nothing uses it until the form comes back."""
+    visitor = Visitor(SESSIONS_PORT)
+    token = visitor.open("/form?" + urllib.parse.urlencode({"next": WANTED_PAGE})).text
+    page = visitor.open("/login", {"token": token})
+    return {"url": page.url, "user": page.text}
+
+
 def parallel_pages():
     return [page.text for page in with_expired_session().open_in_parallel("/")]
 
@@ -229,6 +238,7 @@ SITES = {
         SESSIONS_PORT,
         [php_server(SESSIONS_PORT, HERE / "sessions.php")],
         [
+            Action("a login that returns to a page", first_login, {"url": WANTED_PAGE, "user": "visitor"}),
             Action("twice a logout and a login", two_logouts, [{"the session has its lifetime": True, "user": "visitor"}] * 2),
             Action("four parallel pages with an expired session", parallel_pages, ["anonymous"] * PARALLEL_CALLS),
         ],
