@@ -77,6 +77,15 @@ pub enum Queue {
     Pinned = 3,
 }
 
+/// What eviction knows of an entry, in a form that holds outside this process.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AccessStats {
+    pub(crate) queue: Queue,
+    pub(crate) frequency: u8,
+    /// Unix time.
+    pub(crate) accessed_ms: u64,
+}
+
 /// The forms of an expiration. Near ones, which are the most frequent, are the shortest.
 const EXPIRY_MASK: u8 = 0b11 << 2;
 /// 4 bytes: ms since the keyspace's origin, its creation. Covers 49 days.

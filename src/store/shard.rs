@@ -50,7 +50,7 @@ pub struct Shard {
     /// `None` until a rule pins keys.
     pub(super) published_pinned_bytes: Option<i64>,
     pub(super) rng: Rng,
-    /// Whether the shard's [report](crate::eviction::search) is outdated.
+    /// Whether the shard's [report](crate::eviction::reports) is outdated.
     pub(super) needs_report: bool,
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::observe::events`]).

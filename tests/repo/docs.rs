@@ -23,7 +23,9 @@ const UPDATE: &str = "LARDER_TEST_WRITE_README";
 const NO_PARAMETERS: &[&str] = &[
     "allkeys-lfu",
     "allkeys-lru",
+    "volatile-lfu",
     "volatile-lru",
+    "volatile-ttl",
     "argv-mem",
     "multi-mem",
     "no-writes",

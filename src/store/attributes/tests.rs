@@ -401,7 +401,8 @@ fn the_tag_index_counts_as_used_memory() {
     let overhead_bytes = |tags: &[&str]| {
         let mut db = new_db();
         put(&mut db, b"k", b"v", &encode(0, 0, tags));
-        db.overhead_bytes()
+        // The eviction queue depends on the size of the cell.
+        db.overhead_bytes() - db.ghost_bytes()
     };
     assert_eq!(
         overhead_bytes(&["a", "b"]),

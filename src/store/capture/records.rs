@@ -9,8 +9,7 @@ use bytes::Bytes;
 
 use crate::attributes::{Attributes, Freshness};
 use crate::capture::field_ttls::FieldTtlKeys;
-use crate::db::put::AccessStats;
-use crate::entry::{FREQUENCY_MAX, Queue};
+use crate::entry::{AccessStats, FREQUENCY_MAX, Queue};
 use crate::value::rdb::{self, Dialect, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses,

@@ -10,7 +10,7 @@ use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
 use crate::compression::codec::PLAIN_BYTES_MAX;
-use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
+use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::eviction::policy::Policy;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
@@ -54,15 +54,6 @@ impl Write {
             Self::Form => None,
         }
     }
-}
-
-/// What eviction knows of an entry, in a form that holds outside this process.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AccessStats {
-    pub(crate) queue: Queue,
-    pub(crate) frequency: u8,
-    /// Unix time.
-    pub(crate) accessed_ms: u64,
 }
 
 /// A value to be stored.

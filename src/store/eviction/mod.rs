@@ -20,6 +20,7 @@
 //! queue     entries in the order of rank       search   chooses the shard and the database
 //! min_tree  the least of many numbers          s3fifo   the decisions of the LFU policies
 //! pinned    keys with the rule EVICT no        ghost    fingerprints of evicted keys
+//! reports   what the search knows of each shard
 //! ```
 
 pub(crate) mod clock;
@@ -28,6 +29,7 @@ mod min_tree;
 pub mod pinned;
 pub mod policy;
 pub(crate) mod queue;
+pub(crate) mod reports;
 pub(crate) mod s3fifo;
 pub(crate) mod search;
 pub(crate) mod state;

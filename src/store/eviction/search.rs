@@ -1,6 +1,6 @@
 //! The choice of the shard and the database to evict from, as if all had the same queues.
 //!
-//! Each shard publishes a *report* with the bounds and sizes of its queues. The search locks the
+//! The [reports](super::reports) have the bounds and sizes of all queues. The search locks the
 //! shard with the lowest bound, and evicts there up to the lowest bound of the others. Among equal
 //! ones it prefers the writer's shard. Under load, many entries have the same rank, so a writer
 //! usually stays in its shard, and reports seldom change. A random policy draws the shard by its
@@ -11,9 +11,7 @@
 //! under LRU the excess stays below a byte for each entry of the cache.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
-use super::policy::Policy;
 use super::queue::{BLOCK_CELLS, NO_RANK, Rank};
 use super::s3fifo;
 use super::victims::{Due, EvictionSlice, Evictor};
@@ -23,92 +21,6 @@ use crate::keyspace::guard::ShardGuard;
 use crate::shard::Shard;
 use crate::shard_set::ShardSet;
 use larder_base::rng::Rng;
-
-/// A reported size may be off by the true one divided by this, which saves writes to shared memory.
-const SIZE_ERROR_DIVISOR: usize = 64;
-
-/// What the search knows of the shards without their locks.
-#[derive(Debug)]
-pub(crate) struct Reports {
-    /// By shard.
-    small: Box<[Report]>,
-    main: Box<[Report]>,
-    is_lfu: AtomicBool,
-    is_random: AtomicBool,
-    /// Seeds the draws of shards.
-    draws: AtomicU64,
-}
-
-/// One queue in all databases of a shard. Only the holder of the shard's lock writes it.
-#[derive(Debug)]
-struct Report {
-    bound: AtomicU64,
-    bytes: AtomicUsize,
-}
-
-impl Report {
-    #[inline]
-    fn renew(&self, bound: Rank, bytes: usize) {
-        if self.bound.load(Relaxed) != bound {
-            self.bound.store(bound, Relaxed);
-        }
-        if self.bytes.load(Relaxed).abs_diff(bytes) > bytes / SIZE_ERROR_DIVISOR {
-            self.bytes.store(bytes, Relaxed);
-        }
-    }
-}
-
-impl Reports {
-    pub(crate) fn new(shards: usize, policy: Policy) -> Self {
-        let reports = || {
-            (0..shards)
-                .map(|_| Report {
-                    bound: NO_RANK.into(),
-                    bytes: 0.into(),
-                })
-                .collect()
-        };
-        Self {
-            small: reports(),
-            main: reports(),
-            is_lfu: policy.is_lfu().into(),
-            is_random: policy.is_random().into(),
-            draws: AtomicU64::new(0),
-        }
-    }
-
-    pub(crate) fn set_policy(&self, policy: Policy) {
-        self.is_lfu.store(policy.is_lfu(), Relaxed);
-        self.is_random.store(policy.is_random(), Relaxed);
-    }
-
-    #[inline]
-    fn of(&self, queue: Queue) -> &[Report] {
-        if queue == Queue::Main {
-            &self.main
-        } else {
-            &self.small
-        }
-    }
-
-    /// Publishes the present state of a shard.
-    #[inline(never)]
-    pub(crate) fn renew(&self, shard: &ShardGuard<'_>) {
-        const QUEUES: [Queue; 2] = [Queue::Small, Queue::Main];
-        let mut bounds = [NO_RANK; 2];
-        let mut bytes = [0; 2];
-        for db in shard.dbs.iter().flatten() {
-            for (at, queue) in QUEUES.into_iter().enumerate() {
-                bounds[at] = bounds[at].min(db.eviction.bound(queue));
-                bytes[at] += db.eviction.queued_bytes(queue);
-            }
-        }
-
-        for (at, queue) in QUEUES.into_iter().enumerate() {
-            self.of(queue)[shard.number()].renew(bounds[at], bytes[at]);
-        }
-    }
-}
 
 /// A queue in a shard, or in one of its databases.
 #[derive(Clone, Copy)]

@@ -49,7 +49,7 @@ pub(crate) struct EvictionState {
     /// The slots that the rebuild has yet to visit, each with its progress.
     pub(super) rebuild: BTreeMap<LocalSlot, ScanPosition>,
     /// A [bound](Self::bound) has fallen or the queues have grown, so the release of the lock must
-    /// renew the shard's [report](super::search).
+    /// renew the shard's [report](super::reports).
     pub(crate) needs_report: bool,
 }
 

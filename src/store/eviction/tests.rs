@@ -297,7 +297,7 @@ fn the_keys_of_a_paused_slot_wait_and_keep_their_places() {
         let is_paused = |name: &&String| name.starts_with("{a}");
 
         keyspace.with_slot(slot_of(b"a"), |db, slot| {
-            db.observers.activate();
+            SlotRole::new(db, slot).hide();
             SlotRole::new(db, slot).set_paused(true);
         });
         assert_next_victims(&keyspace, older.iter().filter(|name| !is_paused(name)));

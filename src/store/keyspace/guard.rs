@@ -105,7 +105,7 @@ impl ShardGuard<'_> {
     fn publish_changes(&mut self, garbage: &mut Vec<Object>) -> MemoryUsage {
         let delta = self.take_deltas(garbage);
         if std::mem::take(&mut self.needs_report) {
-            self.keyspace.reports.renew(self);
+            self.keyspace.reports.renew(self.number, self);
         }
         if self.published_pinned_bytes.is_some() {
             let total = &self.keyspace.pinned;

@@ -32,7 +32,7 @@ use crate::curve::forecast::ReadTotals;
 use crate::curve::{Curve, RealCache};
 use crate::eviction::clock::SharedClock;
 use crate::eviction::policy::Policy;
-use crate::eviction::search::Reports;
+use crate::eviction::reports::Reports;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
@@ -536,7 +536,7 @@ impl Keyspace {
             !in_burst
         };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
-        self.reports.renew(&guard);
+        self.reports.renew(shard, &guard);
         drop(guard);
         removals |= may_remove && self.reclaimer(shard).drain();
         match (removals || housekeeping && is_tight, housekeeping) {

@@ -15,9 +15,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
-use crate::db::put::{AccessStats, NewValue};
+use crate::db::put::NewValue;
 use crate::db::{Db, Found};
-use crate::entry::Metadata;
+use crate::entry::{AccessStats, Metadata};
 use crate::key::Key;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{Keyspace, OutOfMemory};

@@ -635,13 +635,13 @@ mod tests {
             "a flag"
         );
         assert_eq!(
-            refused(&[0x21, 0x40, 0, 0, 0, 2, 0, 0]),
+            refused(&[0x21, 0x40, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0]),
             RecordError::Unknown,
             "an empty tag"
         );
         // A part longer than key and value together.
         assert_eq!(
-            refused(&[0x24, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]),
+            refused(&[0x24, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]),
             RecordError::TooLong
         );
     }
