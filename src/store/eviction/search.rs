@@ -134,6 +134,10 @@ impl<'a> VictimSearch<'a> {
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> Option<i64> {
         let keyspace = self.keyspace;
+        if !keyspace.evicts() {
+            return None;
+        }
+
         let mut slice = EvictionSlice {
             wanted_bytes: bytes as usize,
             is_urgent: self.is_urgent,

@@ -101,7 +101,7 @@ impl Keyspace {
                 .is_none()
             {
                 // The write will wait for the script. And a node that has only a copy forwards it.
-                if search.has_skipped_shards()
+                if self.is_reserved(shard)
                     || self.lock(shard).dbs().all(|(_, db)| db.entries() == 0)
                 {
                     break;

@@ -191,9 +191,6 @@ impl<'a> Reclaimer<'a> {
                 Err(OutOfMemory)
             }
         };
-        if !keyspace.evicts() {
-            return without_victim();
-        }
         let mut search = VictimSearch::new(
             keyspace,
             self.fuller_shard(),
