@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use crate::entry;
+use crate::memory::arena::CELL_BYTES_MAX;
 
 /// Between two steps, the reads of a hot key change nothing, and so can share a lock.
 pub(crate) const STEP_MS: u64 = 100;
@@ -19,9 +20,12 @@ pub(crate) const STEP_MS: u64 = 100;
 const TICK_MS: u64 = 4;
 /// The clock gains this much while new keys fill the limit.
 const GAIN_PER_LIMIT_MS: u64 = 1024;
-/// An *era* ends with this gain, so with a sixteenth of the limit. Replicas learn of the first read
-/// of a key in each era.
-const GAIN_PER_ERA_MS: u64 = 64;
+/// The most that the clock gains at once. That matters when a limit is set for keys that were
+/// written without one.
+const GAIN_MAX_MS: u64 = 64;
+/// Replicas learn of the first read of a key in each *era*. An era ends when replicated writes have
+/// renewed this many 1024ths of the limit, because these keys get ahead of the others there.
+const PARTS_PER_ERA: u64 = 64;
 /// The tick of Unix time 0. It leaves room for the highest age of a stamp.
 const FIRST_TICK: u64 = 1 << u32::BITS;
 /// The clock stops in the year 2527, so that its ticks fit into a rank.
@@ -37,8 +41,10 @@ pub(crate) struct SharedClock {
     gain_ms: AtomicU64,
     /// The first tick of the present era.
     era_start: AtomicU64,
-    /// The clock gains a millisecond for more than this many bytes.
-    bytes_per_ms: AtomicUsize,
+    /// Counts the parts of all eras.
+    era_parts: AtomicU64,
+    /// A 1024th of the limit, rounded down.
+    part_bytes: AtomicUsize,
 }
 
 impl SharedClock {
@@ -55,9 +61,21 @@ impl SharedClock {
         self.wall_ms.fetch_max(now_ms.min(WALL_MS_MAX), Relaxed);
     }
 
+    /// Takes whole 1024ths of the limit out of `bytes`, and returns their number.
+    #[inline]
+    fn take_parts(&self, bytes: &mut usize) -> u64 {
+        let part_bytes = self.part_bytes.load(Relaxed) + 1;
+        if *bytes < part_bytes {
+            return 0;
+        }
+        let parts = *bytes / part_bytes;
+        *bytes %= part_bytes;
+        parts as u64
+    }
+
     pub(crate) fn set_limit(&self, limit_bytes: u64) {
         let bytes = limit_bytes / GAIN_PER_LIMIT_MS;
-        self.bytes_per_ms.store(bytes as usize, Relaxed);
+        self.part_bytes.store(bytes as usize, Relaxed);
     }
 }
 
@@ -69,6 +87,8 @@ pub(crate) struct AccessClock {
     pub(crate) is_lfu: bool,
     /// Bytes for which the clock has not gained yet.
     filled_bytes: usize,
+    /// Bytes that the era has not counted yet.
+    written_bytes: usize,
 }
 
 impl AccessClock {
@@ -82,19 +102,27 @@ impl AccessClock {
     #[inline]
     pub(crate) fn fill(&mut self, bytes: usize) -> bool {
         self.filled_bytes += bytes;
-        let step_bytes = self.shared.bytes_per_ms.load(Relaxed) + 1;
-        if self.filled_bytes < step_bytes {
-            return false;
+        let gain_ms = self.shared.take_parts(&mut self.filled_bytes);
+        if gain_ms > 0 {
+            self.shared
+                .gain_ms
+                .fetch_add(gain_ms.min(GAIN_MAX_MS), Relaxed);
         }
+        gain_ms > 0
+    }
 
-        // The bound matters when a limit is set for keys that were written without one.
-        let gain_ms = ((self.filled_bytes / step_bytes) as u64).min(GAIN_PER_ERA_MS);
-        self.filled_bytes %= step_bytes;
-        let before_ms = self.shared.gain_ms.fetch_add(gain_ms, Relaxed);
-        if before_ms % GAIN_PER_ERA_MS + gain_ms >= GAIN_PER_ERA_MS {
+    /// Counts the replicated write of an entry of `bytes`, be it new or not.
+    #[inline]
+    pub(crate) fn count_for_era(&mut self, bytes: usize) {
+        // Otherwise each edit of one large collection would end an era.
+        self.written_bytes += bytes.min(CELL_BYTES_MAX);
+        let parts = self.shared.take_parts(&mut self.written_bytes);
+        if parts > 0
+            && self.shared.era_parts.fetch_add(parts, Relaxed) % PARTS_PER_ERA + parts
+                >= PARTS_PER_ERA
+        {
             self.shared.era_start.fetch_max(self.now(), Relaxed);
         }
-        true
     }
 
     /// The present tick.

@@ -65,6 +65,8 @@ impl LogWriter<'_> {
             self.log.list(change.key);
         }
         if let Some(handle) = change.entry {
+            let table = &mut *self.encoder.table;
+            table.clock.count_for_era(table.footprint(handle));
             if !is_recorded {
                 self.raise_seal_cost(handle, SealCost::High);
             } else if matches!(change.edit, Edit::Elements | Edit::Unwatched) {

@@ -132,3 +132,40 @@ fn the_next_owner_evicts_in_the_order_of_the_last_use() {
         assert_eq!(for_numbers(&mut client, "EXISTS session:#", 100), [1; 100]);
     }
 }
+
+#[test]
+fn replicas_learn_of_reads_while_clients_only_overwrite_keys() {
+    let flags = [
+        "--maxmemory",
+        "4mb",
+        "--compression",
+        "no",
+        "--gateway-port",
+        "6380",
+    ];
+    let mut cluster = Cluster::start(2, &flags);
+    cluster.wait_ok();
+    let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
+    flood(&mut client, 0);
+    for_numbers(&mut client, "SET session:# value", 100);
+    for_numbers(&mut client, "GET session:#", 100);
+
+    wait_until("the sessions are idle", || {
+        for_numbers(&mut client, "OBJECT IDLETIME session:#", 100)
+            .iter()
+            .all(|&seconds| seconds >= 4)
+    });
+    for _ in 0..20 {
+        flood(&mut client, 0);
+    }
+    client.check("SET marker value", "OK");
+    for_numbers(&mut client, "GET session:#", 100);
+
+    assert_eq!(cluster.stop(1), Some(0));
+    let idle = for_numbers(&mut client, "OBJECT IDLETIME session:#", 100);
+    let marker_idle = client.line("OBJECT IDLETIME marker").integer();
+    assert!(
+        idle.iter().all(|&seconds| seconds <= marker_idle + 1),
+        "{idle:?}, {marker_idle}"
+    );
+}
