@@ -15,6 +15,7 @@ use super::pubsub::state::DedupFilter;
 use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
 use crate::pubsub::forwarding;
+use crate::replication::journals::differences;
 use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
@@ -198,8 +199,12 @@ async fn handle_request(
             }
             answer_primary(node, process, &request, payload).await
         }
-        RpcRequest::ListOldKeys { .. }
-        | RpcRequest::Checksums { .. }
+        RpcRequest::Checkpoints { .. } | RpcRequest::ChangedKeys { .. } => {
+            differences::respond(node.hub(), &request)
+                .await
+                .unwrap_or(RpcResponse::Malformed)
+        }
+        RpcRequest::Checksums { .. }
         | RpcRequest::SampleKeys { .. }
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }

@@ -229,6 +229,21 @@ impl Node {
         self.hub.cluster.router.is_leased(self.clock().boot_ns())
     }
 
+    /// Waits for the response of another process; `None` once the slot table no longer lists that
+    /// as present. A dead node does not respond, and the work may be needed for another one.
+    pub(crate) async fn while_member<R>(
+        &self,
+        other: NodeProcess,
+        responding: impl Future<Output = R>,
+    ) -> Option<R> {
+        let mut tables = self.ownership().subscribe();
+        tokio::select! {
+            biased;
+            response = responding => Some(response),
+            _ = tables.wait_for(|table| table.current_member(other.id, other.incarnation).is_none()) => None,
+        }
+    }
+
     /// Monotonic time that includes suspension, in ms.
     pub fn now_ms(&self) -> u64 {
         self.clock().boot_ns() / 1_000_000

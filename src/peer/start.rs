@@ -27,6 +27,7 @@ use crate::lease::{expiry, holder};
 use crate::links;
 use crate::pubsub::state::PeerQueues;
 use crate::pubsub::{event_demand, forwarding};
+use crate::replication::journals::checkpoints;
 use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::reports;
 use crate::rpc::client::RpcClient;
@@ -370,6 +371,9 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     threads
         .replication(1)
         .spawn(anti_entropy::run(Arc::clone(node)));
+    threads
+        .replication(1)
+        .spawn(checkpoints::run(Arc::clone(node)));
     threads
         .replication(1)
         .spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));

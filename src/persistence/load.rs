@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::save::{KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
+use crate::save::{JOURNAL_FIELD, KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
 use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
-use larder_base::slot::SLOT_COUNT;
+use larder_base::slot::{SLOT_COUNT, Slot};
 use larder_cluster::saved_node::SavedNode;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
@@ -32,6 +32,7 @@ use larder_resp::args::OwnedArgs;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::compression::snapshot::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
+use larder_store::transfer::journal::Journal;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -60,6 +61,7 @@ pub(crate) struct Loaded {
     /// The Unix time that the file names. Files from before Redis 3.2 have none.
     pub saved_seconds: Option<u64>,
     functions: Vec<Vec<u8>>,
+    journals: Vec<(Slot, Journal)>,
 }
 
 /// The parts of a file, in order.
@@ -179,7 +181,32 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         hub.persistence.status().load.damaged_sections += 1;
     }
     hub.keyspace.end_restore();
-    load_functions(hub, loader.loaded.into_inner())
+    let mut loaded = loader.loaded.into_inner();
+    restore_journals(hub, &mut loaded);
+    load_functions(hub, loaded)
+}
+
+/// Continues the journals of a cluster node, unless the load has lost keys, which they do not name.
+fn restore_journals(hub: &Hub, loaded: &mut Loaded) {
+    let journals = std::mem::take(&mut loaded.journals);
+    let is_intact = loaded.error.is_none()
+        && loaded.skipped.total() == 0
+        && hub.persistence.status().load.damaged_sections == 0;
+    if loaded.node.is_none() || !is_intact {
+        return;
+    }
+
+    let mut slots = Vec::new();
+    for (slot, journal) in journals {
+        hub.keyspace.restore_journal(slot, journal);
+        slots.push(slot);
+    }
+    // Maintenance may evict at any time, and only from here on do the journals record that.
+    if hub.keyspace.removals().evicted > 0 {
+        for slot in slots {
+            hub.keyspace.forget_journal(slot);
+        }
+    }
 }
 
 /// The state of the cluster node that wrote a file at its shutdown. It reads only the first
@@ -383,6 +410,14 @@ impl Loader<'_> {
                 }
                 Ok((_, Item::Aux(name, value))) if *name == *TIME_FIELD.as_bytes() => {
                     self.loaded.lock().saved_seconds = parse_number(&value);
+                }
+                Ok((_, Item::Aux(name, value))) if *name == *JOURNAL_FIELD.as_bytes() => {
+                    // A slot without its journal is copied anew.
+                    if let Ok((number, journal)) = postcard::from_bytes(&value)
+                        && let Some(slot) = Slot::new(number)
+                    {
+                        self.loaded.lock().journals.push((slot, journal));
+                    }
                 }
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),

@@ -28,6 +28,9 @@ pub const SLOTS_FIELD: &str = "larder-slots";
 /// The auxiliary field of a restart file with its number of keys. That at its start is an upper
 /// bound.
 pub(crate) const KEYS_FIELD: &str = "larder-keys";
+/// An auxiliary field after the keys of a node's last snapshot: the number of a slot and its
+/// journal, in postcard.
+pub(crate) const JOURNAL_FIELD: &str = "larder-journal";
 /// Redis's auxiliary field with the Unix time at which the snapshot began.
 pub(crate) const TIME_FIELD: &str = "ctime";
 /// The first sections of a restart file are equal, so that one damaged byte cannot cost the
@@ -225,6 +228,16 @@ fn write_keys(
         match step {
             WalkStep::Done => {
                 hub.persistence.status().save.longest_step_ns = longest_step_ns;
+                // They follow the keys, so that they also have the evictions during the walk.
+                for slot in options.node.iter().flat_map(|(_, saved)| saved.iter()) {
+                    if let Some(journal) = hub.keyspace.saved_journal(slot) {
+                        let value = postcard::to_allocvec(&(slot.number(), journal))
+                            .map_err(io::Error::other)?;
+                        writer.flush_records(records)?;
+                        writer.field(JOURNAL_FIELD, &value)?;
+                        writer.complete_records(records, walk.finished_slots())?;
+                    }
+                }
                 return Ok(slots);
             }
             WalkStep::Reserved => thread::sleep(WAIT),

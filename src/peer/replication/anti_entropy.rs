@@ -114,15 +114,18 @@ fn replace_copies(node: &Node, replica: NodeProcess, diverged: &SlotSet) {
     if clock_steps::is_recent(node, replica) {
         return;
     }
+    // This comes first, so that the copies pass no further checkpoint.
+    node.streams().remove_slots(replica, diverged);
     for slot in diverged.iter() {
         increment(&node.hub().cluster.counters.diverged_slots);
+        // No journal need know of the difference.
+        node.hub().keyspace.forget_journal(slot);
         tracing::error!(
             "the copy of slot {} on node {} has diverged and is being replaced; please report this",
             slot.number(),
             replica.id.short()
         );
     }
-    node.streams().remove_slots(replica, diverged);
 }
 
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.

@@ -3,15 +3,19 @@
 //! Each of the databases 1 to 15 is a batch of its own, because records name no database. They are
 //! copied before the hash slots: the loss of a queue costs more than a miss.
 
+use crate::node::Node;
+use crate::replication::copy_source::FirstCopy;
 use crate::replication::error::TransferError;
+use crate::replication::journals::differences::Differences;
 use larder_base::slot::Slot;
-use larder_cluster::id::NodeId;
+use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
-use larder_store::keyspace::Keyspace;
 
 /// Bounds of a batch. It takes some 20 ms, and a failure repeats no more than that.
 const BATCH_SLOTS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: u64 = 4 << 20;
+/// A changed key counts as this many times its name.
+const BYTES_PER_NAME_BYTE: u64 = 16;
 /// Pause after a failed batch. The next one is half as large, so a full replica receives all that
 /// fits.
 const RETRY_MS: u64 = 20;
@@ -24,7 +28,7 @@ const LOG_PERIOD_MS: u64 = 60_000;
 #[derive(Default)]
 pub(crate) struct CopyBatches {
     current: SlotSet,
-    /// Size of the next batch, if one has failed.
+    /// Candidates for the next batch, once one has failed or has had too many.
     slots_max: Option<usize>,
     /// A slot that failed alone. The slots behind it come first, so that it does not delay them.
     failed: Option<Slot>,
@@ -38,13 +42,8 @@ impl CopyBatches {
         &self.current
     }
 
-    /// Chooses the next batch among the `missing` slots; `None` if it must wait.
-    pub(crate) fn begin(
-        &mut self,
-        keyspace: &Keyspace,
-        missing: &SlotSet,
-        now_ns: u64,
-    ) -> Option<SlotSet> {
+    /// Chooses the candidates for the next batch among the `missing` slots; `None` if it must wait.
+    pub(crate) fn begin(&mut self, missing: &SlotSet, now_ns: u64) -> Option<SlotSet> {
         if now_ns < self.next_ns || !self.current.is_empty() || missing.is_empty() {
             return None;
         }
@@ -57,34 +56,33 @@ impl CopyBatches {
         let candidates = if behind.is_empty() { missing } else { &behind };
         self.current = match candidates.iter().find(|slot| !slot.is_hash_slot()) {
             Some(database) => SlotSet::from_iter([database]),
-            None => self.first_that_fit(keyspace, candidates),
+            None => candidates
+                .iter()
+                .take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX))
+                .collect(),
         };
         Some(self.current.clone())
     }
 
-    /// The first of some hash slots that fit into a batch.
-    fn first_that_fit(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
-        let mut batch = SlotSet::default();
-        let mut bytes = 0;
-        for (index, slot) in slots
-            .iter()
-            .take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX))
-            .enumerate()
-        {
-            bytes += keyspace.plain_slot_bytes(slot);
-            // A larger slot is a batch of its own, so that its failure is logged at once and delays
-            // no other slot.
-            if index > 0 && bytes > BATCH_BYTES_MAX {
-                break;
-            }
-            batch.insert(slot);
-        }
-        batch
-    }
-
     /// Records the result of the current batch.
-    pub(crate) fn end(&mut self, to: NodeId, result: Result<(), TransferError>, now_ns: u64) {
-        let slots = std::mem::take(&mut self.current);
+    pub(crate) fn end(&mut self, to: NodeId, batch: EndedBatch, now_ns: u64) {
+        let EndedBatch {
+            slots,
+            has_unknown_copy,
+            result,
+        } = batch;
+        // Needless candidates would keep other replicas from copying them.
+        if std::mem::take(&mut self.current) != slots {
+            self.slots_max = Some(slots.len());
+        }
+        if has_unknown_copy && result.is_ok() && self.may_log(now_ns) {
+            tracing::info!(
+                "node {} gets some slots anew, because it is not certain what it has missed: \
+                 there was a flush, a step of a clock, an incomplete copy, or more writes than the journals hold",
+                to.short()
+            );
+        }
+
         match result {
             Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
             Err(TransferError::Outdated) => self.next_ns = now_ns + RETRY_MS * 1_000_000,
@@ -100,21 +98,89 @@ impl CopyBatches {
             Err(error) => {
                 self.failed = slots.iter().next();
                 self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
-                if now_ns >= self.log_ns {
+                if self.may_log(now_ns) {
                     tracing::info!(
                         "cannot copy slots to their replica on node {}: {error}",
                         to.short()
                     );
-                    self.log_ns = now_ns + LOG_PERIOD_MS * 1_000_000;
                 }
             }
         }
+    }
+
+    fn may_log(&mut self, now_ns: u64) -> bool {
+        let is_due = now_ns >= self.log_ns;
+        if is_due {
+            self.log_ns = now_ns + LOG_PERIOD_MS * 1_000_000;
+        }
+        is_due
     }
 
     /// Records that the replica has lost copies. It may be too slow for the writes, and copies
     /// would not help.
     pub(crate) fn note_loss(&mut self, now_ns: u64) {
         self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
+    }
+}
+
+/// The outcome of [`copy_batch`].
+pub(crate) struct EndedBatch {
+    pub(crate) slots: SlotSet,
+    /// The node had old keys that no journal explains.
+    has_unknown_copy: bool,
+    pub(crate) result: Result<(), TransferError>,
+}
+
+/// Copies the first of the `candidates`, as many as fit into a batch. A slot counts with what the
+/// node lacks of it.
+pub(crate) async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedBatch {
+    let differences = match Differences::find(node, to, &candidates).await {
+        Ok(differences) => differences,
+        Err(error) => {
+            return EndedBatch {
+                slots: candidates,
+                has_unknown_copy: false,
+                result: Err(error),
+            };
+        }
+    };
+
+    let keyspace = &node.hub().keyspace;
+    let mut slots = SlotSet::default();
+    let mut sent_bytes: u64 = 0;
+    let mut needs_room = false;
+    for (index, slot) in candidates.iter().enumerate() {
+        let name_bytes = differences.known.get(&slot);
+        let bytes = name_bytes.map_or_else(
+            || keyspace.plain_slot_bytes(slot),
+            |bytes| bytes.saturating_mul(BYTES_PER_NAME_BYTE),
+        );
+        sent_bytes = sent_bytes.saturating_add(bytes);
+        // A larger slot is a batch of its own, so that its failure is logged at once and delays no
+        // other slot.
+        if index > 0 && sent_bytes > BATCH_BYTES_MAX {
+            break;
+        }
+        needs_room |= name_bytes.is_none() && bytes > 0;
+        slots.insert(slot);
+    }
+
+    let bytes = if needs_room {
+        slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum()
+    } else {
+        0
+    };
+    let copying = async {
+        FirstCopy::begin(node, to, slots.clone(), bytes)
+            .await?
+            .send()
+            .await
+    };
+    let result = copying.await;
+    EndedBatch {
+        has_unknown_copy: differences.unknown.intersects(&slots),
+        slots,
+        result,
     }
 }
 

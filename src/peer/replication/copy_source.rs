@@ -1,8 +1,8 @@
 //! First copy at the primary: sends the keys of some slots to a node, until the stream of changes
 //! can take over.
 //!
-//! The node first lists the keys that it still has in these slots, with digests, and receives only
-//! the difference. Clients go on writing, and their changes follow in rounds. After a small round
+//! In the slots that the node still has, it gets only the keys that the [journals](super::journals)
+//! name. Clients go on writing, and their changes follow in rounds. After a small round
 //! the log takes over, shard by shard. The stream holds the changesets behind that point until the
 //! node has the copy.
 //!
@@ -15,16 +15,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::replication::checksum::digest_seed;
 use crate::replication::error::TransferError;
 use crate::replication::handover::PAUSE_MAX_MS;
+use crate::replication::journals::differences::Differences;
 use crate::replication::stream::MESSAGE_BYTES;
+use crate::rpc::client::{RpcError, RpcReply};
 use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::slots::pause::Pause;
 use crate::task_yield::{wait_for_shards, yield_to_others};
+use crate::transport::threads::task_result;
 use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
@@ -35,7 +38,7 @@ use larder_store::transfer::export::SlotExport;
 use larder_store::transfer::send_buffer::SendBuffer;
 
 /// Timeout of a message.
-const RESPONSE_TIMEOUT_MS: u64 = 10_000;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit until a stream to the node is open, and no other copy uses the slots.
 const BEGIN_TIMEOUT_MS: u64 = 5_000;
 /// The log takes over after a round of this size at most. It takes some milliseconds.
@@ -59,8 +62,9 @@ const LONG_PAUSE_MAX_MS: u64 = 4_000;
 const _: () = assert!(LONG_PAUSE_MAX_MS + 2 * PAUSE_MAX_MS < MIGRATION_PAUSE_MAX_MS);
 /// Part of the backlog that changed long strings may take when the log takes over.
 const DEFERRED_SHARE: usize = 4;
-/// Old keys that are compared without a pause.
-const COMPARED_PER_STEP: usize = 64;
+/// Messages that may await their response. So both nodes work at the same time, and the round trip
+/// does not set the pace.
+const IN_FLIGHT_MAX: usize = 4;
 /// Pause while a script runs.
 const SCRIPT_WAIT_MS: u64 = 20;
 /// Pause while the stream opens or catches up.
@@ -80,6 +84,8 @@ pub(crate) struct FirstCopy<'a> {
     export: SlotExport,
     send_buffer: SendBuffer,
     buffer: Vec<u8>,
+    /// The tasks begin in order, because they share the thread of the copy.
+    in_flight: JoinSet<Result<RpcReply, RpcError>>,
     sent_messages: u64,
     sent_bytes: u64,
     sent_keys: u64,
@@ -88,7 +94,8 @@ pub(crate) struct FirstCopy<'a> {
 }
 
 impl<'a> FirstCopy<'a> {
-    /// Waits for earlier copies to the node, prepares it, and compares the keys that it has.
+    /// Waits for earlier copies to the node, prepares it, and sends what it has missed in the
+    /// slots that it still has. `bytes` is [`CopyRequest::bytes`].
     ///
     /// # Errors
     /// The node is unreachable or full, or the slots have another owner.
@@ -96,6 +103,7 @@ impl<'a> FirstCopy<'a> {
         node: &'a Node,
         to: NodeProcess,
         slots: SlotSet,
+        bytes: u64,
     ) -> Result<Self, TransferError> {
         let streams = node.streams();
         let table = node.ownership().table();
@@ -133,6 +141,7 @@ impl<'a> FirstCopy<'a> {
             export,
             send_buffer: SendBuffer::default(),
             buffer: Vec::new(),
+            in_flight: JoinSet::new(),
             sent_messages: 0,
             sent_bytes: 0,
             sent_keys: 0,
@@ -141,7 +150,8 @@ impl<'a> FirstCopy<'a> {
         };
         copy.export
             .defer_long_strings(node.hub().keyspace.backlog_bytes_max() / DEFERRED_SHARE);
-        copy.prepare().await?;
+        copy.prepare(bytes).await?;
+        copy.send_differences().await?;
         Ok(copy)
     }
 
@@ -173,47 +183,42 @@ impl<'a> FirstCopy<'a> {
             .map_err(|_| TransferError::ChangesTooFast)?
     }
 
-    async fn prepare(&mut self) -> Result<(), TransferError> {
-        let keyspace = &self.node.hub().keyspace;
-        let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let mut request = RpcRequest::PrepareCopy(CopyRequest {
+    async fn prepare(&self, bytes: u64) -> Result<(), TransferError> {
+        let request = RpcRequest::PrepareCopy(CopyRequest {
             copy: self.number,
             slots: self.slots.to_ranges(),
-            bytes: self
-                .slots
-                .iter()
-                .map(|slot| keyspace.slot_bytes(slot))
-                .sum(),
+            bytes,
             table: self.node.ownership().table().full_version(),
         });
-        loop {
-            let (keys, has_more) = match self.call(&request, &[]).await? {
-                RpcResponse::OldKeys { keys, has_more } => (keys, has_more),
-                other => return Err(other.into()),
-            };
-            for keys in keys.chunks(COMPARED_PER_STEP) {
-                let now_ms = self.node.clock().wall_ms();
-                for (name, digest) in keys {
-                    self.export.compare(
-                        keyspace,
-                        name,
-                        *digest,
-                        seed,
-                        now_ms,
-                        &mut self.send_buffer,
-                    );
-                }
-                yield_to_others().await;
-            }
-            if !has_more {
-                return Ok(());
-            }
-            self.send_messages(MESSAGE_BYTES).await?;
-            request = RpcRequest::ListOldKeys {
-                copy: self.number,
-                seed,
-            };
+        match self.call(&request).await? {
+            RpcResponse::Done => Ok(()),
+            other => Err(other.into()),
         }
+    }
+
+    /// Sends the keys that the journals name, and clears the slots in which the node has old keys
+    /// that no journal explains (R14). By now, only this copy changes the slots there.
+    async fn send_differences(&mut self) -> Result<(), TransferError> {
+        let node = self.node;
+        let keyspace = &node.hub().keyspace;
+        let mut differences = Differences::find(node, self.to, &self.slots).await?;
+        self.export
+            .skip_slots(|slot| differences.known.contains_key(&slot));
+        for slot in differences.unknown.iter() {
+            self.send_buffer.push_clear(slot);
+        }
+
+        while let Some(names) = differences.next_names().await? {
+            wait_for_shards(keyspace, self.shards).await;
+            for (_, name) in &names {
+                self.export.add_changed_key(keyspace, name);
+            }
+            match self.export.changes_left(keyspace) {
+                changes @ WAITING_CHANGES_MAX.. => self.catch_up(changes).await?,
+                changes => self.send_changes(changes).await?,
+            }
+        }
+        Ok(())
     }
 
     /// Sends the keys and their changes until little is left and no script runs in the slots. If
@@ -264,7 +269,7 @@ impl<'a> FirstCopy<'a> {
             if !was_scanning {
                 // The changes may include large collections, which are sent in parts.
                 self.scan(u64::MAX).await?;
-                return self.send_messages(1).await;
+                return self.send_rest().await;
             }
         }
     }
@@ -284,7 +289,7 @@ impl<'a> FirstCopy<'a> {
     }
 
     /// Sends changes that have piled up. Clients go on while their number falls, as it does after a
-    /// delay or after the comparison of many old keys.
+    /// delay.
     async fn catch_up(&mut self, mut tolerated: usize) -> Result<(), TransferError> {
         let keyspace = &self.node.hub().keyspace;
         loop {
@@ -354,24 +359,52 @@ impl<'a> FirstCopy<'a> {
             if self.buffer.len() < least {
                 return Ok(());
             }
-            let copy = self.number;
-            let sequence = self.sent_messages;
+            self.await_responses(IN_FLIGHT_MAX - 1).await?;
+
             let request = RpcRequest::CopyRecords {
-                copy,
-                sequence,
+                copy: self.number,
+                sequence: self.sent_messages,
                 now_ms: self.node.clock().wall_ms(),
             };
-            match self.call(&request, &self.buffer).await? {
-                RpcResponse::Done => self.record_sent(),
+            self.record_sent();
+            let records = std::mem::take(&mut self.buffer);
+            let rpc = Arc::clone(self.node.rpc());
+            let to = self.to.id;
+            self.in_flight.spawn(async move {
+                rpc.call_bulk(to, &request, &records, RESPONSE_TIMEOUT)
+                    .await
+            });
+        }
+    }
+
+    /// Sends all that is buffered, and waits until the node has applied it.
+    async fn send_rest(&mut self) -> Result<(), TransferError> {
+        self.send_messages(1).await?;
+        self.await_responses(0).await
+    }
+
+    /// Waits until at most `left` messages have no response.
+    async fn await_responses(&mut self, left: usize) -> Result<(), TransferError> {
+        self.check_current()?;
+        while self.in_flight.len() > left {
+            let ended = self
+                .node
+                .while_member(self.to, self.in_flight.join_next())
+                .await;
+            match task_result(ended.flatten().ok_or(TransferError::Outdated)?)
+                .await?
+                .response
+            {
+                RpcResponse::Done => {}
                 other => return Err(other.into()),
             }
         }
+        Ok(())
     }
 
     fn record_sent(&mut self) {
         let keys = self.send_buffer.entries() - self.sent_keys;
         let bytes = self.buffer.len() as u64;
-        self.buffer.clear();
         self.sent_messages += 1;
         self.sent_keys += keys;
         self.sent_bytes += bytes;
@@ -417,7 +450,7 @@ impl<'a> FirstCopy<'a> {
         }
         // The log has all further changes, so clients need not wait for the rest.
         drop(pause);
-        self.send_messages(1).await?;
+        self.send_rest().await?;
         // The number is read before the request. If another stream opens in between, the replica
         // may drop the copy, and `join` must check that.
         let stream = streams.open_stream(self.to);
@@ -425,7 +458,7 @@ impl<'a> FirstCopy<'a> {
             copy: self.number,
             messages: self.sent_messages,
         };
-        match self.call(&request, &[]).await? {
+        match self.call(&request).await? {
             RpcResponse::CopyCompleted { missing } => streams.repair(self.to, &missing),
             other => return Err(other.into()),
         }
@@ -439,25 +472,18 @@ impl<'a> FirstCopy<'a> {
         }
     }
 
-    async fn call(
-        &self,
-        request: &RpcRequest,
-        payload: &[u8],
-    ) -> Result<RpcResponse, TransferError> {
+    async fn call(&self, request: &RpcRequest) -> Result<RpcResponse, TransferError> {
         self.check_current()?;
-        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        let mut tables = self.node.ownership().subscribe();
-        // A dead node does not respond, and the slots are needed for another copy.
-        let has_left = |table: &Arc<SlotTable>| {
-            table
-                .current_member(self.to.id, self.to.incarnation)
-                .is_none()
-        };
-        tokio::select! {
-            biased;
-            reply = self.node.rpc().call_bulk(self.to.id, request, payload, timeout) => Ok(reply?.response),
-            _ = tables.wait_for(has_left) => Err(TransferError::Outdated),
-        }
+        let calling = self
+            .node
+            .rpc()
+            .call_bulk(self.to.id, request, &[], RESPONSE_TIMEOUT);
+        Ok(self
+            .node
+            .while_member(self.to, calling)
+            .await
+            .ok_or(TransferError::Outdated)??
+            .response)
     }
 
     fn check_current(&self) -> Result<(), TransferError> {

@@ -1,28 +1,19 @@
-//! First copy at the replica: lists the keys that it still has, and applies the records of the
-//! primary in order.
+//! First copy at the replica: applies the records of the primary in order.
 
 use std::sync::Arc;
 
 use crate::replication::error::RequestRefused;
-use crate::rpc::message::{CopyRequest, RpcResponse};
+use crate::rpc::message::CopyRequest;
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
 use crate::task_yield::{wait_for_shards, wait_for_training, yield_to_others};
-use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::digest::CopyRepair;
-use larder_store::transfer::export::UNCHANGED_KEYS_MAX;
 use larder_store::transfer::incoming::{IncomingSlots, LostKey};
 
-/// Steps of one response with old keys: about 1,000 keys.
-const LIST_STEPS_MAX: usize = 64;
-/// Such steps that run without a pause. They list as many keys as one step of a copy applies.
-const LIST_STEPS_PER_TURN: usize = 8;
 const COPY_ENDED: &str = "the slots have another owner, or FLUSHALL removed the copied keys";
 
 /// A first copy that this node receives. Its methods return the reason if the copy has failed.
@@ -34,9 +25,6 @@ pub struct IncomingCopy {
     pub slots: SlotSet,
     /// Shards of the slots, as bits.
     shards: ShardSet,
-    /// Slots with old keys that were not listed yet, and the position in the last one.
-    unlisted: Vec<Slot>,
-    position: ScanPosition,
     incoming: IncomingSlots,
     /// Number of received messages.
     messages: u64,
@@ -53,20 +41,10 @@ impl IncomingCopy {
         request: CopyRequest,
     ) -> Result<Self, RequestRefused> {
         let slots = SlotSet::from_ranges(&request.slots);
-        let unlisted = ownership.begin_copies(primary, &slots);
-        let unlisted = unlisted
-            .ok_or("the other node has another slot table")?
-            .iter()
-            .collect();
-        for database in slots.database_part().iter() {
-            // The primary would compare millions of keys while changes pile up, and then send many
-            // of them all the same.
-            if hub.keyspace.slot_len(database) > UNCHANGED_KEYS_MAX {
-                hub.keyspace.purge_slot(database, 0);
-            }
+        if !ownership.begin_copies(primary, &slots) {
+            return Err("the other node has another slot table".into());
         }
         let incoming = IncomingSlots::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
-        let position = ScanPosition::default();
         Ok(Self {
             shards: hub.keyspace.shard_map().shards_of(slots.iter()),
             hub,
@@ -74,50 +52,9 @@ impl IncomingCopy {
             primary,
             request,
             slots,
-            unlisted,
-            position,
             incoming,
             messages: 0,
             revision: 0,
-        })
-    }
-
-    /// Whether the primary must ask for old keys.
-    pub fn has_old_keys(&self) -> bool {
-        !self.unlisted.is_empty()
-    }
-
-    /// Lists the next old keys with their digests.
-    pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, RequestRefused> {
-        let _claim = self.claim()?;
-        let mut keys = Vec::new();
-        for step in 1..=LIST_STEPS_MAX {
-            wait_for_shards(&self.hub.keyspace, self.shards).await;
-            self.check_current()?;
-            let Some(&slot) = self.unlisted.last() else {
-                break;
-            };
-            let now_ms = self.hub.clock.wall_ms();
-            let next = self.hub.keyspace.with_slot(slot, |db, number| {
-                CopyRepair::new(db).list_outdated_step(
-                    number,
-                    self.position,
-                    seed,
-                    now_ms,
-                    &mut keys,
-                )
-            });
-            self.position = next.unwrap_or_default();
-            if next.is_none() {
-                self.unlisted.pop();
-            }
-            if step % LIST_STEPS_PER_TURN == 0 {
-                yield_to_others().await;
-            }
-        }
-        Ok(RpcResponse::OldKeys {
-            keys,
-            has_more: self.has_old_keys(),
         })
     }
 
@@ -169,9 +106,7 @@ impl IncomingCopy {
     /// again.
     pub fn complete(mut self, messages: u64) -> Result<Vec<LostKey>, RequestRefused> {
         self.check_current()?;
-        // An old key that was not listed was never compared, and the primary may have deleted it
-        // (R14).
-        if messages != self.messages || self.has_old_keys() {
+        if messages != self.messages {
             return Err("records of the copy are missing".into());
         }
         self.ownership.complete_copies(&self.slots);

@@ -19,6 +19,8 @@ pub enum TransferError {
     /// The other node has dropped its copy, or the log has dropped changes that it needs.
     #[error("the other node has lost its copy")]
     CopyLost,
+    #[error("a flush or too many writes have ended the record of the changed keys")]
+    JournalLost,
     #[error("the other node is full; add a node or raise maxmemory")]
     NoRoom,
     #[error(transparent)]

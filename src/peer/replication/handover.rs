@@ -28,6 +28,8 @@ use larder_hub::cluster::counters::increment;
 pub(crate) const PAUSE_MAX_MS: u64 = 400;
 /// Longest wait for the replicas before the pause.
 const CATCH_UP_MAX_MS: u64 = 1_000;
+/// While first copies run, a hand-over waits until it has this many slots.
+const STEP_SLOTS: usize = 1024;
 /// Pause before a retry of one step.
 const RETRY_MS: u64 = 20;
 /// Time between two attempts, in which clients are served.
@@ -54,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             // A slot that is not served, for example during the pause of a copy, cannot be paused
             // and would fail the attempt for all others.
             let slots = slots.intersection(&node.hub().cluster.router.served());
-            if !slots.is_empty() {
+            if !slots.is_empty() && !waits_for_copies(&node, &table, &slots) {
                 HandOver {
                     node: &node,
                     table: &table,
@@ -71,6 +73,20 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = sleep(Duration::from_millis(ATTEMPT_MS)), if is_pending => {}
         }
     }
+}
+
+/// Whether a hand-over that only serves the balance should wait. Slots get their replicas first,
+/// and then move in a few large steps, because each one pauses clients and makes a new table.
+fn waits_for_copies(node: &Node, table: &SlotTable, slots: &SlotSet) -> bool {
+    let is_urgent = !node.listed().is_some_and(|own| own.accepts_slots());
+    // A single slot is a database, or the first one of a newcomer, which tells clients of it.
+    if is_urgent || slots.len() == 1 || !node.streams().copy_work().is_running {
+        return false;
+    }
+    slots.len() < STEP_SLOTS
+        || table
+            .under_replicated_slots()
+            .intersects(&table.owned_slots(node.id()))
 }
 
 /// Hands the [withheld](crate::slots::ownership::SlotOwnership::withheld) slots to in-sync members.

@@ -21,6 +21,7 @@
 //!
 //! Both:
 //! - `changesets`: format of the changes in a message
+//! - `journals`: the keys that a node has missed
 //! - `checksum`: checksums of slots and keys, and samples of keys
 //!
 //! `in_sync` and `handover` run on the control thread, and streams are opened there. All work on
@@ -45,6 +46,7 @@ pub mod copy_target;
 pub(crate) mod error;
 pub(crate) mod handover;
 pub(crate) mod in_sync;
+pub mod journals;
 mod lag;
 pub mod receiver;
 pub(crate) mod repair;

@@ -4,6 +4,7 @@
 //! reach the replica in order with the writes of clients, so the replica stays in sync.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -12,6 +13,7 @@ use crate::node::Node;
 use crate::replication::checksum::{
     checksums, digest_seed, key_checksums, next_slots, sample_keys, sampled_slots, with_db,
 };
+use crate::replication::journals::differences::Differences;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::task_yield::yield_to_others;
 use larder_base::slot::Slot;
@@ -61,6 +63,15 @@ impl Repair {
     /// Repairs copies that were detached. They have every write, but also keys that this node has
     /// evicted, and either clock may have been set. Returns the slots that may still differ.
     pub(crate) async fn after_restart(mut self) -> Option<SlotSet> {
+        let known = self.send_journaled_keys().await?;
+        self.wait_for_replica().await?;
+
+        // The other copies are compared, because they are valid and must be able to take over
+        // meanwhile.
+        self.slots = self.slots.without(&known);
+        for slot in self.slots.iter() {
+            self.count_keys(self.node.hub().keyspace.slot_len(slot));
+        }
         // The keys come first, because the record of an expiration needs its key at the replica.
         // Checksums do not cover the length of a TTL, so all expirations are sent.
         self.send_differences().await?;
@@ -68,6 +79,34 @@ impl Repair {
         // The copies are equal only when the replica has applied the repairs.
         self.wait_for_replica().await?;
         Some(self.unrepaired)
+    }
+
+    /// Sends the keys that the journals name. Returns the slots in which no others can differ.
+    async fn send_journaled_keys(&mut self) -> Option<SlotSet> {
+        let node = Arc::clone(&self.node);
+        let mut differences = Differences::find(&node, self.replica, &self.slots)
+            .await
+            .ok()?;
+        while let Some(names) = differences.next_names().await.ok()? {
+            self.count_keys(names.len());
+            for (slot, name) in names {
+                self.cost +=
+                    with_db(node.hub(), slot, |db| CopyRepair::new(db).log_again(&name)).await;
+                if self.cost >= REPAIR_BATCH_KEYS {
+                    self.wait_for_replica().await?;
+                }
+            }
+        }
+        Some(differences.known.into_keys().collect())
+    }
+
+    fn count_keys(&self, keys: usize) {
+        self.node
+            .hub()
+            .cluster
+            .counters
+            .migrated_keys
+            .fetch_add(keys as u64, Relaxed);
     }
 
     async fn send_expiring_keys(&mut self, resent: Resent) -> Option<()> {

@@ -14,8 +14,9 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::Statement;
 use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
-use larder_store::transfer::digest::KeyDigest;
 use larder_store::transfer::incoming::LostKey;
+use larder_store::transfer::journal::KeyNames;
+use larder_store::transfer::slot_journal::{JournalSpan, JournalTail};
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';
@@ -58,7 +59,7 @@ pub struct CopyRequest {
     pub copy: u64,
     /// Ascending ranges: hash slots, or the slot of one database.
     pub slots: Vec<(u16, u16)>,
-    /// Expected memory of the keys.
+    /// Expected memory of the keys; 0 if the replica only lacks some changes.
     pub bytes: u64,
     /// Version of the sender's slot table.
     pub table: TableVersion,
@@ -143,8 +144,8 @@ pub enum RpcRequest {
     },
     /// Start of a first copy: the replica prepares the slots.
     PrepareCopy(CopyRequest),
-    /// Request for the next keys that the replica still has in the slots of a first copy.
-    ListOldKeys { copy: u64, seed: u64 },
+    /// Request for the checkpoints in the receiver's journals of these slots.
+    Checkpoints { slots: Vec<(u16, u16)> },
     /// The sender has paused these slots, and will propose the receiver as their owner.
     PrepareHandOver {
         slots: Vec<(u16, u16)>,
@@ -186,6 +187,8 @@ pub enum RpcRequest {
     Progress(SnapshotProgress),
     /// The response follows when the receiver records and sends its events accordingly.
     EventDemand(DemandNotice),
+    /// Request for the names in the first sections of these parts of the receiver's journals.
+    ChangedKeys { spans: Vec<JournalSpan> },
 }
 
 impl RpcRequest {
@@ -193,7 +196,8 @@ impl RpcRequest {
     pub(crate) fn works_on_keys(&self) -> bool {
         matches!(
             self,
-            Self::ListOldKeys { .. }
+            Self::Checkpoints { .. }
+                | Self::ChangedKeys { .. }
                 | Self::CopyRecords { .. }
                 | Self::Checksums { .. }
                 | Self::SampleKeys { .. }
@@ -238,10 +242,11 @@ pub enum RpcResponse {
     Malformed,
     /// The replica has no memory for a first copy.
     NoRoom,
-    /// Keys that the replica still has in the slots of a first copy.
-    OldKeys {
-        keys: Vec<KeyDigest>,
-        has_more: bool,
+    /// The number of each requested slot that has keys, with its checkpoints.
+    Checkpoints {
+        slots: Vec<(u16, Vec<JournalTail>)>,
+        /// The wall clock, in Unix ms.
+        now_ms: u64,
     },
     /// A checksum for each requested slot or key.
     Checksums(Vec<u64>),
@@ -266,6 +271,8 @@ pub enum RpcResponse {
         /// Position of the next sample; `None` at the slot's end.
         next: Option<u64>,
     },
+    /// The names of each section; `None` if a journal no longer has one of them.
+    ChangedKeys(Option<Vec<KeyNames>>),
 }
 
 /// Encodes a message from its header and payload.

@@ -314,32 +314,25 @@ impl SlotOwnership {
         state.dirty.is_empty() && slots.is_subset(&stored.union(&due))
     }
 
-    /// Begins copies of a primary's slots. Returns the slots whose present keys the primary must
-    /// check.
+    /// Begins copies of a primary's slots, with the keys that they have.
     ///
-    /// `None` if the current table names another primary for a slot or lists this node as in sync,
-    /// or if this node has stopped.
-    pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet) -> Option<SlotSet> {
+    /// Returns false if the current table names another primary for a slot or lists this node as in
+    /// sync, or if this node has stopped.
+    pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet) -> bool {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
-        let keyspace = &self.hub.keyspace;
         // An in-sync copy may take over at any moment, so a new copy must not replace it.
         let busy = table.in_sync_slots(self.process.id).union(&state.claimed);
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
             || !slots.is_subset(&table.owned_slots(primary).without(&busy))
         {
-            return None;
+            return false;
         }
         self.make_replica_slots(&mut state, slots, LocalEvent::BeginCopy);
         self.publish_copies(&mut state);
-        Some(
-            slots
-                .iter()
-                .filter(|slot| keyspace.slot_len(*slot) > 0)
-                .collect(),
-        )
+        true
     }
 
     /// A number that changes whenever the result of [`Self::copies_of`] may.

@@ -15,13 +15,12 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::defrag::Defragmenter;
-use crate::transfer::digest::EntryDigest;
+use crate::transfer::digest::SlotChecksum;
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::IncomingSlots;
 use crate::transfer::record::PART_BYTES;
-use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::SlotRole;
-use crate::transfer::tests::{START_MS, deliver, keyspace, migrating_slots, send_all, set};
+use crate::transfer::tests::{START_MS, keyspace, migrating_slots, send_all, set};
 use larder_base::slot::slot_of;
 
 const COST_MS: u16 = 70;
@@ -220,20 +219,10 @@ fn defragmentation_moves_tags_and_stale_marks() {
     assert_eq!((db.entries(), db.attribute_index.bytes()), (0, 0));
 }
 
-/// Copies the slots of a source as a migration does. `prepare` runs before the scan.
-fn copy(
-    source: &Keyspace,
-    target: &Keyspace,
-    now_ms: u64,
-    prepare: impl FnOnce(&mut SlotExport, &mut SendBuffer),
-) {
+/// Copies the slots of a source as a migration does.
+fn copy(source: &Keyspace, target: &Keyspace, now_ms: u64) {
     let mut export = SlotExport::begin(source, &migrating_slots()).expect("no copy is in progress");
     let mut incoming = IncomingSlots::begin(target, &migrating_slots());
-    let mut buffer = SendBuffer::default();
-    prepare(&mut export, &mut buffer);
-    let mut records = Vec::new();
-    buffer.fill(&mut records, usize::MAX);
-    deliver(&mut incoming, target, &records, now_ms).expect("the records are valid");
     send_all(&mut export, &mut incoming, source, target, now_ms);
     export.end(source);
 }
@@ -248,7 +237,7 @@ fn fresh_and_stale_entries_migrate_with_their_attributes() {
             let [source, target] = [1, 2].map(|seed| keyspace(0, Policy::AllkeysLru, seed));
             put(source.lock(0).db(0), &name, &value, &all_attributes());
             ActiveExpiry::new(source.lock(0).db(0)).expire(now_ms, 1);
-            copy(&source, &target, now_ms, |_, _| {});
+            copy(&source, &target, now_ms);
             let key = target.shard_map().key(&name);
             let mut shard = target.lock(0);
             let db = shard.db(0);
@@ -269,7 +258,7 @@ fn fresh_and_stale_entries_migrate_with_their_attributes() {
 }
 
 #[test]
-fn a_resync_replaces_an_entry_that_differs_only_in_its_attributes() {
+fn the_checksum_of_an_entry_covers_its_attributes() {
     let [source, target] = [1, 2].map(|seed| keyspace(0, Policy::AllkeysLru, seed));
     let key = target.shard_map().key(b"{a}k");
     put(source.lock(0).db(0), key.bytes, b"v", &all_attributes());
@@ -279,16 +268,9 @@ fn a_resync_replaces_an_entry_that_differs_only_in_its_attributes() {
         b"v",
         &encode(STALE_SECONDS, COST_MS, &["red"]),
     );
-    let digest = target.with_slot(key.slot, |db, _| {
-        EntryDigest::of(&db.table, db.table.peek(&key)?, 7, START_MS)
-    });
-    let Some(EntryDigest::Exact(digest)) = digest else {
-        panic!("a short string has an exact digest")
-    };
-    copy(&source, &target, START_MS, |export, out| {
-        export.compare(&source, key.bytes, digest, 7, START_MS, out)
-    });
-    assert_eq!(attributes_of(target.lock(0).db(0), &key), all_attributes());
+    let [own, theirs] = [source, target]
+        .map(|node| SlotChecksum::of_key(node.lock(0).db(0), key.bytes, 7, START_MS).sum);
+    assert_ne!(own, theirs);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::observe::observers::Observers;
 use crate::observe::registry::ObserverRegistry;
 use crate::transfer::changes::LogWriter;
 use crate::transfer::encode::EntryEncoder;
+use crate::transfer::journal::Journals;
 
 impl Db {
     /// The observers of this database.
@@ -79,6 +80,19 @@ impl Db {
             log: observers.log_mut()?,
             encoder,
         })
+    }
+
+    /// The journals, which are created if there are none, with a bound that fits the present data.
+    pub(crate) fn begin_journals(&mut self) -> &mut Journals {
+        let bytes = self.used_bytes();
+        let slots = self.table.shard_map.slots_per_shard();
+        let journals = self
+            .observers
+            .activate()
+            .journals
+            .get_or_insert_with(|| Box::new(Journals::new(slots)));
+        journals.fit_to(bytes);
+        journals
     }
 
     /// Attaches the observers of a replaced database; see [`ObserverRegistry::adopt`].
@@ -223,7 +237,10 @@ impl Db {
         self.fill_leases().revoke_key(key.bytes);
         // A key expires a little later on a replica. A failover must not bring it back in that
         // time.
-        if self.observers.log().is_some() && self.table.peek_unexpired(key, now_ms).is_none() {
+        if self.observers.is_active() && self.table.peek_unexpired(key, now_ms).is_none() {
+            if let Some(journals) = self.observers.journals_mut() {
+                self.has_changed |= journals.record(key.hashed.slot, key.bytes);
+            }
             self.log_whole_key(key);
         }
     }

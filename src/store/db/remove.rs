@@ -129,6 +129,11 @@ impl Db {
     /// Removes about `max` entries of a slot. Returns whether it is empty. This
     /// invalidates WATCH, but counts neither as expiry nor as eviction.
     pub fn purge_slot(&mut self, slot: LocalSlot, max: usize) -> bool {
+        if let Some(journals) = self.observers.journals_mut() {
+            journals.note_purge(slot);
+            self.has_changed = true;
+        }
+
         let mut handles = std::mem::take(&mut self.handle_buffer);
         handles.clear();
         self.table

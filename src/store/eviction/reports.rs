@@ -1,5 +1,6 @@
 //! Each shard publishes a *report* with the bounds and sizes of its queues, for the
-//! [search](super::search). A reported bound may be too low, which costs the search one needless lock.
+//! [search](super::search). A reported bound may be too low, which costs the search one needless
+//! lock.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};

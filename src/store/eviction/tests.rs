@@ -8,7 +8,7 @@ use super::policy::Policy;
 use super::queue::{BLOCK_CELLS, NO_RANK};
 use super::s3fifo;
 use super::search::VictimSearch;
-use super::victims::{Due, EXAMINED_PER_SLICE, EvictionSlice, Evictor};
+use super::victims::{Due, EXAMINED_PER_SLICE, EvictionSlice, Evictor, REBUILD_COST};
 use crate::db::{Db, ExpiryUpdate};
 use crate::entry::Queue;
 use crate::keyspace::Keyspace;
@@ -252,7 +252,7 @@ fn a_change_of_role_visits_only_the_keys_of_its_slot() {
         each_shard(&keyspace, |db| {
             let mut slice = EvictionSlice::default();
             assert!(!Evictor::new(db).rebuild(&mut slice));
-            assert_eq!(slice.examined, 100);
+            assert_eq!(slice.examined, 100 * REBUILD_COST);
             db.validate();
         });
     }

@@ -20,6 +20,8 @@ const VICTIMS_PER_SLICE: usize = 64;
 const VICTIMS_PER_BATCH: usize = 16;
 /// Entries that one step of the rebuild visits.
 const REBUILT_PER_STEP: usize = 64;
+/// Such an entry counts as this many examined cells, because it has no neighbours in the cache.
+pub(super) const REBUILD_COST: usize = 4;
 /// Entries that a random policy draws to find one that it may evict.
 const DRAWN_MAX: usize = 16;
 
@@ -226,7 +228,7 @@ impl<'a> Evictor<'a> {
             for &handle in handles.iter() {
                 eviction.update(table, handle, observers.is_replica_slot(slot));
             }
-            slice.examined += handles.len().max(1);
+            slice.examined += REBUILD_COST * handles.len().max(1);
             *has_changed = true;
         }
         !eviction.rebuild.is_empty()

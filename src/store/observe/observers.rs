@@ -25,6 +25,7 @@ use crate::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::observe::fill_leases::FillLeases;
 use crate::observe::invalidation::ModifiedKeys;
 use crate::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
+use crate::transfer::journal::Journals;
 use crate::transfer::log::ReplicationLog;
 
 /// Bit of a slot's flags: the slot is hidden.
@@ -80,6 +81,8 @@ pub(crate) struct Observers {
     pub(super) paused_slots: usize,
     /// `None` if no other node is a replica of these slots.
     pub(crate) log: Option<Box<ReplicationLog>>,
+    /// `None` until a slot is replicated.
+    pub(crate) journals: Option<Box<Journals>>,
     /// The slot that a snapshot has saved in part.
     pub(crate) open_slot: Option<Box<OpenSlot>>,
     /// `None` unless a Redis replicates this server ([`crate::capture::changed_keys`]).
@@ -95,6 +98,7 @@ impl Observers {
             && self.fill_leases.is_none()
             && self.hidden.is_empty()
             && self.log.is_none()
+            && self.journals.is_none()
             && self.open_slot.is_none()
             && self.changed_keys.is_none()
             && self.dirty_keys.iter().all(Option::is_none)
@@ -124,7 +128,11 @@ impl Observers {
             .fill_leases
             .as_ref()
             .map_or(0, |fill_leases| fill_leases.bytes());
-        self.slot_flags.capacity() + sets + log + fill_leases + self.observed_bytes
+        let journals = self
+            .journals
+            .as_ref()
+            .map_or(0, |journals| journals.counted_bytes());
+        self.slot_flags.capacity() + sets + log + journals + fill_leases + self.observed_bytes
     }
 
     /// Makes the clients that block on a key run their commands again.
@@ -227,6 +235,12 @@ impl Observers {
         {
             set.record(key);
             has_grown = true;
+        }
+        // Each node removes expired keys by itself.
+        if cause != Cause::Expiry
+            && let Some(journals) = &mut self.journals
+        {
+            has_grown |= journals.record(slot, key);
         }
         has_grown
     }

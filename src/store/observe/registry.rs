@@ -16,6 +16,7 @@ use crate::observe::observers::{
 };
 use crate::table::EntryTable;
 use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
+use crate::transfer::journal::Journals;
 use crate::transfer::log::ReplicationLog;
 
 /// The observers of one database in one shard. They exist only while one of them is in use.
@@ -75,6 +76,11 @@ impl ObserverRegistry {
     #[inline]
     pub(crate) fn log_mut(&mut self) -> Option<&mut ReplicationLog> {
         self.get_mut()?.log.as_deref_mut()
+    }
+
+    #[inline]
+    pub(crate) fn journals_mut(&mut self) -> Option<&mut Journals> {
+        self.get_mut()?.journals.as_deref_mut()
     }
 
     #[inline]
@@ -299,6 +305,9 @@ impl ObserverRegistry {
                 log.drop_changesets();
             }
         }
+        if let Some(journals) = &mut taken.journals {
+            **journals = Journals::new(table.shard_map.slots_per_shard());
+        }
         taken.hidden_entries = 0;
         taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
@@ -361,7 +370,7 @@ impl ObserverRegistry {
             .map_or_else(DirtyBatch::default, |set| set.take(max))
     }
 
-    /// Returns a taken key to its set, because not all of its changes were sent.
+    /// Adds a key to a set, because the target lacks some of its changes.
     pub(crate) fn put_back_dirty_key(&mut self, set: DirtyKeysId, key: &[u8]) {
         if let Some(set) = self.dirty_keys_mut(set) {
             set.record(key);

@@ -12,7 +12,6 @@ use crate::entry::{INLINE_KEY_MAX, Metadata};
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
-use crate::observe::change::Cause;
 use crate::table::{EntryTable, ValueBuffer};
 use crate::value::ValueRef;
 use crate::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
@@ -31,9 +30,6 @@ const SAMPLE_KEYS: usize = 2048;
 /// cannot be compared.
 pub const SAMPLED_NAME_MAX: usize = 64 * 1024;
 
-/// A key with the digest of its entry.
-pub type KeyDigest = (Vec<u8>, u64);
-
 /// The part of a key with a TTL that is sent to the replicas again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resent {
@@ -44,11 +40,9 @@ pub enum Resent {
 
 /// Digest of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntryDigest {
-    /// It covers everything but the length of the TTL.
-    Exact(u64),
-    /// Entries with the same digest may still differ.
-    Partial(u64),
+enum EntryDigest {
+    /// It covers the value.
+    Whole(u64),
     /// The digest and the length of a large value. The digest omits the content, which takes
     /// several steps to read.
     WithoutContent(u64, usize),
@@ -56,7 +50,7 @@ pub(crate) enum EntryDigest {
 
 impl EntryDigest {
     /// Digest of an entry; `None` if it has expired or is damaged.
-    pub(crate) fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
+    fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
         let key = table.key(handle);
         let mut buffer = ValueBuffer::default();
         let value = table.plain_value(handle, &mut buffer)?;
@@ -90,19 +84,11 @@ impl EntryDigest {
             content ^ u64::from(expires_at_ms.is_some()),
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
-        let has_field_ttls =
-            matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-        Some(
-            if key.len() > INLINE_KEY_MAX || has_content && has_field_ttls {
-                // The digest covers neither the end of a long key nor the lengths of the fields'
-                // TTLs.
-                Self::Partial(digest)
-            } else if has_content {
-                Self::Exact(digest)
-            } else {
-                Self::WithoutContent(digest, length)
-            },
-        )
+        Some(if has_content {
+            Self::Whole(digest)
+        } else {
+            Self::WithoutContent(digest, length)
+        })
     }
 }
 
@@ -176,7 +162,7 @@ impl SlotChecksum {
     fn add_entry(&mut self, table: &EntryTable, handle: Handle, now_ms: u64) {
         let digest = match EntryDigest::of(table, handle, self.seed, now_ms) {
             None => return,
-            Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
+            Some(EntryDigest::Whole(digest)) => digest,
             Some(EntryDigest::WithoutContent(digest, length)) => {
                 self.large.push((
                     table.key(handle).to_vec(),
@@ -281,34 +267,5 @@ impl<'a> CopyRepair<'a> {
     /// The cost of an entry in keys.
     fn cost(&self, handle: Handle) -> usize {
         1 + (self.db.table.footprint(handle) + self.db.table.saved_bytes(handle)) / KEY_BYTES
-    }
-
-    /// Lists some entries of an outdated copy of a slot for its primary, and removes those without
-    /// an exact digest. Returns the next position, or `None` at the slot's end.
-    pub fn list_outdated_step(
-        &mut self,
-        slot: LocalSlot,
-        from: ScanPosition,
-        seed: u64,
-        now_ms: u64,
-        out: &mut Vec<KeyDigest>,
-    ) -> Option<ScanPosition> {
-        let mut handles = Vec::new();
-        let next = self
-            .db
-            .table
-            .index
-            .scan(slot, from, ENTRIES_PER_STEP, &mut handles);
-        for handle in handles {
-            if let Some(EntryDigest::Exact(digest)) =
-                EntryDigest::of(&self.db.table, handle, seed, now_ms)
-            {
-                out.push((self.db.table.key(handle).to_vec(), digest));
-            } else {
-                self.db
-                    .remove_entry(self.db.table.key_hash(handle), handle, Cause::Write);
-            }
-        }
-        next
     }
 }

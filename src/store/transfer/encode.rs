@@ -44,7 +44,6 @@ impl EntryEncoder<'_> {
         &self,
         slot: Slot,
         mut from: ScanPosition,
-        is_unchanged: impl Fn(&[u8]) -> bool,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<ScanPosition> {
@@ -62,9 +61,7 @@ impl EntryEncoder<'_> {
                 self.table.prefetch_entry(handle);
             }
             for &handle in &handles {
-                if !is_unchanged(self.table.key(handle)) {
-                    bytes += self.export_entry(slot, handle, now_ms, out);
-                }
+                bytes += self.export_entry(slot, handle, now_ms, out);
             }
             entries += handles.len();
             match next {

@@ -19,7 +19,7 @@
 //! Changes are recorded before the scan begins, so the last state of a key is always sent last.
 //! Records may be sent twice. If any is lost, the migration starts over.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use crate::db::Db;
@@ -27,13 +27,10 @@ use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
-use crate::transfer::digest::EntryDigest;
 use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
 use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
-use crate::transfer::record::Record;
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
-use crate::value::digest::of_bytes;
 use crate::value::dirty_elements::TrackerId;
 use crate::value::rdb::{self, PartSize};
 use larder_base::slot::Slot;
@@ -56,8 +53,6 @@ const DEFERRED_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds
 /// many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
-/// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
-pub const UNCHANGED_KEYS_MAX: usize = 1 << 20;
 
 /// A large collection that is sent in parts.
 #[derive(Debug)]
@@ -91,10 +86,6 @@ pub struct SlotExport {
     last_checked: Box<[u8]>,
     /// Bytes of large collections that must be sent again from the start.
     restarted_bytes: u64,
-    /// Digests of the names of keys that the target has already.
-    unchanged: HashSet<u64>,
-    /// Seed of these digests.
-    seed: u64,
     /// Long strings that have changed, and that the log will send. The rounds would send them again
     /// and again.
     deferred: BTreeSet<Box<[u8]>>,
@@ -144,36 +135,21 @@ impl SlotExport {
         Some(export)
     }
 
-    /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it
-    /// is unchanged, and the target removes it if it is gone. All calls need the same `seed`.
-    pub fn compare(
-        &mut self,
-        keyspace: &Keyspace,
-        name: &[u8],
-        digest: u64,
-        seed: u64,
-        now_ms: u64,
-        out: &mut SendBuffer,
-    ) {
-        let key = keyspace.map_of(self.database).key(name);
-        let mut shard = keyspace.lock(key.shard);
-        let db = shard.db(MIGRATION_DB);
-        let Some(handle) = db.table.peek_unexpired(&key, now_ms) else {
-            return out.push_absent(name, key.slot);
-        };
-        if self.unchanged.len() < UNCHANGED_KEYS_MAX
-            && EntryDigest::of(&db.table, handle, seed, now_ms) == Some(EntryDigest::Exact(digest))
-        {
-            self.seed = seed;
-            self.unchanged.insert(of_bytes(seed, 0, name));
-            if let expires_at_ms @ Some(_) = db.table.expires_at_ms(handle) {
-                Record::Expiry {
-                    key: name,
-                    expires_at_ms,
-                    accessed_ms: db.table.accessed_ms(handle),
-                }
-                .encode_into(out.records_mut());
-            }
+    /// Leaves slots out of the scan, before its first step. The target has them, except for the
+    /// keys that are [added](Self::add_changed_key).
+    pub fn skip_slots(&mut self, is_skipped: impl Fn(Slot) -> bool) {
+        self.unscanned.retain(|&slot| !is_skipped(slot));
+    }
+
+    /// Makes a key dirty that may differ at the target.
+    pub fn add_changed_key(&self, keyspace: &Keyspace, name: &[u8]) {
+        let number = keyspace.map_of(self.database).key(name).shard;
+        if let Some(&(_, set)) = self.dirty_keys.iter().find(|(shard, _)| *shard == number) {
+            keyspace
+                .lock(number)
+                .db(MIGRATION_DB)
+                .observers_mut()
+                .put_back_dirty_key(set, name);
         }
     }
 
@@ -189,14 +165,8 @@ impl SlotExport {
                 let number = keyspace.shard_map().shard_of(slot);
                 let mut shard = keyspace.lock(number);
                 let db = shard.existing_db_mut(MIGRATION_DB);
-                let is_unchanged = |key: &[u8]| {
-                    !self.unchanged.is_empty()
-                        && self.unchanged.contains(&of_bytes(self.seed, 0, key))
-                };
-                let next = db.and_then(|db| {
-                    db.encoder()
-                        .export_step(slot, self.position, is_unchanged, now_ms, out)
-                });
+                let next =
+                    db.and_then(|db| db.encoder().export_step(slot, self.position, now_ms, out));
                 self.position = next.unwrap_or_default();
                 if next.is_none() {
                     self.unscanned.pop_front();
@@ -385,9 +355,6 @@ impl SlotExport {
         let changes = db.observers_mut().take_dirty_keys(set, CHANGES_PER_STEP);
         let shard_map = &db.table.shard_map.clone();
         if changes.flushed || changes.overflowed {
-            // The target clears these slots, so it no longer has the keys that the scan would leave
-            // out.
-            self.unchanged.clear();
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
             let slots = db
@@ -395,7 +362,7 @@ impl SlotExport {
                 .dirty_keys_slots(set)
                 .filter_map(|slot| shard_map.slot_at(number, slot));
             for slot in slots {
-                Record::Clear { slot }.encode_into(out.records_mut());
+                out.push_clear(slot);
                 if changes.overflowed {
                     self.rescan_slot(slot);
                 }

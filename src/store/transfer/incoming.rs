@@ -325,6 +325,7 @@ impl IncomingSlots {
                 let batch = self.decode_batch(keyspace, records)?;
                 self.apply_batch(keyspace, batch, now_ms)
             }
+            Record::Checkpoint { .. } => self.apply_checkpoints(keyspace, records),
             Record::Clear { slot } => {
                 let shard_map = keyspace.map_of(self.database);
                 if self
@@ -374,6 +375,41 @@ impl IncomingSlots {
                 Ok(length)
             }
         }
+    }
+
+    /// Applies checkpoints from the start of `records`, and returns their length.
+    fn apply_checkpoints(&self, keyspace: &Keyspace, records: &[u8]) -> Result<usize, ApplyError> {
+        let mut done = 0;
+        for _ in 0..RECORDS_PER_STEP {
+            let Ok((
+                Record::Checkpoint {
+                    slot,
+                    mut checkpoint,
+                    trims,
+                },
+                length,
+            )) = Record::decode(&records[done..])
+            else {
+                break;
+            };
+            self.check_incoming(slot)?;
+            checkpoint.wall_ms = self.local_ms(checkpoint.wall_ms);
+            keyspace.with_slot(slot, |db, local| {
+                if !db.observers.is_hidden(local) {
+                    return Err(ApplyError::UnexpectedSlot(slot));
+                }
+                db.has_changed = true;
+                db.begin_journals().add_checkpoint(local, checkpoint, trims);
+                Ok(())
+            })?;
+            done += length;
+        }
+        Ok(done)
+    }
+
+    fn note_lost(&mut self, db: &mut Db, key: &Key<'_>) {
+        db.begin_journals().note_lost(key.hashed.slot, key.bytes);
+        self.lost_keys.push(key.into());
     }
 
     fn make_room(
@@ -589,13 +625,14 @@ impl IncomingSlots {
         };
         // A copy that does not match its changes is removed, until the source has sent the whole
         // key.
-        if value.is_none() {
-            self.lost_keys.push(key.into());
-        }
+        let is_lost = value.is_none();
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
         self.hidden_key(shard.db(MIGRATION_DB), key)?
             .put(incoming, now_ms)?;
+        if is_lost {
+            self.note_lost(shard.db(MIGRATION_DB), key);
+        }
         self.release(shard);
         Ok(())
     }
@@ -683,7 +720,7 @@ impl IncomingSlots {
                 } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
             }?;
             if !is_applied {
-                self.lost_keys.push(LostKey::from(&key));
+                self.note_lost(db, &key);
             }
         }
         self.release(guard);
@@ -757,6 +794,10 @@ impl HiddenKey<'_> {
     /// Stores an incoming value, or removes the key.
     fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
         let Self { db, key } = self;
+        if let Some(journals) = db.observers.journals_mut() {
+            journals.note_whole(key.hashed.slot, key.bytes);
+        }
+
         let found = db.peek(key);
         let is_live = |IncomingEntry {
                            meta, attributes, ..

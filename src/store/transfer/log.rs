@@ -248,6 +248,10 @@ impl ReplicationLog {
         }
     }
 
+    pub(super) fn listed(&self) -> impl Iterator<Item = &[u8]> {
+        self.listed.iter().map(|name| &**name)
+    }
+
     /// Takes all listed keys.
     pub(super) fn take_listed(&mut self) -> Vec<Box<[u8]>> {
         self.listed_bytes = 0;

@@ -16,6 +16,9 @@
 //! changeset    a part of the log that replicas apply as a whole
 //! shard_log    a shard's interface to its log, for commands and for the crate `peer`
 //! digest       digests of entries, by which a primary and a replica compare their copies
+//!
+//! journal       the keys that have changed in each slot since its recent checkpoints
+//! slot_journal  the interface of the journals
 //! ```
 
 pub(super) mod changes;
@@ -25,10 +28,12 @@ pub mod dirty_keys;
 pub(crate) mod encode;
 pub mod export;
 pub mod incoming;
+pub mod journal;
 pub mod log;
 pub mod record;
 pub mod send_buffer;
 mod shard_log;
+pub mod slot_journal;
 pub mod slots;
 #[cfg(test)]
 pub(super) mod tests;

@@ -9,6 +9,7 @@
 //!   5 part    part bytes · part
 //!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
 //!   7 expiry  key bytes · key · expiration (0: none) · last access
+//!   8 checkpoint  slot (2 bytes) · id (8 bytes) · time (8 bytes) · 1 if it trims the journal, else 0
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
 //!           the first and 2 for the last · 36 changed elements of one)
@@ -31,6 +32,7 @@
 
 use crate::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::entry::{FREQUENCY_MAX, Queue};
+use crate::transfer::journal::Checkpoint;
 use crate::value::PackedEncoding;
 use larder_base::slot::Slot;
 
@@ -52,6 +54,7 @@ const FIRST: u8 = 4;
 const PART: u8 = 5;
 const PATCH: u8 = 6;
 const EXPIRY: u8 = 7;
+const CHECKPOINT: u8 = 8;
 
 const RAW: u8 = 1;
 const HAS_EXPIRY: u8 = 1 << 1;
@@ -174,6 +177,12 @@ pub enum Record<'a> {
         expires_at_ms: Option<u64>,
         accessed_ms: u64,
     },
+    /// A checkpoint for the slot's [journal](super::journal). It changes no key.
+    Checkpoint {
+        slot: Slot,
+        checkpoint: Checkpoint,
+        trims: bool,
+    },
 }
 
 /// Why bytes are no valid record.
@@ -192,6 +201,12 @@ pub enum RecordError {
 }
 
 impl Record<'_> {
+    /// Whether these bytes begin with a [`Record::Checkpoint`].
+    #[inline]
+    pub fn is_checkpoint(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&(VERSION << KIND_BITS | CHECKPOINT))
+    }
+
     /// Appends the encoded record.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         let head = |kind: u8| VERSION << KIND_BITS | kind;
@@ -231,6 +246,17 @@ impl Record<'_> {
                 put_varint(out, *key_bytes as u64);
                 put_varint(out, *value_bytes as u64);
                 put_bytes(out, part);
+            }
+            Self::Checkpoint {
+                slot,
+                checkpoint,
+                trims,
+            } => {
+                out.push(head(CHECKPOINT));
+                out.extend_from_slice(&slot.number().to_le_bytes());
+                out.extend_from_slice(&checkpoint.id.to_le_bytes());
+                out.extend_from_slice(&checkpoint.wall_ms.to_le_bytes());
+                out.push(u8::from(*trims));
             }
             Self::Part { part } => {
                 out.push(head(PART));
@@ -304,6 +330,14 @@ impl<'a> Record<'a> {
                     part,
                 }
             }
+            CHECKPOINT => Self::Checkpoint {
+                slot: input.slot()?,
+                checkpoint: Checkpoint {
+                    id: input.eight_bytes()?,
+                    wall_ms: input.eight_bytes()?,
+                },
+                trims: input.length(1)? == 1,
+            },
             PART => Self::Part {
                 part: input.bytes(PART_BYTES)?,
             },
@@ -322,7 +356,7 @@ impl<'a> Record<'a> {
                 Self::Expiry {
                     key,
                     expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0),
-                    accessed_ms: input.time()?,
+                    accessed_ms: input.eight_bytes()?,
                 }
             }
             _ => return Err(RecordError::Unknown),
@@ -377,7 +411,7 @@ impl EntryMeta {
         if flags & !FLAGS != 0 {
             return Err(RecordError::Unknown);
         }
-        let accessed_ms = input.time()?;
+        let accessed_ms = input.eight_bytes()?;
         let expires_at_ms = if flags & HAS_EXPIRY != 0 {
             Some(input.varint()?)
         } else {
@@ -427,7 +461,7 @@ impl<'a> RecordReader<'a> {
         Ok(byte)
     }
 
-    fn time(&mut self) -> Result<u64, RecordError> {
+    fn eight_bytes(&mut self) -> Result<u64, RecordError> {
         let (&bytes, rest) = self
             .rest
             .split_first_chunk()
@@ -599,7 +633,7 @@ mod tests {
     fn overlong_and_unknown_records_are_rejected() {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
         assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
-        assert_eq!(refused(&[0x28]), RecordError::Unknown);
+        assert_eq!(refused(&[0x29]), RecordError::Unknown);
         assert_eq!(
             refused(&[0x23, 0x00, 0x50]),
             RecordError::Unknown,

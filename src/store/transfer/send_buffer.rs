@@ -110,6 +110,11 @@ impl SharedEntry {
 }
 
 impl SendBuffer {
+    /// Appends the removal of all keys of a slot.
+    pub fn push_clear(&mut self, slot: Slot) {
+        Record::Clear { slot }.encode_into(self.records_mut());
+    }
+
     /// Whether all records were sent.
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()

@@ -69,6 +69,11 @@ impl ShardGuard<'_> {
         for &slot in slots {
             log.add_slot(slot);
         }
+        if let Some(journals) = db.observers.journals_mut() {
+            for &slot in slots {
+                journals.note_replica(slot);
+            }
+        }
         if has_other_replica && let Some(mut writer) = db.log_writer() {
             writer.stop_list_trackers();
         }

@@ -11,6 +11,7 @@ use larder::store::attributes::{AttributesBuf, CacheTag};
 use larder::store::entry::Queue;
 use larder::store::transfer::export::SlotExport;
 use larder::store::transfer::incoming::IncomingSlots;
+use larder::store::transfer::journal::Checkpoint;
 use larder::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use larder::store::transfer::send_buffer::SendBuffer;
 use support::embedded::EmbeddedServer;
@@ -96,6 +97,14 @@ fn all_kinds_of_records_are_frozen() {
             part: b"kv",
         },
         Record::Part { part: b"v" },
+        Record::Checkpoint {
+            slot,
+            checkpoint: Checkpoint {
+                id: 7,
+                wall_ms: meta.accessed_ms,
+            },
+            trims: true,
+        },
         Record::Patch {
             key: b"k",
             offset: 200,

@@ -93,7 +93,7 @@ impl SlotTable {
     }
 
     /// Slots that have fewer in-sync members than they should have and the cluster can provide.
-    pub(crate) fn under_replicated_slots(&self) -> SlotSet {
+    pub fn under_replicated_slots(&self) -> SlotSet {
         let candidates = self.replica_candidates();
         let can_follow = candidates
             .iter()

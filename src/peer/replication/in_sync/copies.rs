@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::InSyncSets;
-use crate::node::Node;
-use crate::replication::copy_source::FirstCopy;
+use crate::replication::copy_batches::{EndedBatch, copy_batch};
 use crate::replication::error::TransferError;
+use crate::replication::streams::CopyWork;
 use larder_cluster::copies::CopyState;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -29,6 +29,7 @@ impl InSyncSets {
         for replica in self.replicas.values() {
             free = free.without(replica.batches.current());
         }
+        let at_risk = self.table.under_replicated_slots();
         for (&process, replica) in &mut self.replicas {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled {
                 continue;
@@ -37,38 +38,48 @@ impl InSyncSets {
                 .joins
                 .without(&streams.slots(process))
                 .intersection(&replica.states.slots(CopyState::may_be_replaced));
-            let missing = missing.intersection(&free);
-            // The slots that the node should own come first. If it is full, it may refuse the
-            // others, and each refusal delays the next copy.
-            let due = missing.intersection(&self.table.slots_due_to(process.id));
-            let missing = if due.is_empty() { missing } else { due };
-            let Some(slots) = replica
-                .batches
-                .begin(&hub.keyspace, &missing, hub.clock.mono_ns())
-            else {
+            let mut missing = missing.intersection(&free);
+            // Copies come before balance. But a full node may accept only the slots that it should
+            // own, and each refusal delays the next copy.
+            if missing.intersects(&at_risk) && !self.out_of_memory.contains_key(&process.id) {
+                missing = missing.intersection(&at_risk);
+            }
+            let due = self.table.slots_due_to(process.id);
+            if missing.intersects(&due) {
+                missing = missing.intersection(&due);
+            }
+            let Some(slots) = replica.batches.begin(&missing, hub.clock.mono_ns()) else {
                 continue;
             };
             free = free.without(&slots);
             let node = Arc::clone(&self.node);
-            let copying = async move { (process, copy_slots(&node, process, slots).await) };
+            let copying = async move { (process, copy_batch(&node, process, slots).await) };
             self.copies
                 .spawn_on(copying, self.node.threads().sending(process.id));
         }
+
+        streams.set_copy_work(CopyWork {
+            is_planned: self
+                .replicas
+                .values()
+                .any(|replica| !replica.joins.is_empty()),
+            is_running: !self.copies.is_empty(),
+        });
     }
 
-    pub(super) fn end_copy(&mut self, process: NodeProcess, result: Result<(), TransferError>) {
+    pub(super) fn end_copy(&mut self, process: NodeProcess, batch: EndedBatch) {
         let Some(replica) = self.replicas.get_mut(&process) else {
             return;
         };
         let now_ns = self.node.clock().mono_ns();
         // A refused batch is halved first. Only a node without room for a single slot is left out
         // of the plan.
-        if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
+        if matches!(batch.result, Err(TransferError::NoRoom)) && batch.slots.len() == 1 {
             self.out_of_memory
                 .insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
             self.planned = None;
         }
-        replica.batches.end(process.id, result, now_ns);
+        replica.batches.end(process.id, batch, now_ns);
     }
 
     /// Tells the commands which slots get no new replica for lack of memory.
@@ -96,8 +107,4 @@ impl InSyncSets {
         hub.replication
             .set_uncopied(&awaiting.without(&arriving), &awaiting.without(&held));
     }
-}
-
-async fn copy_slots(node: &Node, to: NodeProcess, slots: SlotSet) -> Result<(), TransferError> {
-    FirstCopy::begin(node, to, slots).await?.send().await
 }

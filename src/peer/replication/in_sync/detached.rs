@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{InSyncSets, Replica};
-use crate::replication::checksum::next_slots;
 use crate::replication::repair::Repair;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::ownership::UnloggedSlots;
@@ -27,6 +26,8 @@ const MISSED_SLOTS_MAX: usize = 32;
 /// Comparisons that fail in a row, although the stream works, until their slots get a new copy
 /// instead.
 const FAILED_COMPARISONS_MAX: u32 = 3;
+/// Slots of one comparison.
+const COMPARED_SLOTS_MAX: usize = 512;
 /// Pause after a failed comparison.
 const COMPARISON_RETRY_MS: u64 = 500;
 
@@ -179,7 +180,12 @@ impl InSyncSets {
                 && replica.states.any(CopyState::is_resumed)
                 && !replica.is_stalled
             {
-                let slots = next_slots(hub, &replica.states.slots(CopyState::is_resumed));
+                let slots = replica
+                    .states
+                    .slots(CopyState::is_resumed)
+                    .iter()
+                    .take(COMPARED_SLOTS_MAX)
+                    .collect();
                 replica.is_comparing = true;
                 replica.apply(streams, &slots, CopyEvent::BeginComparison);
                 let repair = Repair::new(Arc::clone(&self.node), process, slots);

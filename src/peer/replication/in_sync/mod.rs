@@ -22,8 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use self::proposals::update_ready;
 use crate::node::Node;
-use crate::replication::copy_batches::CopyBatches;
-use crate::replication::error::TransferError;
+use crate::replication::copy_batches::{CopyBatches, EndedBatch};
 use crate::replication::sender;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
@@ -89,7 +88,7 @@ struct InSyncSets {
     /// Slots of which this node should be a replica; `None` until the plan for that table is known.
     planned: Option<SlotSet>,
     replicas: BTreeMap<NodeProcess, Replica>,
-    copies: JoinSet<(NodeProcess, Result<(), TransferError>)>,
+    copies: JoinSet<(NodeProcess, EndedBatch)>,
     /// At most one for each replica, with the slots that may still differ; `None` if the comparison
     /// has failed.
     comparisons: JoinSet<(NodeProcess, Option<SlotSet>)>,

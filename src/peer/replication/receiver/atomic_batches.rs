@@ -19,6 +19,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
+use larder_store::transfer::record::Record;
 
 /// Bytes of changes that are worth a further thread: some 50 µs of work.
 const BYTES_PER_GROUP_MIN: usize = 4 * 1024;
@@ -158,7 +159,8 @@ impl Applier {
         let shards = keyspace.shard_map().shards_of(slots.iter());
         wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
-        keyspace.record_replicated(slots.iter(), self.hub.clock.mono_ms());
+        let changed = changed_slots(&batch);
+        keyspace.record_replicated(changed.iter(), self.hub.clock.mono_ms());
 
         let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;
@@ -187,7 +189,7 @@ impl Applier {
 
             if in_steps.is_none() {
                 // Clients that read from this replica must not see a part of the atomic batch.
-                let begun = claim.begin_batch(slots);
+                let begun = claim.begin_batch(&changed);
                 in_steps =
                     Some(begun.ok_or_else(|| BatchError::Unclaimed(Box::new(slots.clone())))?);
             }
@@ -229,7 +231,19 @@ impl Applier {
     }
 }
 
-/// The slots that atomic batches change.
+/// The slots that have more than a checkpoint in an atomic batch.
+fn changed_slots(batch: &AtomicBatch) -> SlotSet {
+    let changes = batch
+        .chunks
+        .iter()
+        .flat_map(|chunk| changesets::changes(chunk).flatten());
+    changes
+        .filter(|(_, record)| !Record::is_checkpoint(record))
+        .map(|(slot, _)| slot)
+        .collect()
+}
+
+/// The slots for which atomic batches have records.
 fn slots_of(batches: &[AtomicBatch]) -> Result<SlotSet, BatchError> {
     let mut slots = SlotSet::default();
     for chunk in batches.iter().flat_map(|batch| &batch.chunks) {

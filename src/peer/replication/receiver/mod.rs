@@ -191,8 +191,13 @@ impl ReplicaReceiver {
                 ..
             } => self.attach(&primary, *stream, *copy, slots, kept).await,
             RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
-            RpcRequest::ListOldKeys { copy, .. } | RpcRequest::CopyRecords { copy, .. } => {
-                self.continue_copy(&primary, *copy, request, payload).await
+            RpcRequest::CopyRecords {
+                copy,
+                sequence,
+                now_ms,
+            } => {
+                self.continue_copy(&primary, *copy, *sequence, *now_ms, payload)
+                    .await
             }
             RpcRequest::CompleteCopy { copy, messages } => {
                 self.complete_copy(&primary, *copy, *messages).await
@@ -275,10 +280,8 @@ impl ReplicaReceiver {
         primary
             .expected_bytes
             .store(growth_bytes, Ordering::Relaxed);
-        Ok(RpcResponse::OldKeys {
-            keys: Vec::new(),
-            has_more: incoming.insert(copy).has_old_keys(),
-        })
+        *incoming = Some(copy);
+        Ok(RpcResponse::Done)
     }
 
     /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process
@@ -308,7 +311,8 @@ impl ReplicaReceiver {
         &self,
         primary: &Primary,
         number: u64,
-        request: &RpcRequest,
+        sequence: u64,
+        sent_ms: u64,
         records: &[u8],
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
@@ -316,17 +320,9 @@ impl ReplicaReceiver {
             .as_mut()
             .filter(|copy| copy.request.copy == number)
             .ok_or("the copy has ended")?;
-        match *request {
-            RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
-            RpcRequest::CopyRecords {
-                sequence, now_ms, ..
-            } => {
-                copy.apply(sequence, now_ms, records).await?;
-                self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
-                Ok(RpcResponse::Done)
-            }
-            _ => Ok(RpcResponse::Malformed),
-        }
+        copy.apply(sequence, sent_ms, records).await?;
+        self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
+        Ok(RpcResponse::Done)
     }
 
     async fn complete_copy(

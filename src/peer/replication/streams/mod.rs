@@ -49,7 +49,17 @@ pub struct ReplicaStreams {
     progress: Notify,
 }
 
+/// The first copies of this node as a whole.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CopyWork {
+    /// The plan has replicas that are not in sync yet.
+    pub(crate) is_planned: bool,
+    /// A batch is under way. After a failed one, none is for a while.
+    pub(crate) is_running: bool,
+}
+
 struct StreamsState {
+    copy_work: CopyWork,
     streams: BTreeMap<NodeId, (Stream, Arc<Notify>)>,
     /// Numbers of the first copies in progress, by replica.
     copies: BTreeMap<NodeId, u64>,
@@ -84,6 +94,7 @@ impl ReplicaStreams {
     /// Creates the state of a node without replicas.
     pub fn new(hub: Arc<Hub>) -> Self {
         let state = StreamsState {
+            copy_work: CopyWork::default(),
             streams: BTreeMap::new(),
             copies: BTreeMap::new(),
             joining: BTreeMap::new(),
@@ -108,6 +119,14 @@ impl ReplicaStreams {
     /// A number that is higher than those of all earlier streams and first copies.
     pub fn next_number(&self) -> u64 {
         self.state.lock().next_number()
+    }
+
+    pub(crate) fn copy_work(&self) -> CopyWork {
+        self.state.lock().copy_work
+    }
+
+    pub(crate) fn set_copy_work(&self, work: CopyWork) {
+        self.state.lock().copy_work = work;
     }
 
     /// Follows whether the streams are active; false while they rest.

@@ -1,0 +1,253 @@
+//! Journals: what has changed in each slot on this node, so that a node that returns needs only
+//! that.
+//!
+//! A primary puts *checkpoints* into its replication log. Two nodes that have passed the same one
+//! had the same keys at that point. A slot's journal has its recent checkpoints, each followed by
+//! the names of the keys that have changed here since, for whatever reason except their expiry. So
+//! two copies differ at most in the names that their journals have after a common checkpoint. That
+//! holds whoever has owned the slot meanwhile, and for writes that were never acknowledged.
+//!
+//! A journal that cannot record a change is dropped with its checkpoints, and begins again at the
+//! next one. That happens at a flush, a purge, and the bound on its memory.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::local_slot::LocalSlot;
+
+/// The journals of a shard may take its memory divided by this, beyond the uncounted bytes.
+const SHARE_DIVISOR: usize = 32;
+/// Bytes for each slot and for each shard that do not count towards `maxmemory`. They hold the
+/// checkpoints and some seconds of writes, so that a short absence makes a full node evict no key.
+const UNCOUNTED_BYTES_PER_SLOT: usize = 192;
+const UNCOUNTED_BYTES_PER_SHARD: usize = 64 * 1024;
+/// A section ends once its names have this length. It is read and sent as a whole.
+pub(super) const SECTION_BYTES: usize = 16 * 1024;
+/// Checkpoints of one slot. A further one replaces the latest, because an absent node needs the
+/// earliest.
+const CHECKPOINTS_MAX: usize = 8;
+
+/// A point in the history of a slot; see the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// No other checkpoint of the slot has it.
+    pub id: u64,
+    /// Its Unix time, converted to this node's clock as an expiration is.
+    pub wall_ms: u64,
+}
+
+/// Names of keys, each followed by its length in two bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyNames(Vec<u8>);
+
+impl KeyNames {
+    /// The names, from the last to the first.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let (before, length) = rest.split_last_chunk()?;
+            let start = before
+                .len()
+                .checked_sub(u16::from_le_bytes(*length).into())?;
+            rest = &before[..start];
+            Some(&before[start..])
+        })
+    }
+
+    /// Length of the encoded names.
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// Some names, and the checkpoint before them, unless they continue the section before.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Section {
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) names: KeyNames,
+}
+
+/// The journal of one slot. It is empty, or begins with a checkpoint.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Journal {
+    pub(super) sections: Vec<Section>,
+    /// The slot has got a replica since its last checkpoint.
+    has_new_replica: bool,
+}
+
+impl Journal {
+    fn bytes(&self) -> usize {
+        let names: usize = self
+            .sections
+            .iter()
+            .map(|section| section.names.0.capacity())
+            .sum();
+        names + size_of_val(&*self.sections)
+    }
+
+    /// Whether the primary should add a checkpoint. One that `trims` is worth it while there are
+    /// names to drop.
+    pub(super) fn needs_checkpoint(&self, has_keys: bool, trims: bool) -> bool {
+        if self.sections.is_empty() {
+            return has_keys;
+        }
+        self.has_new_replica
+            || trims
+                && self
+                    .sections
+                    .iter()
+                    .any(|section| section.names.bytes() > 0)
+    }
+
+    fn add_checkpoint(&mut self, checkpoint: Checkpoint, trims: bool) {
+        let has_checkpoint = |section: &Section| section.checkpoint.is_some();
+        if let Some(latest) = self.sections.iter().rposition(has_checkpoint) {
+            if trims {
+                self.sections.drain(..latest);
+                self.sections.shrink_to(self.sections.len() + 1);
+            } else if self
+                .sections
+                .iter()
+                .filter(|section| has_checkpoint(section))
+                .count()
+                >= CHECKPOINTS_MAX
+            {
+                self.sections[latest].checkpoint = None;
+            }
+        }
+
+        self.sections.reserve_exact(1);
+        self.sections.push(Section {
+            checkpoint: Some(checkpoint),
+            names: KeyNames::default(),
+        });
+        self.has_new_replica = false;
+    }
+}
+
+/// The journals of one database in one shard.
+#[derive(Debug)]
+pub(crate) struct Journals {
+    slots: Box<[Journal]>,
+    bytes: usize,
+    counted_bytes_max: usize,
+    /// Keys whose changes this replica could not apply. Their slots differ from the primary's until
+    /// they arrive as a whole, so they pass no checkpoint. The receiver purges slots with too many.
+    lost: BTreeSet<(LocalSlot, Vec<u8>)>,
+}
+
+impl Journals {
+    pub(crate) fn new(slots: usize) -> Self {
+        Self {
+            slots: vec![Journal::default(); slots].into(),
+            bytes: 0,
+            counted_bytes_max: 0,
+            lost: BTreeSet::new(),
+        }
+    }
+
+    /// Sets the bound by the memory of the database.
+    pub(crate) fn fit_to(&mut self, database_bytes: usize) {
+        self.counted_bytes_max = database_bytes / SHARE_DIVISOR;
+    }
+
+    /// The memory that counts towards `maxmemory`.
+    #[inline]
+    pub(crate) fn counted_bytes(&self) -> usize {
+        self.bytes
+            .saturating_sub(UNCOUNTED_BYTES_PER_SHARD + self.slots.len() * UNCOUNTED_BYTES_PER_SLOT)
+    }
+
+    pub(super) fn of(&self, slot: LocalSlot) -> &Journal {
+        &self.slots[slot.index()]
+    }
+
+    /// Records a change of a key. Returns whether the counted memory may have changed.
+    #[inline]
+    pub(crate) fn record(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
+        let sections = &mut self.slots[slot.index()].sections;
+        // A hot key is often the only one that changes in its slot.
+        let Some(Section { names, .. }) = sections
+            .last_mut()
+            .filter(|last| last.names.iter().next() != Some(key))
+        else {
+            return false;
+        };
+        let Ok(length) = u16::try_from(key.len()) else {
+            self.forget(slot);
+            return true;
+        };
+
+        let before = self.bytes;
+        self.bytes -= names.0.capacity();
+        names.0.reserve(key.len() + size_of::<u16>());
+        names.0.extend_from_slice(key);
+        names.0.extend_from_slice(&length.to_le_bytes());
+        if names.bytes() < SECTION_BYTES {
+            self.bytes += names.0.capacity();
+        } else {
+            names.0.shrink_to_fit();
+            self.bytes += names.0.capacity() + size_of::<Section>();
+            sections.push(Section::default());
+        }
+
+        let has_changed = self.bytes != before && self.counted_bytes() > 0;
+        if has_changed && self.counted_bytes() > self.counted_bytes_max {
+            self.forget(slot);
+        }
+        has_changed
+    }
+
+    /// Records a checkpoint, unless the slot has a lost key. One that `trims` drops all before the
+    /// checkpoint that precedes it.
+    pub(super) fn add_checkpoint(&mut self, slot: LocalSlot, checkpoint: Checkpoint, trims: bool) {
+        if self
+            .lost
+            .range((slot, Vec::new())..)
+            .next()
+            .is_some_and(|(other, _)| *other == slot)
+        {
+            return;
+        }
+        let journal = &mut self.slots[slot.index()];
+        self.bytes -= journal.bytes();
+        journal.add_checkpoint(checkpoint, trims);
+        self.bytes += journal.bytes();
+    }
+
+    /// Records that this node is the slot's primary, and that a further replica follows its log.
+    pub(super) fn note_replica(&mut self, slot: LocalSlot) {
+        self.slots[slot.index()].has_new_replica = true;
+        self.lost.retain(|(other, _)| *other != slot);
+    }
+
+    pub(super) fn note_lost(&mut self, slot: LocalSlot, key: &[u8]) {
+        self.record(slot, key);
+        self.lost.insert((slot, key.to_vec()));
+    }
+
+    /// Records that a key, or its absence, has arrived as a whole.
+    #[inline]
+    pub(super) fn note_whole(&mut self, slot: LocalSlot, key: &[u8]) {
+        if !self.lost.is_empty() {
+            self.lost.remove(&(slot, key.to_vec()));
+        }
+    }
+
+    /// Records that a slot is losing all its keys.
+    pub(crate) fn note_purge(&mut self, slot: LocalSlot) {
+        self.forget(slot);
+        self.lost.retain(|(other, _)| *other != slot);
+    }
+
+    #[cold]
+    pub(super) fn forget(&mut self, slot: LocalSlot) {
+        self.replace(slot, Journal::default());
+    }
+
+    pub(super) fn replace(&mut self, slot: LocalSlot, journal: Journal) {
+        self.bytes += journal.bytes();
+        self.bytes -= std::mem::replace(&mut self.slots[slot.index()], journal).bytes();
+    }
+}
