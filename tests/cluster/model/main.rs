@@ -12,6 +12,7 @@
 mod absences;
 mod bootstrap;
 mod copies;
+mod journals;
 mod late_writes;
 mod lease_times;
 mod leases;
@@ -28,6 +29,7 @@ use std::time::Instant;
 use absences::Absences;
 use bootstrap::ColdStart;
 use copies::{Copies, Scenario};
+use journals::Journals;
 use larder_cluster::copies::CopyState;
 use larder_config::choices::WriteAcks;
 use larder_gateway::failure::{Failure, RequestClass};
@@ -562,6 +564,23 @@ fn a_wrong_transition_of_a_copy_is_found() {
             None,
         );
         assert!(broken.is_some(), "{mistake:?}");
+    }
+}
+
+#[test]
+fn a_returning_copy_needs_only_the_journaled_keys() {
+    holds_within("journals", Journals { without: None }, None);
+}
+
+#[test]
+fn each_rule_of_the_journals_is_needed() {
+    for rule in journals::Rule::ALL {
+        breaks(
+            &format!("{rule:?}"),
+            Journals {
+                without: Some(rule),
+            },
+        );
     }
 }
 
