@@ -301,7 +301,7 @@ fn a_flush_of_database_0_keeps_the_copies_of_other_databases() {
     });
 }
 
-/// The changes pile up while the primary compares the old keys of the replica.
+/// The changes pile up while the primary finds out what the replica has missed.
 #[test]
 fn a_burst_of_writes_during_a_copy_pauses_no_client() {
     run(async {

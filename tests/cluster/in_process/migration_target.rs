@@ -16,7 +16,7 @@ use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
 use larder::peer::replication::copy_target::IncomingCopy;
-use larder::peer::rpc::message::{CopyRequest, RpcResponse};
+use larder::peer::rpc::message::CopyRequest;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::transfer::export::SlotExport;
@@ -65,15 +65,14 @@ fn source_with_keys() -> Arc<Hub> {
     source
 }
 
-/// Begins a first copy of a slot without a network. Returns the copy at the target, all its
-/// records, and the number of keys in them.
+/// Begins a full copy of a slot without a network. Returns the copy at the target and its records.
 pub fn begin_copy(
     id: NodeId,
     source: &Hub,
     target: &Arc<Hub>,
     ownership: &Arc<SlotOwnership>,
     slot: Slot,
-) -> (IncomingCopy, Vec<u8>, u64) {
+) -> (IncomingCopy, Vec<u8>) {
     let keyspace = &source.keyspace;
     let now_ms = source.clock.wall_ms();
     let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
@@ -82,37 +81,31 @@ pub fn begin_copy(
         slots,
         ..CopyRequest::default()
     };
-    let mut copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
+    let copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
         .expect("the source owns the slot");
     let mut buffer = SendBuffer::default();
     let mut records = Vec::new();
-    while copy.has_old_keys() {
-        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else {
-            panic!("no list")
-        };
-        for (name, digest) in &keys {
-            export.compare(keyspace, name, *digest, 1, now_ms, &mut buffer);
-        }
+    if target.keyspace.slot_len(slot) > 0 {
+        buffer.push_clear(slot);
     }
     while export.scan_step(keyspace, now_ms, &mut buffer) {}
     while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
     while buffer.fill(&mut records, usize::MAX) {}
     export.end(keyspace);
-    (copy, records, buffer.entries())
+    (copy, records)
 }
 
-/// Copies a slot without a network. Returns the number of keys that were sent.
+/// Copies a slot without a network.
 pub fn copy_slot(
     id: NodeId,
     source: &Hub,
     target: &Arc<Hub>,
     ownership: &Arc<SlotOwnership>,
     slot: Slot,
-) -> u64 {
-    let (mut copy, records, keys) = begin_copy(id, source, target, ownership, slot);
+) {
+    let (mut copy, records) = begin_copy(id, source, target, ownership, slot);
     finish(copy.apply(0, source.clock.wall_ms(), &records)).expect("valid records");
     assert_eq!(copy.complete(1), Ok(Vec::new()));
-    keys
 }
 
 /// Runs a future to its end. It needs a timer, because it sleeps while another thread holds a
@@ -145,7 +138,7 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let mut table = bootstrapped_table(vec![source.clone()]);
     commit(&mut table, &TableChange::Join(me.clone()));
     ownership.install(Arc::new(table.clone()));
-    let (mut copy, records, _) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
+    let (mut copy, records) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
     let mut taking = pin!(copy.apply(0, NOW_MS, &records));
     let begun = taking
         .as_mut()
@@ -155,9 +148,9 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
         "the target yields before it has applied all records"
     );
     ownership.release_copies(source.id, &SlotSet::default());
-    let next = ownership.begin_copies(source.id, &SlotSet::from_iter([slot]));
+    let has_begun = ownership.begin_copies(source.id, &SlotSet::from_iter([slot]));
     assert!(
-        next.is_none(),
+        !has_begun,
         "another thread may be amid a step of the first migration"
     );
     assert!(finish(taking).is_err(), "its migration is over");

@@ -527,8 +527,8 @@ impl Copied {
         self.install();
     }
 
-    /// Writes the key, and copies its slot. Returns the number of keys that were sent.
-    fn copy(&self) -> u64 {
+    /// Writes the key, and copies its slot.
+    fn copy(&self) {
         assert_eq!(
             self.primary
                 .connect(false)
@@ -536,7 +536,7 @@ impl Copied {
                 .text(),
             "OK"
         );
-        let keys = copy_slot(
+        copy_slot(
             self.primary.id,
             &self.primary.hub,
             &self.replica.hub,
@@ -548,7 +548,6 @@ impl Copied {
             0,
             "the copy is hidden"
         );
-        keys
     }
 
     /// Claims the copy, as a replication thread does before it applies changes.
@@ -623,9 +622,10 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
         nodes::migrate(&mut copied.table, &[(number, number)], id);
         copied.install();
         let slots = SlotSet::from_iter([copied.slot]);
-        ownership
-            .begin_copies(id, &slots)
-            .expect("the new process owns the slot");
+        assert!(
+            ownership.begin_copies(id, &slots),
+            "the new process owns the slot"
+        );
         ownership.complete_copies(&slots);
 
         tokio::time::pause();
@@ -747,71 +747,9 @@ fn a_copy_waits_for_the_end_of_an_atomic_batch() {
     copied.copy();
     let batch = SlotSet::from_iter([copied.slot]);
     let claim = copied.claim();
-    assert!(
-        copied
-            .ownership
-            .begin_copies(copied.primary.id, &batch)
-            .is_none()
-    );
+    assert!(!copied.ownership.begin_copies(copied.primary.id, &batch));
     drop(claim);
-    assert!(
-        copied
-            .ownership
-            .begin_copies(copied.primary.id, &batch)
-            .is_some()
-    );
-}
-
-#[test]
-fn an_outdated_copy_receives_only_the_difference() {
-    let mut copied = Copied::new();
-    let mut primary = copied.primary.connect(false);
-    let tag = format!("{{{}}}", copied.key);
-    let mut run = |lines: &[&str]| {
-        for line in lines {
-            assert!(!primary.line(&line.replace('@', &tag)).is_error(), "{line}");
-        }
-        primary.line("DEBUG DIGEST").text()
-    };
-    for number in 0..3_000 {
-        let name = format!("{tag}{number}");
-        let keyspace = &copied.primary.hub.keyspace;
-        let value = NewString {
-            bytes: b"v",
-            raw: false,
-        };
-        let key = keyspace.shard_map().key(name.as_bytes());
-        keyspace
-            .lock(key.shard)
-            .db(0)
-            .set_string(&key, None, value, ExpiryUpdate::Clear, 0)
-            .expect("room");
-    }
-    run(&[
-        "HSET @hash a 1",
-        "RPUSH @list a b",
-        "ZADD @zset 1 a",
-        "SADD @set a",
-        "EXPIRE @1 100",
-        "EXPIRE @2 100",
-    ]);
-    assert_eq!(copied.copy(), 3_005);
-    let sent = [
-        "SET @0 w",
-        "PERSIST @1",
-        "SET @new v",
-        "HEXPIRE @hash 100 FIELDS 1 a",
-        "LMOVE @list @list LEFT RIGHT",
-        "ZADD @zset 2 a",
-    ];
-    run(&sent);
-    let digest = run(&["DEL @3", "EXPIRE @2 9000"]);
-    assert_eq!(copied.copy(), sent.len() as u64);
-    copied.set_in_sync();
-    copied.declare_dead();
-    let mut replica = copied.replica.connect(false);
-    assert_eq!(replica.line("DEBUG DIGEST").text(), digest);
-    assert!(replica.line(&format!("TTL {tag}2")).integer() > 8_000);
+    assert!(copied.ownership.begin_copies(copied.primary.id, &batch));
 }
 
 /// A full node is in this state after a restart with its snapshot.

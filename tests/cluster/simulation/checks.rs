@@ -138,7 +138,11 @@ impl Seen {
     /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have
     /// that write. Returns the machine of its primary then.
     pub fn replicated_primary<'a>(&self, hosts: &'a [Host], key: &str) -> Option<&'a Host> {
-        let slot = slot_of(key.as_bytes());
+        self.replicated_primary_of(hosts, slot_of(key.as_bytes()))
+    }
+
+    /// As [`Seen::replicated_primary`], for a slot of any database.
+    pub fn replicated_primary_of<'a>(&self, hosts: &'a [Host], slot: Slot) -> Option<&'a Host> {
         let host = hosts
             .iter()
             .find(|host| host.served().is_some_and(|served| served.contains(slot)))?;
@@ -193,7 +197,7 @@ impl Seen {
             assert!(
                 has_writes(&replica)
                     || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
-                "S2: {key} of {} differs on {} at version {}",
+                "S2: {slot:?} of {} differs on {} at version {}",
                 describe(&primary),
                 describe(&replica),
                 self.newest.version
@@ -315,7 +319,7 @@ fn slot_checksum(node: &Node, slot: Slot) -> u64 {
 }
 
 /// The name and the checksum of each key that a node has in a slot.
-fn key_checksums(node: &Node, slot: Slot) -> BTreeSet<(Vec<u8>, u64)> {
+pub fn key_checksums(node: &Node, slot: Slot) -> BTreeSet<(Vec<u8>, u64)> {
     let now_ms = node.clock().wall_ms();
     node.hub().keyspace.with_slot(slot, |db, number| {
         let mut names = Vec::new();

@@ -62,6 +62,7 @@ mod replacements;
 mod replicas;
 mod requests;
 mod restarts;
+mod returns;
 mod scale;
 mod scripts;
 mod slow_network;

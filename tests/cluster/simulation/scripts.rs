@@ -235,6 +235,20 @@ pub const SCRIPTS: &[Script] = &[
         restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash,
         2
     ),
+    script!(returns::a_return_costs_what_has_changed, 32),
+    script!(
+        returns::a_return_leaves_equal_copies_after_writes_in_flight,
+        16
+    ),
+    script!(
+        returns::a_return_leaves_equal_copies_after_a_flush_or_purge,
+        32
+    ),
+    script!(
+        returns::a_return_leaves_equal_copies_after_a_second_failover,
+        8
+    ),
+    script!(returns::a_return_leaves_equal_copies_after_an_overflow, 8),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),

@@ -1,8 +1,6 @@
 //! The copies of a node that has stopped: their repair after its return, and an owner that depends
 //! on them.
 
-use std::sync::atomic::Ordering;
-
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_set::SlotSet;
@@ -26,7 +24,7 @@ impl World {
         world
     }
 
-    fn id(&self, number: usize) -> NodeId {
+    pub fn id(&self, number: usize) -> NodeId {
         self.hosts[number].known_as.expect("a node")
     }
 
@@ -56,18 +54,6 @@ impl World {
                 .keyspace
                 .purge_slot(slot, usize::MAX)
         );
-    }
-
-    /// The number of keys that a node has sent in first copies.
-    fn copied_keys(&self, number: usize) -> u64 {
-        self.hosts[number]
-            .node()
-            .expect("a node")
-            .hub()
-            .cluster
-            .counters
-            .migrated_keys
-            .load(Ordering::Relaxed)
     }
 }
 
@@ -99,10 +85,13 @@ pub fn a_returning_copy_is_repaired_in_place(seed: u64) {
     world.shut_down(&[replica]);
     world.evict(0, slot_of(evicted.as_bytes()));
     world.hosts[replica].wall_ahead_ms = -STEP_MS;
-    let copied = world.copied_keys(0);
     start_all(&mut world);
-    world.settle(SETTLE_MS);
-    assert_eq!(world.copied_keys(0), copied, "no key needs a first copy");
+    let repaired = SlotSet::from_iter([&lost, &expiring].map(|key| slot_of(key.as_bytes())));
+    world.wait(SETTLE_MS, "the cluster is healthy", |world| {
+        let in_sync = world.seen.newest().in_sync_slots(world.id(replica));
+        assert!(repaired.is_subset(&in_sync), "no key needs a first copy");
+        world.hosts[replica].is_leased() && world.seen.missing(&world.hosts).is_none()
+    });
 
     world.hosts[0].crash(&mut world.sim);
     world.wait(SETTLE_MS, "the replicas have taken over", |world| {
