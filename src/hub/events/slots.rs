@@ -1,8 +1,11 @@
 //! Rebalances, from a sequence of slot tables.
 
+use std::collections::BTreeMap;
+
 use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyEstimates;
 use larder_base::text::duration;
+use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 
@@ -15,6 +18,32 @@ struct Rebalance {
     began_ms: u64,
     /// The slots that were about to move at any time.
     planned: SlotSet,
+    /// The slots of each member at the begin.
+    origins: BTreeMap<NodeId, SlotSet>,
+}
+
+impl Rebalance {
+    /// The event of the end, at a table without migrations. A slot has moved only if another member
+    /// has it now, with its keys.
+    fn end(&self, table: &SlotTable, keys: &KeyEstimates, now_ms: u64) -> Event {
+        let with_keys = table.slots_where(|range| range.continues != 0);
+        let mut moved = self.planned.intersection(&with_keys);
+        for (id, slots) in &self.origins {
+            moved = moved.without(&slots.intersection(&table.owned_slots(*id)));
+        }
+        let cancelled = self.planned.without(&moved);
+
+        let took = duration(now_ms.saturating_sub(self.began_ms));
+        let moved = keys.describe(&moved, "");
+        let text = if cancelled.is_empty() {
+            format!("the rebalance moved {moved} in {took}")
+        } else {
+            let cancelled = keys.describe(&cancelled, "");
+            format!("the rebalance was cancelled for {cancelled}; it moved {moved} in {took}")
+        };
+        let id = format!("rebalanced-{}", self.id);
+        Event::new(id, now_ms, EventKind::RebalanceEnded, text)
+    }
 }
 
 /// The rebalance in progress.
@@ -54,25 +83,7 @@ impl SlotWatch {
             return None;
         }
         if moving.is_empty() {
-            let Rebalance {
-                id,
-                began_ms,
-                planned,
-            } = self.rebalance.take()?;
-            let moved = keys.describe(
-                &planned.intersection(&after.slots_where(|range| range.epoch > id)),
-                "",
-            );
-            let text = format!(
-                "the rebalance moved {moved} in {}",
-                duration(now_ms.saturating_sub(began_ms))
-            );
-            return Some(Event::new(
-                format!("rebalanced-{id}"),
-                now_ms,
-                EventKind::RebalanceEnded,
-                text,
-            ));
+            return Some(self.rebalance.take()?.end(after, keys, now_ms));
         }
         if let Some(rebalance) = &mut self.rebalance {
             rebalance.planned = rebalance.planned.union(&moving);
@@ -89,6 +100,11 @@ impl SlotWatch {
             id,
             began_ms: now_ms,
             planned: moving,
+            origins: after
+                .members
+                .iter()
+                .map(|member| (member.id, after.owned_slots(member.id)))
+                .collect(),
         });
         Some(Event::new(
             format!("rebalance-{id}"),
@@ -105,8 +121,30 @@ mod tests {
 
     use super::{KeyEstimates, SlotWatch};
     use larder_cluster::forecast::KeyCount;
-    use larder_cluster::slot_table::examples::{commit, member, new_cluster, settle};
+    use larder_cluster::slot_table::examples::{
+        commit, fail, member, migrate, new_cluster, settle,
+    };
     use larder_cluster::slot_table::{SlotTable, TableChange};
+
+    #[test]
+    fn slots_that_stay_or_come_back_have_not_moved() {
+        let keys = KeyEstimates::from_runs(&[]);
+        let mut watch = SlotWatch::default();
+        let before = new_cluster(1, 1);
+        let mut joined = before.clone();
+        commit(&mut joined, &TableChange::Join(member(1)));
+        assert!(watch.change(&before, &joined, &keys, 0).is_some());
+
+        let mut after = joined.clone();
+        let first = &joined.migrations()[0];
+        migrate(&mut after, first.start, first.target);
+        fail(&mut after, &[1]);
+        let end = watch.change(&joined, &after, &keys, 2000);
+        assert_eq!(
+            end.expect("an event").text,
+            "the rebalance was cancelled for 8,192 slots; it moved 0 slots in 2 s"
+        );
+    }
 
     #[test]
     fn a_rebalance_has_a_begin_and_an_end() {
