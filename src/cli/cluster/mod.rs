@@ -6,7 +6,7 @@
 //! handler is in `src/command/cluster`.
 //!
 //! - `status`: `larder cluster status`
-//! - `wait`: whether the last step is complete
+//! - `wait`: `larder cluster wait`
 //! - `nodes`: the list of the nodes, and the way to each
 //! - `info`: the state of one node
 //! - [`demo`]: `larder cluster demo`, which starts a cluster
@@ -19,21 +19,15 @@ mod wait;
 
 use crate::args::ServerFlags;
 use crate::cluster::nodes::NodeEntry;
-use crate::cluster::wait::Round;
 use crate::output::Output;
-use crate::target::{NotLarder, with_address, with_force_flag};
+use crate::target::{with_address, with_force_flag};
 use anyhow::{anyhow, bail};
 use clap::{Subcommand, value_parser};
-use larder_base::clock::Clock;
 use larder_base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
-use larder_base::text::{counted, counted_with_verb};
+use larder_base::text::counted;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
-use std::thread;
 use std::time::Duration;
-
-/// Interval of status queries in `wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Longest wait for the outcome of a change. A recovery first waits for two leases, each of up to a
 /// minute.
@@ -105,10 +99,10 @@ pub(crate) enum ClusterTask {
         #[arg(long, value_name = "N", default_value_t = 1)]
         #[arg(value_parser = value_parser!(u64).range(1..=CLUSTER_NODES_MAX as u64))]
         size: u64,
-        /// Timeout in seconds for the whole wait
-        #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+        /// Timeout in seconds for the whole wait [default: give up after 60 s without progress]
+        #[arg(long, value_name = "SECONDS")]
         #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
-        timeout: u64,
+        timeout: Option<u64>,
     },
 }
 
@@ -174,7 +168,7 @@ impl ClusterCommand {
             ClusterTask::MoveDatabase { database, node, .. } => self.move_database(*database, node),
             ClusterTask::Config(ConfigTask::Set { pairs, .. }) => self.set_parameters(pairs),
             ClusterTask::Wait { size, timeout, .. } => {
-                self.wait(*size as usize, Duration::from_secs(*timeout))
+                wait::run(&self.target, *size as usize, *timeout)
             }
         };
         Ok(Output::success(with_address(&text?, &self.target.endpoint)))
@@ -284,33 +278,6 @@ impl ClusterCommand {
             );
         }
         Ok(format!("changed at {}\n", counted(count as u64, "node")))
-    }
-
-    fn wait(&self, size: usize, limit: Duration) -> anyhow::Result<String> {
-        let clock = Clock::system();
-        loop {
-            let why = match nodes::contacted(&self.target).and_then(|node| Round::ask(&node)) {
-                Ok(round) => match round.first_problem(size) {
-                    Some(problem) => problem,
-                    None => {
-                        let nodes = counted_with_verb(
-                            round.present_nodes() as u64,
-                            "node",
-                            "serves",
-                            "serve",
-                        );
-                        return Ok(format!("{nodes} all slots\n"));
-                    }
-                },
-                Err(error) if error.is::<NotLarder>() => return Err(error),
-                // The node may not listen yet.
-                Err(error) => format!("{error:#}"),
-            };
-            if u128::from(clock.mono_ns()) >= limit.as_nanos() {
-                bail!("timeout after {} s: {why}", limit.as_secs());
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
     }
 }
 

@@ -17,8 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
-use super::POLL_INTERVAL;
-use super::wait::Round;
+use super::wait::{POLL_INTERVAL, Round};
 use crate::cluster::demo::nodes::{MAXMEMORY, NODES, Node};
 use crate::cluster::demo::story::Story;
 use crate::cluster::demo::traffic::Outcomes;
