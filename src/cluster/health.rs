@@ -46,7 +46,8 @@ pub struct Health {
     pub reason: String,
     /// Empty if there is nothing to do.
     pub next_step: String,
-    /// Number of further nodes, whichever they are, that may fail before the cluster has no quorum.
+    /// Number of further nodes, whichever they are, that may fail at once without a loss of
+    /// the quorum or of keys.
     pub survivable_failures: usize,
 }
 
@@ -102,15 +103,30 @@ pub fn assess(seen: &Observations<'_>) -> Health {
                 counted_with_verb(seen.table.members.len() as u64, "node", "serves", "serve");
             Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
         });
+
+    let at_fault = seen.table.members_at_fault();
     let staying = seen
         .voters
         .iter()
         .filter(can_vote)
+        .filter(|id| !at_fault.contains(*id))
         .filter(|id| seen.table.member(**id).is_some_and(Member::is_present));
+    let spare_voters = staying.count().saturating_sub(quorum);
     Health {
-        survivable_failures: staying.count().saturating_sub(quorum),
+        survivable_failures: spare_voters.min(spare_copies(seen)),
         ..health
     }
+}
+
+/// The number of running nodes that each slot can lose, and still have its keys on one.
+fn spare_copies(seen: &Observations<'_>) -> usize {
+    let table = seen.table;
+    let copies = table.ranges.iter().map(|range| {
+        let owner = table.members.get(usize::from(range.owner));
+        let holders = table.in_sync(range.start).chain(owner);
+        holders.filter(|holder| is_up(seen, holder)).count()
+    });
+    copies.min().unwrap_or(0).saturating_sub(1)
 }
 
 /// The reason why commands fail, if they do. `working` voters can vote.
@@ -221,7 +237,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     }
     degraded(
         format!("{} too few replicas", with_verb(&lacking, "has", "have")),
-        "wait for the copies; if the number stays, add a node or raise maxmemory",
+        "stop no node until `larder cluster wait` returns; if it finds no progress, check the memory and the logs of the nodes",
     )
 }
 
@@ -336,6 +352,7 @@ mod tests {
 
     use super::{Health, HealthStatus, Observations, assess};
     use crate::id::{NodeId, NodeProcess};
+    use crate::slot_table::examples::{member, replicated};
     use crate::slot_table::in_sync::NO_REPLICAS;
     use crate::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
     use larder_base::slot::SLOT_COUNT;
@@ -399,13 +416,38 @@ mod tests {
     }
 
     #[test]
+    fn a_survivable_failure_costs_neither_the_quorum_nor_keys() {
+        let voters = [0, 1, 2, 3, 4].map(|number| member(number).id);
+        let survived = |seen: Observations<'_>| assess(&seen).survivable_failures;
+        let mut table = replicated(5, 2);
+        assert_eq!(survived(seen(&table, &voters)), 2);
+        assert_eq!(survived(seen(&table, &voters[..3])), 1);
+        let without_a_voter = Observations {
+            unable_to_vote: &voters[4..],
+            ..seen(&table, &voters)
+        };
+        assert_eq!(survived(without_a_voter), 1);
+
+        table.ranges[0].in_sync = NO_REPLICAS;
+        assert_eq!(survived(seen(&table, &voters)), 0);
+
+        let table = replicated(5, 1);
+        assert_eq!(survived(seen(&table, &voters)), 1);
+        let without_a_copy = Observations {
+            unreachable: &voters[4..],
+            ..seen(&table, &voters)
+        };
+        assert_eq!(survived(without_a_copy), 0);
+    }
+
+    #[test]
     fn absent_members_are_named() {
         let voters = [1, 2, 3].map(id);
         let mut table = table();
         check(
             &assess(&seen(&table, &voters)),
             HealthStatus::Ok,
-            1,
+            0,
             "3 nodes serve",
         );
         table.members[2].absence = Some(Absence {

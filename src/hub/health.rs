@@ -21,7 +21,7 @@ impl Hub {
         } else {
             "the server".to_owned()
         };
-        match self.own_problem(&subject).or_else(|| self.zone_problem()) {
+        let mut health = match self.own_problem(&subject).or_else(|| self.zone_problem()) {
             // A node that is loading cannot judge its cluster. Otherwise the cluster's problem
             // matters more.
             Some(own) if own.status == HealthStatus::Down || whole.status == HealthStatus::Ok => {
@@ -31,7 +31,13 @@ impl Hub {
                 }
             }
             _ => whole,
+        };
+
+        if health.status != HealthStatus::Down {
+            let progress = self.cluster.copy_progress();
+            progress.append_to(&mut health.reason, self.clock.wall_ms());
         }
+        health
     }
 
     /// Slot table and lease are read now, so the health status never contradicts a report that
@@ -63,17 +69,10 @@ impl Hub {
         });
         match health::assess_links(&view.table, status.node_id) {
             // A broken link is the cause of lesser problems, such as missing replicas.
-            Some(broken) if whole.status != HealthStatus::Down => {
-                let at_fault = view.table.members_at_fault();
-                let lost_votes = at_fault
-                    .iter()
-                    .filter(|id| status.voters.contains(id))
-                    .count();
-                Health {
-                    survivable_failures: whole.survivable_failures.saturating_sub(lost_votes),
-                    ..broken
-                }
-            }
+            Some(broken) if whole.status != HealthStatus::Down => Health {
+                survivable_failures: whole.survivable_failures,
+                ..broken
+            },
             _ => whole,
         }
     }

@@ -13,7 +13,7 @@ use crate::table::Table;
 use crate::watch::{fetch, report};
 use larder_base::clock::Clock;
 use larder_base::slot::SLOT_COUNT;
-use larder_base::text::{count, counted, counted_with_verb, duration};
+use larder_base::text::{count, counted, counted_with_verb};
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
@@ -151,15 +151,12 @@ impl Status {
             id => self.label_of(id),
         };
         let voters: Vec<String> = info.voters().into_iter().map(short).collect();
-        let mut slots = format!(
+        let slots = format!(
             "{} of {SLOT_COUNT} assigned, {} misplaced, {} in progress",
             number("cluster_slots_assigned"),
             number("cluster_slots_misplaced"),
             counted(number("cluster_migrations_active"), "migration")
         );
-        if let left_ms @ 1.. = number("cluster_rebalance_eta_ms") {
-            slots += &format!(", about {} left", duration(left_ms));
-        }
         let version = number("cluster_table_version");
         let mut text = line(
             "cluster",

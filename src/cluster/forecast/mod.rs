@@ -4,8 +4,10 @@
 //! [`Situation::forecast`] is the only judge. Drains and recoveries ask it before they begin.
 //! `larder cluster wait`, `/readyz` and the status ask it whether a rollout may go on.
 //!
+//! - `progress`: the slots that have been copied, and the time that the others will take
 //! - `room`: the keys that will not fit into the other nodes
 
+mod progress;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use super::slot_table::{Member, MembershipState, SlotRange, SlotTable};
 use super::voters::{self, VoterCandidate};
 use larder_base::text::counted;
 
+pub use progress::CopyProgress;
 pub use room::{KeyCount, NodeMemory, NodeSize, Shortfall, SlotCounts};
 
 /// The next step after a [harm of the loss of a zone](Situation::harm_of_zone_loss).

@@ -153,16 +153,18 @@ fn write_larder_fields(
         "cluster_drain_free_bytes",
         situation.drain_free_bytes(status.node_id),
     );
-    let unfinished = situation.forecast(Step::Proceed(None));
-    lines.field(
-        "cluster_unfinished_work",
-        unfinished
-            .map(|obstacle| obstacle.reason)
-            .unwrap_or_default(),
-    );
+    let mut unfinished = String::new();
+    let mut left_ms = Some(0);
+    if let Some(obstacle) = situation.forecast(Step::Proceed(None)) {
+        let progress = cx.hub.cluster.copy_progress();
+        unfinished = obstacle.reason;
+        progress.append_to(&mut unfinished, cx.now_ms);
+        left_ms = progress.time_left_ms(cx.now_ms);
+    }
+    lines.field("cluster_unfinished_work", unfinished);
     lines.field(
         "cluster_rebalance_eta_ms",
-        rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),
+        left_ms.map_or_else(String::new, |ms| ms.to_string()),
     );
     lines.field("cluster_migrations_active", table.migrations().len());
     lines.field("cluster_stats_redirects", cx.hub.stats.redirects());
@@ -193,20 +195,6 @@ pub fn reachable_member_count(table: &SlotTable, status: &NodeStatus) -> usize {
         .chain([status.node_id])
         .filter(|id| table.member(*id).is_some_and(Member::is_present))
         .count()
-}
-
-/// Estimates the time until all slots are at their place, from the rate since the rebalance
-/// started. `None` until some slots have moved. The single slot that a new node gets first does not
-/// count.
-fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
-    let remaining = view.table.misplaced_slots().len() as u64;
-    if remaining == 0 {
-        return Some(0);
-    }
-    let (first, since_ms) = cx.hub.cluster.rebalance_start()?;
-    let moved = (first.table.misplaced_slots().len() as u64).saturating_sub(remaining);
-    let has_rate = moved > view.table.members.len() as u64;
-    has_rate.then(|| cx.now_ms.saturating_sub(since_ms).saturating_mul(remaining) / moved)
 }
 
 /// Counts the hash slots that a member owns.
@@ -283,8 +271,9 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let started_ms = cx
         .hub
         .cluster
-        .rebalance_start()
-        .map_or(cx.now_ms, |(_, since_ms)| since_ms);
+        .copy_progress()
+        .started_ms
+        .unwrap_or(cx.now_ms);
     let mut own = view.table.migrations();
     own.retain(|migration| migration.source == me || migration.target == me);
     // CLUSTER DATABASES shows the others.

@@ -41,7 +41,7 @@ use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
-use larder_cluster::forecast::{Awaited, NodeMemory, NodeSize};
+use larder_cluster::forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
 use larder_cluster::id::{ClusterId, NodeId};
 use larder_cluster::routing::{RoutingView, SlotRouter};
 use larder_cluster::slot_set::SlotSet;
@@ -254,15 +254,6 @@ impl fmt::Display for AdminError {
 /// A request and the channel for its result.
 pub type PendingAdminRequest = (AdminRequest, oneshot::Sender<Result<(), AdminError>>);
 
-/// The current or last rebalance, for an estimate of its end.
-#[derive(Debug)]
-struct Rebalance {
-    /// Slot table at its start.
-    first: Arc<RoutingView>,
-    /// Unix time.
-    started_ms: u64,
-}
-
 /// The cluster, as commands, connections and metrics see it.
 #[derive(Debug)]
 pub struct ClusterHandle {
@@ -281,7 +272,7 @@ pub struct ClusterHandle {
     /// Durations of the final pauses of migrations.
     pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
-    rebalance: Mutex<Option<Rebalance>>,
+    copy_progress: Mutex<CopyProgress>,
     /// Clients whose command waits for a paused slot or for a submission, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
     has_resumed: Notify,
@@ -309,7 +300,7 @@ impl ClusterHandle {
             gateway_outages: Outages::default(),
             pause_times: Mutex::default(),
             status: RwLock::default(),
-            rebalance: Mutex::default(),
+            copy_progress: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
             has_resumed: Notify::new(),
             requested_placements: Mutex::default(),
@@ -343,27 +334,14 @@ impl ClusterHandle {
         *self.status.write() = Arc::new(status);
     }
 
-    /// Records a slot table installed at `now_ms`. A rebalance starts with each placement.
-    pub fn record_table(&self, view: &Arc<RoutingView>, now_ms: u64) {
-        let continues = |known: &Rebalance| {
-            known.first.table.is_placed() && known.first.table.members == view.table.members
-        };
-        let mut rebalance = self.rebalance.lock();
-        if !rebalance.as_ref().is_some_and(continues) {
-            *rebalance = Some(Rebalance {
-                first: Arc::clone(view),
-                started_ms: now_ms,
-            });
-        }
+    /// Records a slot table installed at the Unix time `now_ms`.
+    pub fn record_table(&self, view: &RoutingView, now_ms: u64) {
+        self.copy_progress.lock().record(&view.table, now_ms);
     }
 
-    /// Slot table at the start of the current or last rebalance, and the Unix time of the start in
-    /// ms.
-    pub fn rebalance_start(&self) -> Option<(Arc<RoutingView>, u64)> {
-        self.rebalance
-            .lock()
-            .as_ref()
-            .map(|known| (Arc::clone(&known.first), known.started_ms))
+    /// The progress of the current or last copies in the whole cluster.
+    pub fn copy_progress(&self) -> CopyProgress {
+        self.copy_progress.lock().clone()
     }
 
     /// Records the duration of a migration's final pause.

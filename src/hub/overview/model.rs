@@ -24,7 +24,7 @@ pub struct Overview {
     pub reason: String,
     /// Empty if there is nothing to do.
     pub next_step: String,
-    /// Number of further nodes that may fail before the cluster has no quorum.
+    /// Number of further nodes that may fail without a loss of the quorum or of keys.
     pub survivable_failures: usize,
     /// The reason why no node should be stopped now; `None` if the next node of a rollout may stop.
     pub stop_obstacle: Option<String>,

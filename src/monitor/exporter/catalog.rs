@@ -107,7 +107,7 @@ catalog! {
             "1 for the health status of the cluster as this node sees it, or of a single server: ok, degraded or down. 0 for the others."
             |now| by_label(HealthStatus::ALL.map(|status| (status.name(), status == now.health.status)));
         Gauge "larder_health_survivable_failures" []
-            "Further nodes that may fail before the cluster has no quorum; 0 for a single server."
+            "Further nodes that may fail without a loss of the quorum or of keys; 0 for a single server."
             |now| now.health.survivable_failures;
         Counter "larder_keyspace_hits_total" []
             "Lookups of keys that exist."

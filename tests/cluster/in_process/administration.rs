@@ -161,6 +161,10 @@ fn status_estimates_the_end_of_rebalancing() {
         "{shown}"
     );
     let info = nodes[0].connect(false).line("CLUSTER INFO").text();
+    // The page shows the reason, and `larder cluster wait` the unfinished work.
+    for text in [&hub.health().reason, &info] {
+        assert!(text.contains(" slots copied, about "), "{text}");
+    }
     let left_ms = info
         .lines()
         .find_map(|line| line.strip_prefix("cluster_rebalance_eta_ms:"));

@@ -1,0 +1,132 @@
+//! The progress of the copies by which a cluster heals or rebalances, from a sequence of slot
+//! tables. Hand-overs do not count, because they copy nothing.
+
+use std::sync::Arc;
+
+use crate::slot_set::SlotSet;
+use crate::slot_table::SlotTable;
+use larder_base::text::{count, counted, duration};
+
+/// The progress since the work began, or since the members last changed. Times are Unix times.
+#[derive(Clone, Debug, Default)]
+pub struct CopyProgress {
+    table: Arc<SlotTable>,
+    /// `None` before the first table.
+    pub started_ms: Option<u64>,
+    /// The number of hash slots that needed a copy at the start.
+    total: u64,
+    /// The slots that still need one, and the time of their last change.
+    pending: SlotSet,
+    changed_ms: u64,
+}
+
+impl CopyProgress {
+    /// Takes note of the next table.
+    pub fn record(&mut self, table: &Arc<SlotTable>, now_ms: u64) {
+        let pending = slots_to_copy(table);
+        let left = pending.hash_part().len() as u64;
+        let has_new_work = left > self.total || self.pending.is_empty() && !pending.is_empty();
+        if has_new_work || !self.table.is_placed() || self.table.members != table.members {
+            self.started_ms = Some(now_ms);
+            self.total = left;
+        }
+
+        if pending != self.pending {
+            self.pending = pending;
+            self.changed_ms = now_ms;
+        }
+        self.table = Arc::clone(table);
+    }
+
+    /// The time that the remaining hash slots take at the rate so far. `None` without a rate, and
+    /// if that time has passed without progress.
+    ///
+    /// It does not count down between two tables, because each change of the health status makes
+    /// the nodes collect a new overview.
+    pub fn time_left_ms(&self, now_ms: u64) -> Option<u64> {
+        let copied = self.copied()?;
+        let elapsed_ms = self.changed_ms.saturating_sub(self.started_ms?);
+        let left_ms = elapsed_ms.saturating_mul(self.total - copied) / copied;
+        let left_ms = left_ms.next_multiple_of(1_000);
+        (now_ms.saturating_sub(self.changed_ms) < left_ms).then_some(left_ms)
+    }
+
+    /// Extends a line by the progress, if there is any, as in
+    /// `; 100 of 400 slots copied, about 3 s left`.
+    pub fn append_to(&self, line: &mut String, now_ms: u64) {
+        let Some(copied) = self.copied() else {
+            return;
+        };
+        let total = counted(self.total, "slot");
+        line.push_str(&format!("; {} of {total} copied", count(copied)));
+
+        if let Some(left_ms) = self.time_left_ms(now_ms) {
+            line.push_str(&format!(", about {} left", duration(left_ms)));
+            // A database is one slot of any size, so the rate says nothing about it.
+            if let databases @ 1.. = self.pending.database_part().len() as u64 {
+                let databases = counted(databases, "database");
+                line.push_str(&format!(", plus the time for {databases}"));
+            }
+        }
+    }
+
+    /// The number of hash slots that are done, while others are not. The single slot that each new
+    /// node gets first is no start yet.
+    fn copied(&self) -> Option<u64> {
+        let left = self.pending.hash_part().len() as u64;
+        let copied = self.total - left;
+        (left > 0 && copied > self.table.members.len() as u64).then_some(copied)
+    }
+}
+
+/// The slots that lack a replica, or whose next owner lacks their keys.
+fn slots_to_copy(table: &SlotTable) -> SlotSet {
+    table
+        .slots_where(|range| range.owner != range.target && !range.in_sync.contains(&range.target))
+        .union(&table.under_replicated_slots())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::CopyProgress;
+    use crate::slot_table::examples::{new_cluster, settle};
+
+    #[test]
+    fn new_replicas_are_progress_without_any_hand_over() {
+        let shown = |progress: &CopyProgress, now_ms| {
+            let mut line = String::new();
+            progress.append_to(&mut line, now_ms);
+            line
+        };
+        let bare = new_cluster(2, 1);
+        let mut half = bare.clone();
+        for range in half.ranges.iter_mut().filter(|range| range.owner == 0) {
+            range.in_sync[0] = 1;
+        }
+        let mut whole = bare.clone();
+        settle(&mut whole);
+        let [bare, half, whole] = [bare, half, whole].map(Arc::new);
+
+        // The second round has the same members, and must not count the time since the first.
+        let mut progress = CopyProgress::default();
+        for start_ms in [0, 3_600_000] {
+            progress.record(&bare, start_ms);
+            assert_eq!(shown(&progress, start_ms), "");
+
+            progress.record(&half, start_ms + 20_000);
+            assert_eq!(
+                shown(&progress, start_ms + 21_000),
+                "; 8,192 of 16,384 slots copied, about 20 s left"
+            );
+            assert_eq!(
+                shown(&progress, start_ms + 50_000),
+                "; 8,192 of 16,384 slots copied"
+            );
+
+            progress.record(&whole, start_ms + 60_000);
+            assert_eq!(shown(&progress, start_ms + 60_000), "");
+        }
+    }
+}
