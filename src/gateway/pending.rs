@@ -220,7 +220,7 @@ pub(crate) enum RequestKind {
     /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the
     /// watched keys.
     ExecAfterWatch,
-    /// Script, transaction with one, WAIT or PURGE, on a script upstream.
+    /// Script, transaction with one, WAIT, PURGE or KEYS, on a script upstream.
     Script,
     /// Blocking command on a dedicated upstream.
     Blocking,

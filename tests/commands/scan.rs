@@ -359,3 +359,62 @@ fn permanent_keys_are_returned_while_others_change() {
         stop.store(true, Ordering::Relaxed);
     });
 }
+
+/// The one worker runs a flush between two slices of KEYS, which then has only some of the keys.
+#[test]
+fn keys_lets_the_other_clients_of_its_worker_run() {
+    const KEYS: usize = 100_000;
+    let server = Server::start(&["--threads", "1"]);
+    let mut lister = server.connect();
+    let mut other = server.connect();
+    // On a busy machine, KEYS may end before this thread has sent the flush.
+    let is_interrupted = (0..10).any(|_| {
+        fill(&mut lister, "key:", KEYS);
+        lister.send_raw(b"PING\r\nKEYS *\r\nECHO end\r\n");
+        lister.expect("PONG");
+        other.check("FLUSHALL", "OK");
+        let count = lister.reply().items().len();
+        assert_eq!(lister.reply().text(), "end");
+        (1..KEYS).contains(&count)
+    });
+    assert!(is_interrupted);
+}
+
+#[test]
+fn keys_lists_each_key_once_while_buckets_split_and_merge() {
+    const STABLE: usize = 5_000;
+    let server = Server::start(&["--threads", "1"]);
+    let mut lister = server.connect();
+    let mut writer = server.connect();
+    fill(&mut lister, "{tag}stable:", STABLE);
+    thread::scope(|scope| {
+        let churn = scope.spawn(move || {
+            for _ in 0..3 {
+                fill(&mut writer, "{tag}churn:", 30_000);
+                writer.check("PURGE PREFIX {tag}churn:", "30000");
+            }
+        });
+        while !churn.is_finished() {
+            let reply = lister.line("KEYS *stable*");
+            let names: HashSet<String> = reply.items().iter().map(Frame::text).collect();
+            assert_eq!((reply.items().len(), names.len()), (STABLE, STABLE));
+        }
+    });
+
+    // A script gets all slices at once, and a client that has stopped sending still gets its reply.
+    let script = ["EVAL", "return #redis.call('KEYS', '*')", "0"];
+    assert_eq!(lister.cmd(&script).integer(), STABLE as i64);
+    lister.send_line("KEYS *");
+    lister.shutdown_write();
+    assert_eq!(lister.reply().items().len(), STABLE);
+}
+
+#[test]
+fn keys_fails_when_its_slices_exceed_the_memory_for_clients() {
+    let server = Server::start(&["--maxmemory-clients", "2mb"]);
+    let mut client = server.connect();
+    fill(&mut client, &"k".repeat(100), 30_000);
+    let reply = client.line("KEYS *").to_string();
+    assert!(reply.starts_with("-OOM the reply would exceed"));
+    assert_eq!(client.line("KEYS *0").items().len(), 3_000);
+}

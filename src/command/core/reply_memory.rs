@@ -10,7 +10,7 @@ use larder_base::limits::READ_MIN_BYTES;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 
-const NO_ROOM: Error = Error::Fixed(
+pub(crate) const NO_ROOM: Error = Error::Fixed(
     "OOM the reply would exceed 'maxmemory-clients'. Read less with one command, or raise that limit or 'maxmemory'.",
 );
 

@@ -1,8 +1,11 @@
 //! Connection state as commands see it. It is only data: [`transaction`](crate::transaction) and
 //! [`pubsub`](crate::pubsub) change it.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
 
 use crate::core::link::LinkSession;
 use crate::core::link::stamp::LocalStamp;
@@ -10,6 +13,7 @@ use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
 use larder_base::slot::Slot;
+use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::ClientNetwork;
 use larder_config::Config;
 use larder_hub::cache::purge::Purge;
@@ -20,6 +24,7 @@ use larder_rdb::version::RdbVersion;
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
+use larder_store::index::scan::BucketCursor;
 use larder_store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
@@ -152,6 +157,29 @@ pub struct RunningPurge {
     pub is_audited: bool,
 }
 
+/// A KEYS between two of its slices.
+pub struct KeyListing {
+    /// Its `listed_bytes` count the chunks until the listing is dropped.
+    pub(crate) client: Arc<Client>,
+    /// The slots to cover for a gateway.
+    pub(crate) slots: Option<SlotSet>,
+    /// Version of the slot table at the start, if there are slots to cover.
+    pub(crate) table_version: u64,
+    /// The shards that are not done.
+    pub(crate) shards: Range<usize>,
+    /// The position in the first of them.
+    pub(crate) next: BucketCursor,
+    /// The matching names as bulk strings.
+    pub(crate) chunks: Vec<Bytes>,
+    pub(crate) count: usize,
+}
+
+impl Drop for KeyListing {
+    fn drop(&mut self) {
+        self.client.listed_bytes.store(0, Ordering::Relaxed);
+    }
+}
+
 /// The user of a session.
 #[derive(Debug, Default)]
 pub struct Login {
@@ -259,6 +287,11 @@ pub struct Session {
     pub snapshots: Option<Box<SnapshotSession>>,
     /// Present while the next request is a PURGE that has started.
     pub purge: Option<Box<RunningPurge>>,
+    /// Present while the next request is a KEYS that has started.
+    pub listing: Option<Box<KeyListing>>,
+    /// The next request has done a slice of its work. It runs again without a pause, after the
+    /// worker's other clients. The connection clears this.
+    pub must_yield: bool,
 }
 
 /// The memory for the reply of a session's next request.
@@ -302,6 +335,8 @@ impl Session {
             replicated_writes: None,
             snapshots: None,
             purge: None,
+            listing: None,
+            must_yield: false,
         }
     }
 
@@ -322,12 +357,13 @@ impl Session {
         }
     }
 
-    /// Forgets the proposal or the purge of a request that has failed, so that no later request
-    /// takes its outcome.
+    /// Forgets the proposal, purge or listing of a request that has failed, so that no later
+    /// request takes its outcome.
     pub(crate) fn abandon_request(&mut self) {
         self.login.proposal = None;
         self.login.submissions_without_leader = None;
         self.purge = None;
+        self.listing = None;
     }
 
     /// Records that the next command retries. Returns the time since its first attempt. `now_ms` is

@@ -4,6 +4,7 @@
 //! - [`elements`]: helpers of the collection types
 //! - [`growth`]: the room for the result of a write
 //! - [`keyspace`], [`expire`], [`scan`], [`object`], [`dump`]: commands on keys of any type
+//! - `listing`: the slices of KEYS
 //! - [`string`], [`bitmap`], [`hyperloglog`]: strings
 //! - [`list`], [`set`], [`zset`], [`geo`], [`hash`], [`stream`]: collections
 //! - [`sort`]: SORT for lists, sets and sorted sets
@@ -19,6 +20,7 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub mod keyspace;
 pub(crate) mod list;
+mod listing;
 pub(crate) mod object;
 pub mod scan;
 pub(crate) mod set;

@@ -1,7 +1,7 @@
 //! SCAN, KEYS, RANDOMKEY and DBSIZE: commands on the whole keyspace.
 //!
 //! They lock one shard at a time and visit a bounded number of entries under each lock. Within
-//! EXEC, all shards are locked already.
+//! EXEC, all shards are locked already. The handler of KEYS is in [`listing`].
 //!
 //! With MATCH or TYPE, COUNT bounds the keys that a SCAN call returns, and a time slice bounds the
 //! keys that it visits. Frameworks clear a cache with the default COUNT, and would otherwise need a
@@ -24,7 +24,7 @@
 //! a restart therefore costs a key.
 //!
 //! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their
-//! only shard is locked for the whole command.
+//! only shard is locked for the whole command, or for a slice of KEYS.
 
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
@@ -35,6 +35,7 @@ use crate::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::data::elements::checked_pattern;
 use crate::data::elements::parse_scan_cursor;
+use crate::data::listing;
 use larder_base::glob;
 use larder_base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
 use larder_base::slot::{SLOT_COUNT, Slot};
@@ -73,7 +74,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]))
         .finish(),
-    Spec::new("keys", keys)
+    Spec::new("keys", listing::keys)
         .arity(2)
         .flags(READONLY)
         .categories(category::DANGEROUS)
@@ -415,58 +416,6 @@ impl KeyList {
             reply.bulk(key);
         }
     }
-}
-
-fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let cover = Cover::begin(cx);
-    let pattern = checked_pattern(&args[1])?;
-    let all = pattern == b"*";
-    let number = cx.session.db;
-    let now_ms = cx.now_ms;
-    let mut found = KeyList::for_reply(cx.reply);
-    let array = cx.reply.deferred_array();
-    let mut count = 0;
-    let shard_map = cx.data.shard_map();
-    for shard in shard_map.database_shards() {
-        let mut next = Some(ScanCursor::default());
-        while let Some(from) = next {
-            next = cx.data.with_shard(shard, |shard| {
-                let db = shard.existing_db_mut(number)?;
-                let visit = |key: &[u8]| {
-                    if !all && !glob::matches(pattern, key, false) {
-                        return;
-                    }
-                    // A list would take the memory of the reply again. It is needed only to leave
-                    // out slots that have moved.
-                    if cover.is_some() {
-                        found.push(key);
-                    } else {
-                        cx.reply.bulk(key);
-                        count += 1;
-                    }
-                };
-                db.scanner()
-                    .scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit)
-                    .0
-            });
-        }
-    }
-    let Some(cover) = cover else {
-        cx.reply.close_array(array, count);
-        return Ok(());
-    };
-    let covered = cover.finish(cx);
-    // A list that is cut short must still exceed the limit of the reply.
-    let kept = || {
-        found
-            .iter()
-            .filter(|key| found.is_too_long() || covered.contains(shard_map.slot_of(key)))
-    };
-    cx.reply.array(kept().count());
-    for key in kept() {
-        cx.reply.bulk(key);
-    }
-    Ok(())
 }
 
 fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

@@ -157,7 +157,11 @@ fn dispatch(
     let slot = match checks::check(worker, session, command, args) {
         Ok(slot) => slot,
         Err(AdmitError::Retry) => return CommandOutcome::Retry,
-        Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
+        Err(AdmitError::Remote(slot)) => {
+            // The database of a KEYS may have moved between two slices. Its owner starts over.
+            session.listing = None;
+            return CommandOutcome::Remote(slot);
+        }
         Err(AdmitError::Rejected(error)) => {
             reject(worker, session, reply, Some(command), *args, error);
             return CommandOutcome::Done;

@@ -28,7 +28,7 @@ use larder_resp::reply::Reply;
 #[must_use]
 pub enum CommandOutcome {
     Done,
-    /// The command changed nothing and must be retried, because its slot is paused.
+    /// The command changed nothing and must be retried: its slot is paused, or it works in slices.
     Retry,
     /// The client is blocked, and `WorkerState::pending_wait` describes the wait. The reply follows
     /// later.

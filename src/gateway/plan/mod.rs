@@ -155,6 +155,12 @@ pub(crate) fn plan(
             _ => exec(session, slot),
         };
     }
+    // PURGE and KEYS visit all keys. They would delay the other clients of a shared upstream, and
+    // could not yield in place.
+    let is_long = matches!(
+        command.spec.gateway,
+        GatewayRule::WholeCluster | GatewayRule::AllSlots(CoverMerge::Concat)
+    );
     match (slot, command.spec.gateway) {
         (None, GatewayRule::AllNodes(merge)) => plan_all_nodes(view, merge, args, writes),
         (None, GatewayRule::AllDatabases) => {
@@ -163,7 +169,7 @@ pub(crate) fn plan(
                 coverage,
                 merge_rule: MergeRule::Flushed,
                 writes,
-                is_long: false,
+                is_long,
             }
         }
         (None, GatewayRule::AllSlots(merge)) => {
@@ -176,7 +182,7 @@ pub(crate) fn plan(
                 coverage: Box::new(Coverage::new(args, SlotSet::hash_slots())),
                 merge_rule,
                 writes,
-                is_long: false,
+                is_long,
             }
         }
         (None, GatewayRule::WholeCluster) => {
@@ -185,15 +191,15 @@ pub(crate) fn plan(
                 coverage,
                 merge_rule: MergeRule::Sum,
                 writes,
-                is_long: true,
+                is_long,
             }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command),
-        (Some(slot), rule) => GatewayPlan::Forward {
+        (Some(slot), _) => GatewayPlan::Forward {
             slot,
             writes,
-            is_script: command.spec.script.is_some() || rule == GatewayRule::WholeCluster,
+            is_script: command.spec.script.is_some() || is_long,
             asks_to_wait: false,
         },
         (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {

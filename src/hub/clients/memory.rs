@@ -195,6 +195,7 @@ impl Client {
             &self.queued_bytes,
             &self.gateway_bytes,
             &self.reserved_bytes,
+            &self.listed_bytes,
             &self.output_memory_bytes,
         ];
         buffers
@@ -224,6 +225,8 @@ impl Client {
     }
 
     fn reply_bytes(&self) -> usize {
-        self.outbox_bytes() + self.output_memory_bytes.load(Ordering::Relaxed)
+        self.outbox_bytes()
+            + self.output_memory_bytes.load(Ordering::Relaxed)
+            + self.listed_bytes.load(Ordering::Relaxed)
     }
 }

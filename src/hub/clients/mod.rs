@@ -206,6 +206,8 @@ pub struct Client {
     pub gateway_bytes: AtomicUsize,
     /// Memory that it has taken for its next reply or input, and does not use yet.
     pub reserved_bytes: AtomicUsize,
+    /// The names that its running KEYS has found.
+    pub listed_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
@@ -255,6 +257,7 @@ impl Client {
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
+            listed_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
             counted_lasting_bytes: AtomicUsize::new(0),

@@ -179,6 +179,9 @@ impl Connection {
             };
 
             if !self.execute_one(&rest[..length], rest.len() - length, args, worker, reply) {
+                if mem::take(&mut self.movable.session.must_yield) {
+                    budget.requests = 0;
+                }
                 break;
             }
             rest = &rest[length..];
@@ -392,7 +395,8 @@ impl Connection {
                 }
             }
             (CommandOutcome::Retry, _)
-                if matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
+                if self.movable.session.must_yield
+                    || matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
             {
                 return false;
             }

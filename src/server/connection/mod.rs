@@ -380,8 +380,11 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node is not idle.
-        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
+        // A client that waits for another node or for KEYS is not idle.
+        if signals & signal::IDLE != 0
+            && !self.awaits_remote_replies()
+            && self.movable.session.listing.is_none()
+        {
             debug!(
                 "closing {}: it was idle for longer than `timeout`",
                 self.guard.client.peer

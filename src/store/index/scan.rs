@@ -23,6 +23,13 @@ pub struct ScanCursor {
     pub position: ScanPosition,
 }
 
+/// The position at which a walk over whole buckets continues.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BucketCursor {
+    slot: LocalSlot,
+    hash: u64,
+}
+
 /// Iterates over the visible keys of a database.
 #[derive(Debug)]
 pub struct KeyScanner<'a> {
@@ -33,6 +40,39 @@ pub struct KeyScanner<'a> {
 }
 
 impl KeyScanner<'_> {
+    /// Visits the keys of the next bucket, without expired ones. Returns the next position and the
+    /// number of examined entries, or `None` if no bucket is left.
+    ///
+    /// `visit` also gets the lowest hash that the walk has not passed in the slot. After a merge,
+    /// the bucket has keys below it. A caller that skips these sees no key twice.
+    pub fn scan_bucket(
+        &mut self,
+        from: BucketCursor,
+        now_ms: u64,
+        mut visit: impl FnMut(&[u8], u64),
+    ) -> Option<(BucketCursor, usize)> {
+        let index = &self.table.index;
+        let slot = self.observers.next_visible_slot(index, from.slot)?;
+        let lowest_hash = if slot == from.slot { from.hash } else { 0 };
+        let handles = &mut *self.handles;
+        handles.clear();
+        let next = match index.scan_whole_bucket(slot, lowest_hash, handles) {
+            Some(hash) => BucketCursor { slot, hash },
+            None => BucketCursor {
+                slot: slot.next(),
+                hash: 0,
+            },
+        };
+
+        self.table.prefetch_keys(handles);
+        for &handle in handles.iter() {
+            if self.table.is_fresh(handle, now_ms) {
+                visit(self.table.key(handle), lowest_hash);
+            }
+        }
+        Some((next, handles.len()))
+    }
+
     /// Visits about `count` entries from `from` on, without expired ones and those of other types
     /// than `wanted`. Returns the next position (`None` at the end) and the number of examined
     /// entries.

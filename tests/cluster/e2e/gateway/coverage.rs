@@ -139,11 +139,13 @@ fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
 fn each_key_is_counted_and_listed_once_while_slots_move() {
     let cluster = start(LINGER);
     let mut client = connect(&cluster, 0).hello3();
-    fill(&mut client);
+    // Each node needs several slices for these.
+    let count = 30_000;
+    cluster.fill((0..count).map(|number| (format!("key:{number}"), "v".to_owned())));
     repeat_while_slots_move(cluster, || {
-        client.check("DBSIZE", &KEYS.to_string());
+        client.check("DBSIZE", &count.to_string());
         let keys = list(&client.line("KEYS *"));
-        assert_eq!(keys.len(), KEYS);
-        assert_eq!(keys.iter().collect::<HashSet<_>>().len(), KEYS);
+        assert_eq!(keys.len(), count);
+        assert_eq!(keys.iter().collect::<HashSet<_>>().len(), count);
     });
 }

@@ -1,0 +1,206 @@
+//! The handler of KEYS.
+//!
+//! Outside of transactions and scripts it works in slices. After each one, the connection lets the
+//! other clients of its worker run, and repeats the request. So permissions, the lease and the owner
+//! of a database are checked for each slice. A key that exists throughout is listed, and no key is
+//! listed twice.
+//!
+//! The names wait in the session, where they count as memory of the client. They are encoded
+//! already, so the last slice need not copy a long reply.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+
+use crate::core::context::Cx;
+use crate::core::cover::Cover;
+use crate::core::data::Data;
+use crate::core::link::REPLY_TOO_LARGE;
+use crate::core::reply_memory::NO_ROOM;
+use crate::core::session::{KeyListing, ReplyMemory};
+use crate::data::elements::checked_pattern;
+use larder_base::glob;
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::index::scan::BucketCursor;
+
+/// A slice ends with the bucket in which it reaches this many entries.
+const SLICE_ENTRIES: usize = 4096;
+/// The same for the bytes of its matching names.
+const SLICE_BYTES: usize = 128 << 10;
+
+pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let cover = Cover::begin(cx);
+    let pattern = checked_pattern(&args[1])?;
+    let is_resumed = cx.session.listing.is_some();
+    let mut listing = match cx.session.listing.take() {
+        Some(_) if cx.session.reply_memory == ReplyMemory::Refused => return Err(NO_ROOM),
+        Some(listing) => listing,
+        None => Box::new(KeyListing {
+            client: Arc::clone(&cx.session.client),
+            table_version: cover.as_ref().map_or(0, |cover| cover.table_version),
+            slots: cover.map(|cover| cover.slots),
+            shards: cx.data.shard_map().database_shards(),
+            next: BucketCursor::default(),
+            chunks: Vec::new(),
+            count: 0,
+        }),
+    };
+
+    if cx.data.keeps_locks || cx.session.in_script {
+        let array = cx.reply.deferred_array();
+        while !listing.shards.is_empty() {
+            list_slice(&mut cx.data, &mut listing, pattern, cx.now_ms, cx.reply);
+        }
+        cx.reply.close_array(array, listing.count);
+        return Ok(());
+    }
+
+    let held_bytes = listing.client.listed_bytes.load(Relaxed);
+    let mut names = Reply::default();
+    // A limit of 0 would be none.
+    names.set_limit(room_bytes(cx, held_bytes).map_or(0, |bytes| bytes.max(1)));
+    list_slice(&mut cx.data, &mut listing, pattern, cx.now_ms, &mut names);
+    if names.exceeds_limit() {
+        return Err(match cx.session.link() {
+            Some(_) => REPLY_TOO_LARGE,
+            None => NO_ROOM,
+        });
+    }
+
+    let mut bytes = held_bytes;
+    if !names.is_empty() {
+        bytes += names.pending_bytes() + size_of::<Bytes>();
+        listing.chunks.push(into_chunk(names));
+    }
+
+    if !listing.shards.is_empty() {
+        listing.client.listed_bytes.store(bytes, Relaxed);
+        if bytes > held_bytes.max(SLICE_BYTES) {
+            cx.session.reply_memory = ReplyMemory::Awaited(SLICE_BYTES);
+        }
+        cx.session.listing = Some(listing);
+        cx.session.must_yield = true;
+        // Each wait between two slices has a time limit of its own.
+        cx.session.retrying_since_ms = 0;
+        // The slice counts as busy time of the worker.
+        cx.worker.last_end_ns = cx.worker.clock.mono_ns();
+        cx.must_retry = true;
+        return Ok(());
+    }
+
+    // The client has the memory for these names already, so they must not be measured and repeated.
+    if is_resumed && let Some(limit_bytes) = cx.reply.limit_bytes() {
+        cx.reply.set_is_read(false);
+        cx.reply.set_limit(limit_bytes + bytes);
+    }
+    write_reply(cx, &mut listing);
+    Ok(())
+}
+
+/// The most bytes that a listing may add to those that it holds, if replies have a limit.
+fn room_bytes(cx: &Cx<'_>, held_bytes: usize) -> Option<usize> {
+    let limit_bytes = cx.reply.limit_bytes()?;
+    let request_max = cx.hub.client_bounds(cx.worker.config()).request_max.max(0) as usize;
+    let room_bytes = request_max.max(limit_bytes).saturating_sub(held_bytes);
+    // A link is never refused memory. Its limit is what the replies of all links have left.
+    Some(match cx.session.link() {
+        Some(_) => room_bytes.min(limit_bytes),
+        None => room_bytes,
+    })
+}
+
+/// Writes the matching names of the next slice to `out`.
+fn list_slice(
+    data: &mut Data<'_>,
+    listing: &mut KeyListing,
+    pattern: &[u8],
+    now_ms: u64,
+    out: &mut Reply,
+) {
+    let number = data.db;
+    let shard_map = data.shard_map();
+    let end_bytes = out.pending_bytes() + SLICE_BYTES;
+    let mut entries = 0;
+    while !listing.shards.is_empty() && entries < SLICE_ENTRIES && out.pending_bytes() < end_bytes {
+        let from = listing.next;
+        let step = data.with_shard(listing.shards.start, |shard| {
+            let db = shard.existing_db_mut(number)?;
+            db.scanner().scan_bucket(from, now_ms, |key, lowest_hash| {
+                let is_match = pattern == b"*" || glob::matches(pattern, key, false);
+                if is_match && shard_map.hash(key) >= lowest_hash {
+                    out.bulk(key);
+                    listing.count += 1;
+                }
+            })
+        });
+
+        if let Some((next, seen)) = step {
+            listing.next = next;
+            entries += seen;
+        } else {
+            listing.next = BucketCursor::default();
+            listing.shards.start += 1;
+        }
+    }
+}
+
+fn into_chunk(mut names: Reply) -> Bytes {
+    let mut chunk = Vec::new();
+    names.take_into(&mut chunk);
+    chunk.into_boxed_slice().into()
+}
+
+fn write_reply(cx: &mut Cx<'_>, listing: &mut KeyListing) {
+    if let Some(slots) = listing.slots.take() {
+        let table_version = listing.table_version;
+        let covered = Cover {
+            slots,
+            table_version,
+        }
+        .finish(cx);
+        // Only a node whose slots have changed, or that is asked for a part of them, has seen keys
+        // of other slots.
+        let view = cx.hub.cluster.router.view();
+        let moved = view.table.slots_where(|range| range.epoch > table_version);
+        let seen = view.table.owned_slots(view.node_id).union(&moved);
+        if !seen.hash_part().is_subset(&covered) {
+            let shard_map = cx.data.shard_map();
+            retain(listing, |key| covered.contains(shard_map.slot_of(key)));
+        }
+    }
+
+    cx.reply.array(listing.count);
+    for chunk in listing.chunks.drain(..) {
+        cx.reply.raw_shared(chunk);
+    }
+}
+
+/// Removes the names that `is_kept` rejects.
+fn retain(listing: &mut KeyListing, is_kept: impl Fn(&[u8]) -> bool) {
+    for chunk in &mut listing.chunks {
+        let mut kept = Reply::default();
+        let mut rest = &chunk[..];
+        while let Some(key) = take_bulk(&mut rest) {
+            if is_kept(key) {
+                kept.bulk(key);
+            } else {
+                listing.count -= 1;
+            }
+        }
+        *chunk = into_chunk(kept);
+    }
+}
+
+/// Takes the first of some encoded bulk strings.
+fn take_bulk<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let encoded = *rest;
+    let header_end = encoded.iter().position(|&byte| byte == b'\r')?;
+    let length = parse_i64(&encoded[1..header_end])? as usize;
+    let (bulk, after) = encoded[header_end + 2..].split_at(length);
+    *rest = &after[2..];
+    Some(bulk)
+}
