@@ -28,8 +28,8 @@ ENV PATH=/usr/local/bin:/bin \
 # Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set, and under Redis's
 # name so is the port for metrics.
 EXPOSE 6379 9121 16379
-# SIGTERM drains the node or, with `dir`, saves a snapshot: allow `cluster-drain-timeout` and `shutdown-timeout` together
-# (30 s and 10 s) before the container is killed. Docker's own default is 10 s.
+# SIGTERM drains the node or, with `dir`, saves a snapshot: allow 45 s and the time to copy or save its keys
+# before the container is killed. Docker's own default is 10 s.
 STOPSIGNAL SIGTERM
 # A service's own check inherits these times, so a failure shows after 90 s, as with Docker's defaults. A cluster node is
 # healthy when it has its share of the keys: give it a longer `start_period` where unhealthy containers are replaced.

@@ -18,8 +18,8 @@ x-node: &node
   # The image's entry point is for replacing Redis's image, and starts as root.
   entrypoint: [/larder]
   user: "999:999"
-  # LARDER_CLUSTER_DRAIN_TIMEOUT, LARDER_SHUTDOWN_TIMEOUT and the time to save 64 GB at 100 MB/s. Then the container is killed.
-  stop_grace_period: 12m
+  # Docker sees no progress, so this allows for an RDB file of 64 GB. A node exits as soon as it is done.
+  stop_grace_period: 2h
   # A node takes three quarters of its memory for data, and a thread for each processor.
   mem_limit: ${LARDER_MEMORY:-512m}
   cpus: ${LARDER_CPUS:-1}
@@ -45,7 +45,7 @@ x-environment: &environment
   LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
   # For clients that know no clusters: any node serves every key there.
   LARDER_GATEWAY_PORT: 6380
-  # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.
+  # Seconds without progress after which a stopping node gives up passing its keys to the others.
   LARDER_CLUSTER_DRAIN_TIMEOUT: 30
   LARDER_SHUTDOWN_TIMEOUT: 10
 

@@ -16,7 +16,7 @@ x-node: &node
   # The image's entry point is for replacing Redis's image, and starts as root.
   entrypoint: [/larder]
   user: "999:999"
-  stop_grace_period: 12m
+  stop_grace_period: 2h
   mem_limit: ${LARDER_MEMORY:-512m}
   cpus: ${LARDER_CPUS:-1}
   restart: unless-stopped

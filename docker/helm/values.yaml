@@ -21,8 +21,8 @@ resources:
 # Any parameter of config/README.md, except for ports, paths and secrets. A change replaces the pods one by one.
 config:
   logformat: json
-  # Seconds in which a stopping pod gives its keys to the others. The pod's grace period follows from it, and adds
-  # the time to save 64 GB.
+  # Seconds without progress after which a stopping pod gives up passing its keys to the others. The pod's grace period
+  # adds two hours for the work itself.
   cluster-drain-timeout: 120
   shutdown-timeout: 10
   # A stopping pod drains, unless all pods stop within these seconds. Then each saves its own keys.

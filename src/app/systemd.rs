@@ -11,6 +11,7 @@
 //! - `STOPPING=1`: the last client has gone. systemd cannot take it back, and until then SHUTDOWN
 //!   ABORT may come.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 use std::{env, io, thread};
@@ -38,6 +39,7 @@ struct Progress {
     loaded_bytes: u64,
     saved_keys: Option<u64>,
     table_version: u64,
+    hand_over_ms: u64,
 }
 
 impl Progress {
@@ -48,6 +50,7 @@ impl Progress {
             loaded_bytes: status.load.loaded_bytes,
             saved_keys: status.final_saved_keys,
             table_version,
+            hand_over_ms: hub.shutdown_signal.progress_ms.load(Ordering::Relaxed),
         }
     }
 }

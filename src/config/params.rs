@@ -376,7 +376,7 @@ parameters! {
         /// afterwards the others declare it dead and reassign its slots. Nodes may have different
         /// values during a change.
         cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "2000");
-        /// Maximum time, in seconds, that a shutdown spends migrating this node's slots to others;
+        /// Seconds without progress after which a shutdown gives up migrating slots to other nodes;
         /// 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
         /// Time, in seconds, for which the slots of a failed node wait for it if they have no

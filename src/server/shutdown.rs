@@ -11,13 +11,14 @@
 use std::io;
 use std::process;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
 use crate::threads::Threads;
@@ -84,13 +85,12 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
     Ok(())
 }
 
-/// Migrates the slots of a cluster node to the others, or leaves them for a restart, for at most
-/// `cluster-drain-timeout`. Clients are served and redirected in that time. An immediate shutdown
-/// ends it early.
+/// Migrates the slots of a cluster node to the others, or leaves them for a restart, until that
+/// makes no progress for `cluster-drain-timeout`. Clients are served and redirected in that time.
+/// An immediate shutdown ends it early.
 pub async fn leave_cluster(hub: &Hub) {
-    let time_limit = Duration::from_secs(hub.config.load().cluster_drain_timeout);
     if !hub.cluster.is_enabled()
-        || time_limit.is_zero()
+        || hub.config.load().cluster_drain_timeout == 0
         || hub.persistence.has(Restriction::Loading)
     {
         return;
@@ -109,6 +109,10 @@ pub async fn leave_cluster(hub: &Hub) {
     } else {
         MembershipState::Draining
     };
+    let now_ms = hub.clock.boot_ns() / 1_000_000;
+    hub.shutdown_signal
+        .progress_ms
+        .store(now_ms, Ordering::Relaxed);
     let outcome = match hub.cluster.request(AdminRequest::ShutDown(state)) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
@@ -117,14 +121,25 @@ pub async fn leave_cluster(hub: &Hub) {
         biased;
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
         () = hub.shutdown_signal.wait_aborted() => {}
+        _ = outcome => {}
         // The node logs the result. It ends the drain itself before this time, unless its thread is
         // delayed.
-        _ = timeout(time_limit, outcome) => {}
+        () = until_drain_stalls(hub) => {}
     }
     if hub.shutdown_signal.requested().is_none()
         && let Err(reason) = hub.cluster.request(AdminRequest::Undrain(None))
     {
         warn!("cannot cancel the drain: {reason}");
+    }
+}
+
+async fn until_drain_stalls(hub: &Hub) {
+    loop {
+        let deadline_ms = hub.shutdown_signal.drain_deadline_ms(&hub.config.load());
+        match deadline_ms.saturating_sub(hub.clock.boot_ns() / 1_000_000) {
+            0 => return,
+            left_ms => sleep(Duration::from_millis(left_ms)).await,
+        }
     }
 }
 

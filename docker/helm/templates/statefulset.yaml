@@ -1,7 +1,7 @@
 {{- $name := include "larder.name" . -}}
 {{- $scheme := include "larder.metricsScheme" . | upper -}}
 {{- $preStopSeconds := 5 -}}
-{{- $saveSeconds := 640 -}}
+{{- $workSeconds := 7200 -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -31,8 +31,8 @@ spec:
       automountServiceAccountToken: false
       # The variables of a Service whose name begins with "larder" would look like parameters.
       enableServiceLinks: false
-      # preStop, cluster-drain-timeout, shutdown-timeout, and the time to save 64 GB at 100 MB/s. A smaller node exits sooner.
-      terminationGracePeriodSeconds: {{ add $preStopSeconds (index .Values.config "cluster-drain-timeout") (index .Values.config "shutdown-timeout") $saveSeconds }}
+      # preStop, cluster-drain-timeout, shutdown-timeout, and the time to drain, or to save 64 GB as an RDB file. A node exits when it is done.
+      terminationGracePeriodSeconds: {{ add $preStopSeconds (index .Values.config "cluster-drain-timeout") (index .Values.config "shutdown-timeout") $workSeconds }}
       securityContext:
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" }}

@@ -1,9 +1,9 @@
 //! The handler of KEYS.
 //!
 //! Outside of transactions and scripts it works in slices. After each one, the connection lets the
-//! other clients of its worker run, and repeats the request. So permissions, the lease and the owner
-//! of a database are checked for each slice. A key that exists throughout is listed, and no key is
-//! listed twice.
+//! other clients of its worker run, and repeats the request. So permissions, the lease and the
+//! owner of a database are checked for each slice. A key that exists throughout is listed, and no
+//! key is listed twice.
 //!
 //! The names wait in the session, where they count as memory of the client. They are encoded
 //! already, so the last slice need not copy a long reply.

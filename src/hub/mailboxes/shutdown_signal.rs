@@ -1,11 +1,12 @@
 //! Shutdown signal: a command, a signal or an error requests a shutdown, and the tasks that perform
 //! it wait here.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
 use larder_base::lock::Mutex;
+use larder_config::Config;
 
 /// Mode of a shutdown. Later variants are faster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,11 @@ pub struct ShutdownSignal {
     /// See [`Self::fail`].
     failure: Mutex<Option<String>>,
     changed: Notify,
+    /// Boot time at which the hand-over of this node's slots began or last made progress.
+    pub progress_ms: AtomicU64,
+    /// The most bytes that one copy of slots has sent, since the hand-over last cleared this. It
+    /// grows during the copy of a large slot, but not if that copy fails again and again.
+    pub longest_copy_bytes: AtomicU64,
 }
 
 impl ShutdownSignal {
@@ -56,6 +62,11 @@ impl ShutdownSignal {
     pub fn fail(&self, reason: String) {
         *self.failure.lock() = Some(reason);
         self.request(ShutdownMode::Immediate, "error");
+    }
+
+    /// Boot time at which the hand-over is given up, unless it makes progress before.
+    pub fn drain_deadline_ms(&self, config: &Config) -> u64 {
+        self.progress_ms.load(Ordering::Relaxed) + config.cluster_drain_timeout * 1_000
     }
 
     /// The reason given to [`Self::fail`].

@@ -6,7 +6,9 @@
 //! they wait for its return (R13). So does a node that shuts down and cannot finish its drain. With
 //! `cluster-drain-after`, a restart becomes a drain if other nodes stay.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -19,15 +21,18 @@ use crate::table_client::SubmitError;
 use crate::tick;
 use larder_base::limits::DEMOTION_TIMEOUT_MS;
 use larder_cluster::id::{NodeId, NodeProcess};
-use larder_cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{
+    ChangeError, Member, MembershipState, NewAbsence, SlotTable, TableChange,
+};
 use larder_hub::cluster::AdminError;
 
 /// Maximum time between two checks whether this node has to leave.
 const CHECK_MS: u64 = 1_000;
 /// Pause before a retry.
 const RETRY_MS: u64 = 20;
-/// Time limit for the hand-overs of a restart. The slots that are left wait for the node, or fail
-/// over.
+/// Time without progress after which a restart ends its hand-overs. The slots that are left wait
+/// for the node, or fail over.
 const HAND_OVER_MS: u64 = 5_000;
 /// Leases for which a node that shuts down waits for a leader. The other nodes have probably
 /// stopped, too.
@@ -70,34 +75,29 @@ pub(crate) async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError
 /// Departs for the requested shutdown, with this state. Returns early if the shutdown is aborted.
 pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
     let hub = node.hub();
-    let deadline_ms = node.now_ms() + hub.config.load().cluster_drain_timeout * 1_000;
     let mut departed = node.local().departed();
     let state = tokio::select! {
         biased;
         () = hub.shutdown_signal.wait_aborted() => return,
         _ = departed.wait_for(|departed| *departed) => return,
-        state = hand_over(node, state, deadline_ms) => state,
+        state = hand_over(node, state) => state,
     };
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;
         let mut linger = Linger::new(node.now_ms());
-        while !linger.is_over(node, Some(deadline_ms)) {
+        while !linger.is_over(node, Some(deadline_ms(node))) {
             sleep(Duration::from_millis(RETRY_MS)).await;
         }
     }
 }
 
 /// Announces the state, and gives the slots away. Returns the state in which the node stops.
-async fn hand_over(
-    node: &Arc<Node>,
-    mut state: MembershipState,
-    deadline_ms: u64,
-) -> MembershipState {
+async fn hand_over(node: &Arc<Node>, mut state: MembershipState) -> MembershipState {
     if state == MembershipState::Restarting {
         tokio::select! {
             biased;
-            drains = must_drain_instead(node, deadline_ms) => if drains {
+            drains = must_drain_instead(node) => if drains {
                 tracing::info!("other nodes keep running after cluster-drain-after; draining");
                 state = MembershipState::Draining;
             },
@@ -106,7 +106,7 @@ async fn hand_over(
     }
     tokio::select! {
         biased;
-        () = until_handed_over(node, state, deadline_ms) => {}
+        () = until_handed_over(node, state) => {}
         () = keep_state(node, state) => {}
     }
     state
@@ -117,12 +117,12 @@ async fn hand_over(
 ///
 /// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so
 /// the wait evicts no key.
-async fn must_drain_instead(node: &Node, deadline_ms: u64) -> bool {
+async fn must_drain_instead(node: &Node) -> bool {
     let wait_ms = node.hub().config.load().cluster_drain_after * 1_000;
     if wait_ms == 0 {
         return false;
     }
-    let until_ms = deadline_ms
+    let until_ms = deadline_ms(node)
         .saturating_sub(STOP_MS)
         .min(node.now_ms() + wait_ms);
     while node.ownership().table().has_successor_for(node.id()) {
@@ -150,21 +150,27 @@ async fn keep_state(node: &Arc<Node>, state: MembershipState) {
 
 /// Waits until this node can give no further slot away. A drain that succeeds ends in
 /// [`leave_when_drained`] instead.
-async fn until_handed_over(node: &Node, state: MembershipState, deadline_ms: u64) {
+async fn until_handed_over(node: &Node, state: MembershipState) {
     let is_restart = state == MembershipState::Restarting;
-    let limit_ms = if is_restart {
-        node.now_ms() + HAND_OVER_MS
-    } else {
-        u64::MAX
-    };
+    let signal = &node.hub().shutdown_signal;
+    let mut progress = Progress::default();
+    let mut progress_ms = node.now_ms();
     let patience_ms = LEASES_WITHOUT_LEADER * node.local().lease_ns() / 1_000_000;
     let mut leased_ms = node.now_ms();
-    while node.now_ms()
-        < limit_ms
-            .min(deadline_ms.saturating_sub(STOP_MS))
-            .min(leased_ms + patience_ms)
-    {
+    loop {
         let table = node.ownership().table();
+        let now_ms = node.now_ms();
+        if progress.advance(&table, &signal.longest_copy_bytes) {
+            progress_ms = now_ms;
+            signal.progress_ms.store(now_ms, Ordering::Relaxed);
+        }
+        if now_ms + STOP_MS >= deadline_ms(node)
+            || now_ms >= leased_ms + patience_ms
+            || is_restart && now_ms >= progress_ms + HAND_OVER_MS
+        {
+            return;
+        }
+
         let owned = table.owned_slots(node.id());
         let is_done = match is_restart {
             true => !owned.intersects(&table.slots_with_successor()),
@@ -179,6 +185,49 @@ async fn until_handed_over(node: &Node, state: MembershipState, deadline_ms: u64
             leased_ms = node.now_ms();
         }
         sleep(Duration::from_millis(RETRY_MS)).await;
+    }
+}
+
+/// The time at which a shutdown goes on without the departure, unless that makes progress before.
+fn deadline_ms(node: &Node) -> u64 {
+    let hub = node.hub();
+    hub.shutdown_signal.drain_deadline_ms(&hub.config.load())
+}
+
+/// What the cluster has reached during a hand-over. The copies of all nodes count, because a
+/// successor may have to complete them before it takes slots. A step that is undone and repeated
+/// counts once, so a shutdown ends even in a cluster that never settles.
+#[derive(Default)]
+struct Progress {
+    table_version: u64,
+    /// The slots that each member has owned, and those of which it has had an in-sync copy.
+    reached: BTreeMap<NodeId, [SlotSet; 2]>,
+    copy_bytes: u64,
+}
+
+impl Progress {
+    /// Returns whether a slot has a new owner or copy, or a copy from this node has got further.
+    fn advance(&mut self, table: &SlotTable, longest_copy_bytes: &AtomicU64) -> bool {
+        let mut has_new_slots = false;
+        if table.version != self.table_version {
+            self.table_version = table.version;
+            for member in &table.members {
+                let present = [table.owned_slots(member.id), table.in_sync_slots(member.id)];
+                let reached = self.reached.entry(member.id).or_default();
+                for (reached, present) in reached.iter_mut().zip(&present) {
+                    has_new_slots |= !present.is_subset(reached);
+                    *reached = reached.union(present);
+                }
+            }
+        }
+        if has_new_slots {
+            longest_copy_bytes.store(0, Ordering::Relaxed);
+        }
+
+        let copy_bytes = longest_copy_bytes.load(Ordering::Relaxed);
+        let is_copying = copy_bytes > self.copy_bytes;
+        self.copy_bytes = copy_bytes;
+        has_new_slots || is_copying
     }
 }
 
@@ -325,7 +374,6 @@ fn is_superseded(node: &Arc<Node>) -> bool {
 pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut linger = None;
-    let mut deadline_ms = None;
     let mut has_drained = false;
     loop {
         let table = tables.borrow_and_update().clone();
@@ -342,10 +390,11 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
         has_drained = is_draining;
         let now_ms = node.now_ms();
         // Only the drain of a shutdown has a time limit.
-        deadline_ms = node.hub().shutdown_signal.requested().map(|_| {
-            deadline_ms
-                .unwrap_or_else(|| now_ms + node.hub().config.load().cluster_drain_timeout * 1_000)
-        });
+        let deadline_ms = node
+            .hub()
+            .shutdown_signal
+            .requested()
+            .map(|_| deadline_ms(&node));
         let is_empty = is_draining && table.owned_slots(node.id()).is_empty();
         linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now_ms)));
         if linger
@@ -438,5 +487,34 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
         .is_err()
     {
         tracing::warn!("no other node has taken over this node's part in the consensus in time");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AtomicU64, Ordering, Progress};
+    use larder_cluster::slot_table::examples::{replicated, table_of};
+
+    #[test]
+    fn new_owners_and_copies_are_progress_but_repetitions_are_not() {
+        let mut progress = Progress::default();
+        let longest_copy_bytes = AtomicU64::new(0);
+        let steps = [
+            (table_of(2), 0, true),
+            (table_of(2), 0, false),
+            (table_of(2), 500, true),
+            (table_of(2), 400, false),
+            (replicated(2, 1), 0, true),
+            (replicated(2, 1), 100, true),
+            (table_of(2), 0, false),
+            (replicated(2, 1), 0, false),
+            (table_of(1), 0, true),
+        ];
+        for (version, (mut table, sent_bytes, expected)) in (1..).zip(steps) {
+            table.version = version;
+            longest_copy_bytes.fetch_max(sent_bytes, Ordering::Relaxed);
+            let has_advanced = progress.advance(&table, &longest_copy_bytes);
+            assert_eq!(has_advanced, expected, "step {version}");
+        }
     }
 }

@@ -411,6 +411,10 @@ impl<'a> FirstCopy<'a> {
         let counters = &self.node.hub().cluster.counters;
         counters.migrated_keys.fetch_add(keys, Relaxed);
         counters.migrated_bytes.fetch_add(bytes, Relaxed);
+        let signal = &self.node.hub().shutdown_signal;
+        signal
+            .longest_copy_bytes
+            .fetch_max(self.sent_bytes, Relaxed);
     }
 
     /// Sends the last changes, and adds the slots to the stream.

@@ -168,6 +168,28 @@ fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
     });
 }
 
+#[test]
+#[ignore = "nightly"]
+fn a_drain_outlasts_its_timeout_while_it_makes_progress() {
+    const KEYS: i64 = 1_000_000;
+    let flags = [
+        "--cluster-replicas",
+        "0",
+        "--cluster-drain-timeout",
+        "2",
+        "--maxmemory",
+        "1gb",
+    ];
+    let mut cluster = Cluster::start(2, &flags);
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), number.to_string())));
+
+    let leader = cluster.leader();
+    cluster.signal(1 - leader, "TERM");
+    assert_eq!(cluster.wait_exit(1 - leader), Some(0));
+    cluster.connect(leader).check("DBSIZE", &KEYS.to_string());
+}
+
 /// The last node finds no successor and stops at once, while the others still copy slots to it.
 #[test]
 #[ignore = "nightly"]

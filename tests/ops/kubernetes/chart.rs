@@ -19,8 +19,8 @@ use support::tool::{self, Finished};
 const GUIDE: &str = "docs/guides/kubernetes.md";
 /// Supported Kubernetes releases: the oldest one, and a recent one.
 const RELEASES: [&str; 2] = ["1.30.0", "1.34.0"];
-/// Seconds between the longest shutdown and the end of the grace period.
-const RESERVE_S: i64 = 640;
+/// Seconds of the grace period for a drain or a save that makes progress.
+const RESERVE_S: i64 = 7200;
 
 /// Values that switch everything on.
 const ALL_ON: &str = r#"
