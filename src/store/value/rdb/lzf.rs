@@ -13,14 +13,15 @@ pub(super) const EXPANSION_MAX: usize = 132;
 pub(super) const BLOCK_BYTES: usize = 1 << u16::BITS;
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
-const MATCH_MIN: usize = 3;
+/// The format allows three bytes. Such a match saves next to nothing, and four are one comparison.
+const MATCH_MIN: usize = 4;
 const MATCH_MAX: usize = 2 + 7 + 255;
 /// After this many bytes without a match, the search takes longer steps. So random data costs
 /// little.
 const MISSES_PER_STEP: usize = 64;
 
 thread_local! {
-    /// The last position of each hash of three bytes. It is cleared only as far as a block needs
+    /// The last position of each hash of four bytes. It is cleared only as far as a block needs
     /// it.
     static POSITIONS: RefCell<Vec<u16>> = RefCell::default();
 }
@@ -38,18 +39,16 @@ fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
     let shift = u32::BITS - positions.len().ilog2();
     let mut done = 0;
     let mut at = 0;
-    while let Some(&[first, second, third]) = block.get(at..at + MATCH_MIN) {
+    while let Some(word) = word_at(block, at) {
         // This is Fibonacci hashing.
-        let hash = u32::from_le_bytes([first, second, third, 0]).wrapping_mul(0x9E37_79B1) >> shift;
+        let hash = word.wrapping_mul(0x9E37_79B1) >> shift;
         let earlier = usize::from(std::mem::replace(&mut positions[hash as usize], at as u16));
-        if !(1..=DISTANCE_MAX).contains(&(at - earlier))
-            || !block[earlier..].starts_with(&[first, second, third])
-        {
+        if word_at(block, earlier) != Some(word) || !(1..=DISTANCE_MAX).contains(&(at - earlier)) {
             at += 1 + (at - done) / MISSES_PER_STEP;
             continue;
         }
         let pairs = block[at..].iter().zip(&block[earlier..]).take(MATCH_MAX);
-        let length = pairs.take_while(|(own, other)| own == other).count();
+        let length = MATCH_MIN + pairs.skip(MATCH_MIN).take_while(|(own, other)| own == other).count();
         put_literals(&block[done..at], out);
         let [high, low] = ((at - earlier - 1) as u16).to_be_bytes();
         match length - 2 {
@@ -60,6 +59,11 @@ fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
         done = at;
     }
     put_literals(&block[done..], out);
+}
+
+fn word_at(block: &[u8], at: usize) -> Option<u32> {
+    let bytes = block.get(at..at + MATCH_MIN)?;
+    Some(u32::from_le_bytes(bytes.try_into().ok()?))
 }
 
 fn put_literals(bytes: &[u8], out: &mut Vec<u8>) {
