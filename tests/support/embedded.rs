@@ -72,12 +72,7 @@ impl EmbeddedServer {
     pub fn try_line(&mut self, line: &str) -> Option<Frame> {
         self.prepare();
         let request = OwnedArgs::from_slices(&line::split(line));
-        let outcome = execute(
-            &mut self.worker,
-            &mut self.session,
-            &mut self.reply,
-            request.as_args(),
-        );
+        let outcome = self.execute_slices(&request);
         let mut bytes = Vec::new();
         self.reply.take_into(&mut bytes);
         (outcome != CommandOutcome::Retry)
@@ -102,6 +97,21 @@ impl EmbeddedServer {
         }
     }
 
+    /// Repeats a request while it yields, as a connection does.
+    fn execute_slices(&mut self, request: &OwnedArgs) -> CommandOutcome {
+        loop {
+            let outcome = execute(
+                &mut self.worker,
+                &mut self.session,
+                &mut self.reply,
+                request.as_args(),
+            );
+            if !std::mem::take(&mut self.session.must_yield) {
+                return outcome;
+            }
+        }
+    }
+
     /// Does the work of a worker and of the timer thread before a command.
     fn prepare(&mut self) {
         self.commands += 1;
@@ -117,12 +127,7 @@ impl EmbeddedServer {
     /// itself.
     pub fn run(&mut self, request: &OwnedArgs) -> bool {
         self.prepare();
-        let progress = execute(
-            &mut self.worker,
-            &mut self.session,
-            &mut self.reply,
-            request.as_args(),
-        );
+        let progress = self.execute_slices(request);
         assert_eq!(progress, CommandOutcome::Done, "{request:?}");
         let mut slices = [IoSlice::new(&[]); 8];
         let filled = self.reply.slices(&mut slices);

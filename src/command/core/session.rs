@@ -172,6 +172,8 @@ pub struct KeyListing {
     /// The matching names as bulk strings.
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) count: usize,
+    /// The slots of these names.
+    pub(crate) listed_slots: SlotSet,
 }
 
 impl Drop for KeyListing {

@@ -22,6 +22,7 @@ use crate::core::session::{KeyListing, ReplyMemory};
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
 use larder_base::num::parse_i64;
+use larder_cluster::slot_set::SlotSet;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -47,6 +48,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             next: BucketCursor::default(),
             chunks: Vec::new(),
             count: 0,
+            listed_slots: SlotSet::default(),
         }),
     };
 
@@ -127,11 +129,16 @@ fn list_slice(
     let mut entries = 0;
     while !listing.shards.is_empty() && entries < SLICE_ENTRIES && out.pending_bytes() < end_bytes {
         let from = listing.next;
+        let count_before = listing.count;
         let step = data.with_shard(listing.shards.start, |shard| {
             let db = shard.existing_db_mut(number)?;
             db.scanner().scan_bucket(from, now_ms, |key, lowest_hash| {
                 let is_match = pattern == b"*" || glob::matches(pattern, key, false);
                 if is_match && shard_map.hash(key) >= lowest_hash {
+                    // All keys of a bucket have the same slot.
+                    if listing.count == count_before {
+                        listing.listed_slots.insert(shard_map.slot_of(key));
+                    }
                     out.bulk(key);
                     listing.count += 1;
                 }
@@ -162,12 +169,7 @@ fn write_reply(cx: &mut Cx<'_>, listing: &mut KeyListing) {
             table_version,
         }
         .finish(cx);
-        // Only a node whose slots have changed, or that is asked for a part of them, has seen keys
-        // of other slots.
-        let view = cx.hub.cluster.router.view();
-        let moved = view.table.slots_where(|range| range.epoch > table_version);
-        let seen = view.table.owned_slots(view.node_id).union(&moved);
-        if !seen.hash_part().is_subset(&covered) {
+        if !listing.listed_slots.is_subset(&covered) {
             let shard_map = cx.data.shard_map();
             retain(listing, |key| covered.contains(shard_map.slot_of(key)));
         }
