@@ -22,8 +22,8 @@ use larder_hub::mailboxes::persistence::SavePace;
 /// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty
 /// pages count towards a container's memory.
 const SYNC_BYTES: usize = 16 << 20;
-/// The same for a save at full speed. The last sync shows no progress to those who wait for the
-/// node, so it must not have gigabytes to write.
+/// Bytes after which any other save syncs. The last sync shows no progress to those who wait for
+/// the node, so it must not have gigabytes to write.
 const FULL_SPEED_SYNC_BYTES: usize = 512 << 20;
 /// Attempts of a snapshot that FLUSHDB, SWAPDB or the first TTL of a hash field interrupts.
 const ATTEMPTS: usize = 3;
@@ -75,12 +75,18 @@ impl Write for ReplacingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;
         self.unsynced_bytes += written;
-        if self.pace == SavePace::Background && self.unsynced_bytes >= SYNC_BYTES
-            || self.unsynced_bytes >= FULL_SPEED_SYNC_BYTES
-        {
+        let is_background = self.pace == SavePace::Background;
+        let max_bytes = if is_background {
+            SYNC_BYTES
+        } else {
+            FULL_SPEED_SYNC_BYTES
+        };
+        if self.unsynced_bytes >= max_bytes {
             self.unsynced_bytes = 0;
             self.file.sync_data()?;
-            OS.drop_cached_pages(&self.file);
+            if is_background {
+                OS.drop_cached_pages(&self.file);
+            }
         }
         Ok(written)
     }

@@ -48,7 +48,11 @@ fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
             continue;
         }
         let pairs = block[at..].iter().zip(&block[earlier..]).take(MATCH_MAX);
-        let length = MATCH_MIN + pairs.skip(MATCH_MIN).take_while(|(own, other)| own == other).count();
+        let length = MATCH_MIN
+            + pairs
+                .skip(MATCH_MIN)
+                .take_while(|(own, other)| own == other)
+                .count();
         put_literals(&block[done..at], out);
         let [high, low] = ((at - earlier - 1) as u16).to_be_bytes();
         match length - 2 {
