@@ -56,10 +56,11 @@ impl SlotTable {
         self.size.awaits_node(now_ms) || self.active_members() < self.size.active
     }
 
+    /// A member that has stepped aside for its links counts as missing.
     fn active_members(&self) -> u16 {
         self.members
             .iter()
-            .filter(|member| member.is_active())
+            .filter(|member| member.accepts_slots())
             .count() as u16
     }
 

@@ -231,10 +231,13 @@ impl SlotOwnership {
         let mut state = self.state.lock();
         state.copies.planned = planned.clone();
         let NodeProcess { id, incarnation } = self.process;
-        if table.is_placed()
-            && table.current_member(id, incarnation).is_some()
-            && table.slots_due_to(id).is_empty()
-        {
+        let Some(member) = table.current_member(id, incarnation) else {
+            return;
+        };
+
+        // A node that has stepped aside needs its copies again when its links work.
+        let may_return = member.weight == 0 && table.awaits_node(self.hub.clock.wall_ms());
+        if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(
                 &mut state,
                 &SlotSet::all().without(planned),
