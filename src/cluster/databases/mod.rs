@@ -52,6 +52,7 @@ pub fn first_placement(
         usize::from(table.replicas),
         &present,
         &[],
+        |_, _| false,
     )[at];
     let id_of = |index: u16| {
         table
@@ -149,13 +150,16 @@ fn with_fewest_databases(table: &SlotTable, all: &[SlotRange], preferred: &[u16]
 }
 
 /// As [`replica_placement::place_replicas`](super::replica_placement::place_replicas), for
-/// databases. Candidates that are `out_of_memory` get new replicas last.
+/// databases. Candidates that are `out_of_memory` get new replicas last. Among equal ones, one that
+/// `has_returned` since the last decision on the database comes first, because it probably has its
+/// keys.
 pub(super) fn place_replicas(
     owners: &[u16],
     candidates: &[Candidate],
     count: usize,
     present: &[[u16; REPLICAS_MAX]],
     out_of_memory: &[u16],
+    has_returned: impl Fn(usize, u16) -> bool,
 ) -> Vec<[u16; REPLICAS_MAX]> {
     let zone = |index: u16| {
         candidates
@@ -182,6 +186,7 @@ pub(super) fn place_replicas(
                     is_new,
                     is_new && out_of_memory.contains(index),
                     copies.count(),
+                    !has_returned(at, *index),
                 )
             };
             let is_possible = |index: &u16| {

@@ -73,6 +73,12 @@ impl SlotTable {
             count,
             database_present,
             out_of_memory,
+            |at, index| {
+                self.range_containing((SLOT_COUNT + at) as u16)
+                    .is_some_and(|range| {
+                        self.members[usize::from(index)].joined_at > range.decided_at
+                    })
+            },
         ));
         for slot in misplaced {
             wanted[slot] = replaced(wanted[slot], owners[slot], targets[slot]);

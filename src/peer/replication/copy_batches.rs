@@ -3,6 +3,10 @@
 //! Each of the databases 1 to 15 is a batch of its own, because records name no database. They are
 //! copied before the hash slots: the loss of a queue costs more than a miss.
 
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
 use crate::node::Node;
 use crate::replication::copy_source::FirstCopy;
 use crate::replication::error::TransferError;
@@ -28,6 +32,8 @@ const LOG_PERIOD_MS: u64 = 60_000;
 #[derive(Default)]
 pub(crate) struct CopyBatches {
     current: SlotSet,
+    /// Dropping it cancels the current batch.
+    wanted: Option<oneshot::Sender<()>>,
     /// Candidates for the next batch, once one has failed or has had too many.
     slots_max: Option<usize>,
     /// A slot that failed alone. The slots behind it come first, so that it does not delay them.
@@ -62,6 +68,32 @@ impl CopyBatches {
                 .collect(),
         };
         Some(self.current.clone())
+    }
+
+    /// The work of the batch that has begun.
+    pub(crate) fn run(
+        &mut self,
+        node: Arc<Node>,
+        to: NodeProcess,
+    ) -> impl Future<Output = EndedBatch> + use<> {
+        let (wanted, cancelled) = oneshot::channel();
+        self.wanted = Some(wanted);
+        let candidates = self.current.clone();
+        async move {
+            tokio::select! {
+                biased;
+                batch = copy_batch(&node, to, candidates.clone()) => batch,
+                _ = cancelled => EndedBatch::failed(candidates, TransferError::Outdated),
+            }
+        }
+    }
+
+    /// Cancels the current batch unless it has a `planned` slot. The copy of a large database would
+    /// otherwise delay a node that has returned with its keys.
+    pub(crate) fn cancel_unless(&mut self, planned: &SlotSet) {
+        if !self.current.intersects(planned) {
+            self.wanted = None;
+        }
     }
 
     /// Records the result of the current batch.
@@ -131,18 +163,22 @@ pub(crate) struct EndedBatch {
     pub(crate) result: Result<(), TransferError>,
 }
 
+impl EndedBatch {
+    fn failed(slots: SlotSet, error: TransferError) -> Self {
+        Self {
+            slots,
+            has_unknown_copy: false,
+            result: Err(error),
+        }
+    }
+}
+
 /// Copies the first of the `candidates`, as many as fit into a batch. A slot counts with what the
 /// node lacks of it.
-pub(crate) async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedBatch {
+async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedBatch {
     let differences = match Differences::find(node, to, &candidates).await {
         Ok(differences) => differences,
-        Err(error) => {
-            return EndedBatch {
-                slots: candidates,
-                has_unknown_copy: false,
-                result: Err(error),
-            };
-        }
+        Err(error) => return EndedBatch::failed(candidates, error),
     };
 
     let keyspace = &node.hub().keyspace;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::InSyncSets;
-use crate::replication::copy_batches::{EndedBatch, copy_batch};
+use crate::replication::copy_batches::EndedBatch;
 use crate::replication::error::TransferError;
 use crate::replication::streams::CopyWork;
 use larder_cluster::copies::CopyState;
@@ -26,9 +26,21 @@ impl InSyncSets {
         let streams = self.node.streams();
         // A slot can have only one export at a time, so its copies to several replicas take turns.
         let mut free = hub.cluster.router.served();
-        for replica in self.replicas.values() {
+        for replica in self.replicas.values_mut() {
+            replica.batches.cancel_unless(&replica.joins);
             free = free.without(replica.batches.current());
+            // The plan must not go back to a full node while a long copy to another one runs.
+            if !replica.batches.current().database_part().is_empty() {
+                for (_, until_ns) in self
+                    .out_of_memory
+                    .iter_mut()
+                    .filter(|(id, _)| **id != replica.process.id)
+                {
+                    *until_ns = hub.clock.mono_ns() + OUT_OF_MEMORY_MS * 1_000_000;
+                }
+            }
         }
+
         let at_risk = self.table.under_replicated_slots();
         for (&process, replica) in &mut self.replicas {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled {
@@ -52,8 +64,8 @@ impl InSyncSets {
                 continue;
             };
             free = free.without(&slots);
-            let node = Arc::clone(&self.node);
-            let copying = async move { (process, copy_batch(&node, process, slots).await) };
+            let batch = replica.batches.run(Arc::clone(&self.node), process);
+            let copying = async move { (process, batch.await) };
             self.copies
                 .spawn_on(copying, self.node.threads().sending(process.id));
         }
