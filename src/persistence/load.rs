@@ -40,6 +40,8 @@ use larder_store::value::rdb::{self, RdbReader, kind};
 const ITEM_MAX_BYTES_MIN: usize = 64 << 20;
 /// Bytes of keys after which they are stored, so that eviction keeps up.
 const STEP_BYTES: usize = 128 * 1024;
+/// A smaller change of the wall clock is no step.
+const CLOCK_STEP_MIN_MS: u64 = 500;
 /// Time between two lines of progress in the log.
 const LOG_MS: u64 = 5_000;
 
@@ -112,6 +114,7 @@ struct LoadOrder {
 /// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have
 /// written. A cluster node loads only a file that a node wrote at its shutdown.
 pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
+    let clock_offset_ms = wall_offset_ms(hub);
     let config = hub.config.load();
     let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
         0 => usize::MAX,
@@ -182,8 +185,16 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     }
     hub.keyspace.end_restore();
     let mut loaded = loader.loaded.into_inner();
-    restore_journals(hub, &mut loaded);
+    // A clock that was ahead has ended keys, which no journal names.
+    if wall_offset_ms(hub).abs_diff(clock_offset_ms) < CLOCK_STEP_MIN_MS {
+        restore_journals(hub, &mut loaded);
+    }
     load_functions(hub, loaded)
+}
+
+/// The wall clock minus the boot clock.
+fn wall_offset_ms(hub: &Hub) -> i64 {
+    hub.clock.wall_ms().cast_signed() - (hub.clock.boot_ns() / 1_000_000).cast_signed()
 }
 
 /// Continues the journals of a cluster node, unless the load has lost keys, which they do not name.

@@ -391,6 +391,10 @@ impl SlotOwnership {
 
     /// Ends copies that are damaged or do not fit, and purges their keys.
     pub fn discard_copies(&self, slots: &SlotSet) {
+        // A change may be half applied, and the next copy may begin before the purge.
+        for slot in slots.iter() {
+            self.hub.keyspace.forget_journal(slot);
+        }
         self.discard(&mut self.state.lock(), slots);
     }
 

@@ -208,6 +208,9 @@ impl Db {
         // Replicas remove expired keys on their own, but late. One that took over before that would
         // repeat the event.
         let is_published_removal = observers.events_enabled && change.entry.is_none();
+        if is_published_removal && let Some(journals) = &mut observers.journals {
+            journals.note_other_record(change.slot);
+        }
         if (change.cause != Cause::Expiry || is_published_removal)
             && let Some(mut writer) = self.log_writer()
             && writer.log.has_slot(change.slot)
@@ -219,8 +222,12 @@ impl Db {
     /// See [`LogWriter::add_access`].
     #[inline(never)]
     pub(crate) fn log_access(&mut self, handle: Handle) {
+        let slot = self.table.slot(handle);
         if let Some(mut writer) = self.log_writer() {
-            writer.add_access(handle);
+            writer.add_access(slot, handle);
+        }
+        if let Some(journals) = self.observers.journals_mut() {
+            journals.note_other_record(slot);
         }
     }
 

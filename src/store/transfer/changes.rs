@@ -94,13 +94,12 @@ impl LogWriter<'_> {
     /// otherwise evict hot keys as if they were cold.
     ///
     /// The record is not a write, so no reply waits for its acknowledgement.
-    pub(crate) fn add_access(&mut self, handle: Handle) {
+    pub(crate) fn add_access(&mut self, slot: LocalSlot, handle: Handle) {
         // A read is not worth the loss of the log.
         if self.log.is_full() {
             return;
         }
         let key = self.encoder.table.key(handle);
-        let slot = self.encoder.table.slot(handle);
         // A key that is encoded at the end of the changeset needs no record: it includes its access
         // statistics.
         if key.len() <= INLINE_KEY_MAX && self.log.has_slot(slot) && !self.log.lists(key) {

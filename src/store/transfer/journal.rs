@@ -74,6 +74,9 @@ pub struct Journal {
     pub(super) sections: Vec<Section>,
     /// The slot has got a replica since its last checkpoint.
     has_new_replica: bool,
+    /// The log has had an access or an expiry since, which only the replicas may record as a
+    /// change.
+    has_other_records: bool,
 }
 
 impl Journal {
@@ -93,6 +96,7 @@ impl Journal {
             return has_keys;
         }
         self.has_new_replica
+            || trims && self.has_other_records
             || trims
                 && self
                     .sections
@@ -123,6 +127,7 @@ impl Journal {
             names: KeyNames::default(),
         });
         self.has_new_replica = false;
+        self.has_other_records = false;
     }
 }
 
@@ -220,6 +225,11 @@ impl Journals {
     pub(super) fn note_replica(&mut self, slot: LocalSlot) {
         self.slots[slot.index()].has_new_replica = true;
         self.lost.retain(|(other, _)| *other != slot);
+    }
+
+    /// Records that the log has an access or an expiry of a key.
+    pub(crate) fn note_other_record(&mut self, slot: LocalSlot) {
+        self.slots[slot.index()].has_other_records = true;
     }
 
     pub(super) fn note_lost(&mut self, slot: LocalSlot, key: &[u8]) {
