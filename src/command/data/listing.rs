@@ -32,6 +32,8 @@ use larder_store::index::scan::BucketCursor;
 const SLICE_ENTRIES: usize = 4096;
 /// The same for the bytes of its matching names.
 const SLICE_BYTES: usize = 128 << 10;
+/// The most that a slice takes beyond the memory that its connection has reserved.
+const UNRESERVED_MAX_BYTES: usize = 2 * SLICE_BYTES;
 
 pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cover = Cover::begin(cx);
@@ -61,29 +63,8 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    let held_bytes = listing.client.listed_bytes.load(Relaxed);
-    let mut names = Reply::default();
-    // A limit of 0 would be none.
-    names.set_limit(room_bytes(cx, held_bytes).map_or(0, |bytes| bytes.max(1)));
-    list_slice(&mut cx.data, &mut listing, pattern, cx.now_ms, &mut names);
-    if names.exceeds_limit() {
-        return Err(match cx.session.link() {
-            Some(_) => REPLY_TOO_LARGE,
-            None => NO_ROOM,
-        });
-    }
-
-    let mut bytes = held_bytes;
-    if !names.is_empty() {
-        bytes += names.pending_bytes() + size_of::<Bytes>();
-        listing.chunks.push(into_chunk(names));
-    }
-
+    collect_slice(cx, &mut listing, pattern)?;
     if !listing.shards.is_empty() {
-        listing.client.listed_bytes.store(bytes, Relaxed);
-        if bytes > held_bytes.max(SLICE_BYTES) {
-            cx.session.reply_memory = ReplyMemory::Awaited(SLICE_BYTES);
-        }
         cx.session.listing = Some(listing);
         cx.session.must_yield = true;
         // Each wait between two slices has a time limit of its own.
@@ -97,9 +78,54 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // The client has the memory for these names already, so they must not be measured and repeated.
     if is_resumed && let Some(limit_bytes) = cx.reply.limit_bytes() {
         cx.reply.set_is_read(false);
-        cx.reply.set_limit(limit_bytes + bytes);
+        cx.reply
+            .set_limit(limit_bytes + listing.client.listed_bytes.load(Relaxed));
     }
     write_reply(cx, &mut listing);
+    Ok(())
+}
+
+/// Adds the next slice to the listing, or asks the connection for the memory that it needs.
+fn collect_slice(cx: &mut Cx<'_>, listing: &mut KeyListing, pattern: &[u8]) -> Result<(), Error> {
+    let held_bytes = listing.client.listed_bytes.load(Relaxed);
+    let room_bytes = room_bytes(cx, held_bytes);
+    let mut names = Reply::default();
+    if let Some(mut limit_bytes) = room_bytes {
+        if cx.reply.is_repeatable() {
+            let reserved_bytes = listing.client.reserved_bytes.load(Relaxed);
+            limit_bytes = limit_bytes.min(reserved_bytes + UNRESERVED_MAX_BYTES);
+        }
+        // A limit of 0 would be none.
+        names.set_limit(limit_bytes.max(1));
+    }
+
+    let start = names.mark();
+    let before = (listing.shards.start, listing.next, listing.count);
+    list_slice(&mut cx.data, listing, pattern, cx.now_ms, &mut names);
+
+    if names.exceeds_limit() {
+        if cx.session.link().is_some() {
+            return Err(REPLY_TOO_LARGE);
+        }
+        if names.limit_bytes() >= room_bytes {
+            return Err(NO_ROOM);
+        }
+        // Very long names were only measured. Many clients may run their first slices before an
+        // evicted one has freed its memory.
+        let bytes = names.take_back(start);
+        if Some(bytes) > room_bytes {
+            return Err(NO_ROOM);
+        }
+        cx.session.reply_memory = ReplyMemory::Awaited(bytes);
+        (listing.shards.start, listing.next, listing.count) = before;
+    } else if !names.is_empty() {
+        let bytes = held_bytes + names.pending_bytes() + size_of::<Bytes>();
+        listing.client.listed_bytes.store(bytes, Relaxed);
+        listing.chunks.push(into_chunk(names));
+        if bytes > SLICE_BYTES && !listing.shards.is_empty() {
+            cx.session.reply_memory = ReplyMemory::Awaited(SLICE_BYTES);
+        }
+    }
     Ok(())
 }
 
