@@ -29,6 +29,7 @@ use larder::peer::transport::noise::{self, ClusterSecret, OPENING_BYTES, Secrets
 use larder::raft::{RaftMessage, RaftReply, StoredState};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
+use larder::store::transfer::journal::Journal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::frame::Frame;
@@ -103,6 +104,7 @@ fn the_contents_of_files_are_frozen() {
     check_postcard::<PersistedState>("file-promise");
     check_postcard::<AgreedUsers>("file-users");
     check_postcard::<SavedNode>("file-snapshot-node");
+    check_postcard::<(u16, Journal)>("file-snapshot-journal");
 }
 
 /// An opening has a new random key each time, so only its acceptance counts. That covers the

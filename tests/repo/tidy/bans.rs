@@ -142,6 +142,8 @@ const BANS: &[Ban] = &[
             "src/peer/rpc/abridged.rs",
             "src/peer/rpc/message.rs",
             "src/peer/transport/frame.rs",
+            "src/persistence/load.rs",
+            "src/persistence/save.rs",
         ],
         instead: "an encoded type needs samples in tests/persistence/formats, and then an exception here",
     },
