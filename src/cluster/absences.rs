@@ -355,6 +355,19 @@ mod tests {
     }
 
     #[test]
+    fn a_restarting_node_is_expected_back_until_its_wait_ends() {
+        let much_later_ms = 3_600_000;
+        let mut table = new_cluster(3, 0);
+        let restart = absent(&table, &[1], MembershipState::Restarting, 30);
+        commit(&mut table, &restart);
+        assert!(table.awaits_node(much_later_ms));
+
+        let end = end_of_wait(&table, 1);
+        commit(&mut table, &end);
+        assert!(!table.awaits_node(much_later_ms));
+    }
+
+    #[test]
     fn only_the_time_without_new_progress_counts() {
         for (next, remaining_ms) in [(6, 9_900), (5, 1_900), (1, 1_900)] {
             let mut leader = Leader::new();

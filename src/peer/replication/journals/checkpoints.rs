@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::replication::checksum::digest_seed;
 use crate::replication::clock_steps;
 use crate::task_yield::{LOCK_WAIT, yield_to_others};
-use larder_cluster::slot_table::{Member, SlotTable};
+use larder_cluster::slot_table::SlotTable;
 use larder_store::transfer::journal::Checkpoint;
 use larder_store::value::digest::of_bytes;
 
@@ -72,7 +72,6 @@ pub(crate) async fn run(node: Arc<Node>) {
 fn is_whole(node: &Node, table: &SlotTable) -> bool {
     table.is_placed()
         && !table.awaits_node(node.clock().wall_ms())
-        && !table.members.iter().any(Member::is_awaited)
         && table.misplaced_slots().is_empty()
         && table.under_replicated() == 0
         && !node.streams().copy_work().is_planned
