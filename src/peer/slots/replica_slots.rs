@@ -235,8 +235,16 @@ impl SlotOwnership {
             return;
         };
 
-        // A node that has stepped aside needs its copies again when its links work.
-        let may_return = member.weight == 0 && table.awaits_node(self.hub.clock.wall_ms());
+        // The plan avoids a broken link, but its ends need their copies again when it works. That
+        // holds until one of them has stepped aside, and for that one while it is expected back.
+        let may_return = if member.weight == 0 {
+            table.awaits_node(self.hub.clock.wall_ms())
+        } else {
+            let links = table.broken_links();
+            links
+                .iter()
+                .any(|link| link.from.accepts_slots() && link.to.accepts_slots())
+        };
         if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(
                 &mut state,
