@@ -302,7 +302,7 @@ fn it_names_the_commands_settings_and_keys_that_would_not_work() {
     assert_no_number(&output, "when the cache is warm");
     for part in [
         "VADD: 1 call",
-        "maxmemory-policy is the default only under Redis's name",
+        "maxmemory-policy must be set if no key may be evicted",
         "io-threads is ignored",
         "tls-key-file-pass is refused",
         "a type that Larder lacks",
