@@ -51,12 +51,17 @@ impl ClusterSize {
 }
 
 impl SlotTable {
-    /// Whether a node is missing or about to stop, and is still expected back at this Unix time.
-    /// One that saves or loads its snapshot is expected for as long as that makes progress.
+    /// Whether a node is missing, or about to stop or step aside, and is still expected back at
+    /// this Unix time. One that saves or loads its snapshot is expected for as long as that makes
+    /// progress.
     pub fn awaits_node(&self, now_ms: u64) -> bool {
         self.size.awaits_node(now_ms)
             || self.active_members() < self.size.active
             || self.members.iter().any(Member::is_awaited)
+            || self
+                .members
+                .iter()
+                .any(|member| member.accepts_slots() && self.must_step_aside(member.id))
     }
 
     /// A member that has stepped aside for its links counts as missing.

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
 use crate::replication::error::TransferError;
+use crate::replication::journals::checkpoints::add_checkpoints;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::pause::Pause;
 use crate::table_client::SubmitError;
@@ -161,6 +162,9 @@ impl HandOver<'_> {
 
     /// After an error, this node serves the slots that it still owns.
     async fn execute(&self) -> Result<(), TransferError> {
+        // A new replica needs a checkpoint in common with those that may leave after the hand-over.
+        add_checkpoints(self.node, false).await;
+
         // The pause is short only if the replicas have almost all changes before it.
         let caught_up = timeout(
             Duration::from_millis(CATCH_UP_MAX_MS),

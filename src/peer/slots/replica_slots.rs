@@ -235,16 +235,9 @@ impl SlotOwnership {
             return;
         };
 
-        // The plan avoids a broken link, but its ends need their copies again when it works. That
-        // holds until one of them has stepped aside, and for that one while it is expected back.
-        let may_return = if member.weight == 0 {
-            table.awaits_node(self.hub.clock.wall_ms())
-        } else {
-            let links = table.broken_links();
-            links
-                .iter()
-                .any(|link| link.from.accepts_slots() && link.to.accepts_slots())
-        };
+        // The plan avoids a broken link, but its ends need their copies again when it works.
+        let is_avoided = member.weight == 0 || !table.broken_links().is_empty();
+        let may_return = is_avoided && table.awaits_node(self.hub.clock.wall_ms());
         if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(
                 &mut state,

@@ -318,7 +318,12 @@ impl World {
             } else {
                 0.95 + self.rng.below(101) as f64 / 1000.0
             },
-            offset_ms: self.rng.below(7_200_000),
+            // The wait for a missing node counts by wall clocks, which must roughly agree for it.
+            offset_ms: self.rng.below(if self.has_exact_clocks {
+                60_000
+            } else {
+                7_200_000
+            }),
             seed: self.rng.next_u64(),
             replicas: self.replicas,
             failure_grace_s: self.failure_grace_s,

@@ -32,7 +32,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     // The positions in the logs after the last round, unless the table has changed since.
     let mut positions: Option<Vec<u64>> = None;
     let mut quiet_rounds = 0;
-    for round in 0.. {
+    loop {
         let next_round = async {
             if quiet_rounds >= QUIET_ROUNDS {
                 let _ = activity.clone().changed().await;
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     .streams()
                     .counted_have_applied(&table.owned_slots(node.id()), &positions)
         });
-        positions = Some(add_checkpoints(&node, round, trims).await);
+        positions = Some(add_checkpoints(&node, trims).await);
     }
 }
 
@@ -77,8 +77,8 @@ fn is_whole(node: &Node, table: &SlotTable) -> bool {
         && !node.streams().copy_work().is_planned
 }
 
-/// Returns for each shard the changeset that has its checkpoints.
-async fn add_checkpoints(node: &Node, round: u64, trims: bool) -> Vec<u64> {
+/// Runs one round. Returns for each shard the changeset that has its checkpoints.
+pub(crate) async fn add_checkpoints(node: &Node, trims: bool) -> Vec<u64> {
     let hub = node.hub();
     let mut positions = vec![0; hub.keyspace.shards()];
     // Keys expire at different times then, so the copies are not equal until they are repaired.
@@ -92,6 +92,7 @@ async fn add_checkpoints(node: &Node, round: u64, trims: bool) -> Vec<u64> {
     }
 
     let seed = digest_seed(node.id(), node.incarnation());
+    let round = node.streams().next_number();
     let id = of_bytes(seed, round, &hub.clock.wall_ms().to_le_bytes());
     for shard in hub
         .keyspace

@@ -116,7 +116,7 @@ impl ReplicaStreams {
         }
     }
 
-    /// A number that is higher than those of all earlier streams and first copies.
+    /// A number that is higher than those of all earlier streams, first copies and checkpoints.
     pub fn next_number(&self) -> u64 {
         self.state.lock().next_number()
     }
