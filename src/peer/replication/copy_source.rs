@@ -24,7 +24,7 @@ use crate::replication::handover::PAUSE_MAX_MS;
 use crate::replication::journals::differences::Differences;
 use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::{RpcError, RpcReply};
-use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
 use crate::slots::pause::Pause;
 use crate::task_yield::{wait_for_shards, yield_to_others};
 use crate::transport::threads::task_result;
@@ -364,7 +364,7 @@ impl<'a> FirstCopy<'a> {
             let request = RpcRequest::CopyRecords {
                 copy: self.number,
                 sequence: self.sent_messages,
-                now_ms: self.node.clock().wall_ms(),
+                sent: SendTime::now(self.node.clock()),
             };
             self.record_sent();
             let records = std::mem::take(&mut self.buffer);

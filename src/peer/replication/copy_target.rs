@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use crate::replication::error::RequestRefused;
-use crate::rpc::message::CopyRequest;
+use crate::replication::primary_clock::PrimaryClock;
+use crate::rpc::message::{CopyRequest, SendTime};
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
@@ -26,6 +27,7 @@ pub struct IncomingCopy {
     /// Shards of the slots, as bits.
     shards: ShardSet,
     incoming: IncomingSlots,
+    clock: PrimaryClock,
     /// Number of received messages.
     messages: u64,
     /// Revision of the node's copies at the last check.
@@ -53,23 +55,25 @@ impl IncomingCopy {
             request,
             slots,
             incoming,
+            clock: PrimaryClock::default(),
             messages: 0,
             revision: 0,
         })
     }
 
-    /// Applies the next message, which the primary sent at `sent_ms` by its clock.
+    /// Applies the next message.
     pub async fn apply(
         &mut self,
         sequence: u64,
-        sent_ms: u64,
+        sent: SendTime,
         records: &[u8],
     ) -> Result<(), RequestRefused> {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
+        let primary_ms = self.clock.wall_ms(sent, self.hub.clock.boot_ns());
         self.incoming
-            .set_clock_offset(sent_ms, self.hub.clock.wall_ms());
+            .set_clock_offset(primary_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;
         self.hub
             .process

@@ -18,6 +18,7 @@
 //! Replica:
 //! - `receiver`: applies the changes of each primary, in order, and on several threads
 //! - `copy_target`: receives a first copy
+//! - `primary_clock`: the time at the primary, by which expirations are converted
 //!
 //! Both:
 //! - `changesets`: format of the changes in a message
@@ -48,6 +49,7 @@ pub(crate) mod handover;
 pub(crate) mod in_sync;
 pub mod journals;
 mod lag;
+mod primary_clock;
 pub mod receiver;
 pub(crate) mod repair;
 pub(crate) mod sender;

@@ -20,7 +20,7 @@ use crate::replication::receiver::RESPONSE_WAIT_MS;
 use crate::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES, Reach};
 use crate::replication::streams::UnsealedShards;
 use crate::rpc::client::RpcError;
-use crate::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::tick::{self, TICK_MS};
 use crate::transport::pool::{LinkError, Occupant};
@@ -146,7 +146,7 @@ async fn fetch_responses(node: &Node, from: NodeProcess) {
     let request = RpcRequest::Changesets {
         stream: 0,
         sequence: 0,
-        now_ms: 0,
+        sent: SendTime::default(),
         known_missing: 0,
     };
     let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);

@@ -8,6 +8,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use larder_base::clock::Clock;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
 use larder_cluster::id::NodeId;
@@ -22,6 +23,24 @@ use larder_store::transfer::slot_journal::{JournalSpan, JournalTail};
 const MESSAGE_TAG: u8 = b'N';
 /// Length of the tag and of the length field.
 const HEADER_BYTES: usize = 5;
+
+/// The clocks of a primary when it sends keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendTime {
+    /// Unix time.
+    pub wall_ms: u64,
+    pub boot_ms: u64,
+}
+
+impl SendTime {
+    /// Reads the clocks.
+    pub fn now(clock: &Clock) -> Self {
+        Self {
+            wall_ms: clock.wall_ms(),
+            boot_ms: clock.boot_ns() / 1_000_000,
+        }
+    }
+}
 
 /// Request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,8 +137,7 @@ pub enum RpcRequest {
         stream: u64,
         /// Number of the message within the stream, from 0.
         sequence: u64,
-        /// The wall clock of the primary, in Unix ms.
-        now_ms: u64,
+        sent: SendTime,
         /// Number of lost keys of which the primary has learned in this stream.
         known_missing: u64,
     },
@@ -158,8 +176,7 @@ pub enum RpcRequest {
         copy: u64,
         /// Number of the message within the copy, from 0.
         sequence: u64,
-        /// The wall clock of the primary, in Unix ms.
-        now_ms: u64,
+        sent: SendTime,
     },
     /// End of the records of a first copy.
     CompleteCopy {
@@ -297,7 +314,7 @@ pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Option<(T, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use super::{RpcRequest, RpcResponse, decode, encode};
+    use super::{RpcRequest, RpcResponse, SendTime, decode, encode};
 
     #[test]
     fn messages_survive_a_round_trip() {
@@ -305,7 +322,7 @@ mod tests {
             &RpcRequest::CopyRecords {
                 copy: 7,
                 sequence: 9,
-                now_ms: 5,
+                sent: SendTime::default(),
             },
             b"tail",
         );
@@ -315,7 +332,7 @@ mod tests {
                 RpcRequest::CopyRecords {
                     copy: 7,
                     sequence: 9,
-                    now_ms: 5
+                    sent: SendTime::default()
                 },
                 &b"tail"[..]
             ))

@@ -25,7 +25,7 @@ use larder::peer::replication::changesets::{ChangesetPart, put_change};
 use larder::peer::replication::receiver::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
-use larder::peer::rpc::message::{RpcRequest, RpcResponse};
+use larder::peer::rpc::message::{RpcRequest, RpcResponse, SendTime};
 use larder::peer::slots::claim::Claim;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::peer::start::{NodeConfig, start};
@@ -219,11 +219,10 @@ impl Pair {
             dialed_addr: address,
             cluster_name: String::new(),
         };
-        let now_ms = replica.hub().clock.wall_ms();
         let request = RpcRequest::Changesets {
             stream,
             sequence,
-            now_ms,
+            sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
         };
         replica

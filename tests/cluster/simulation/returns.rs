@@ -379,6 +379,21 @@ pub fn a_return_leaves_equal_copies_after_writes_in_flight(seed: u64) {
     scene.come_back();
 }
 
+/// Writes with TTLs wait in the socket of a paused replica. The longer pauses cause a failover.
+pub fn a_return_leaves_equal_copies_after_delayed_writes(seed: u64) {
+    let mut scene = Scene::of_three(seed);
+    scene.absence = Absence::Pause;
+    let [_, replica] = scene.holders();
+    scene.change(0);
+    scene.world.pass(50);
+
+    let pause_ms = case_of(seed, &[700, 1_600, 2_000, 2_400]);
+    scene.world.freeze(replica, pause_ms);
+    scene.run(0, &["SET", &key(0), "2", "PX", &HOUR_MS.to_string()]);
+    scene.world.pass(pause_ms);
+    scene.come_back();
+}
+
 pub fn a_return_leaves_equal_copies_after_a_flush_or_purge(seed: u64) {
     let mut scene = Scene::of_three(seed);
     scene.leave();

@@ -248,6 +248,10 @@ pub const SCRIPTS: &[Script] = &[
         returns::a_return_leaves_equal_copies_after_a_second_failover,
         8
     ),
+    script!(
+        returns::a_return_leaves_equal_copies_after_delayed_writes,
+        8
+    ),
     script!(returns::a_return_leaves_equal_copies_after_an_overflow, 8),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),

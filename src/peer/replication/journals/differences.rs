@@ -20,7 +20,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Spans that one request names.
 const SPANS_PER_PAGE: usize = 512;
 /// How far the other node's clock may have moved against this one's since a checkpoint. Its
-/// unchanged keys expire that much earlier. A checkpoint that it has got late looks like a move
+/// unchanged keys expire that much earlier. A slow response looks like a move
 /// back, which ends no key early.
 const CLOCK_SHIFT_MS: RangeInclusive<i64> = -2_000..=500;
 

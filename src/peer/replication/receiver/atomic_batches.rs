@@ -36,7 +36,7 @@ pub(super) struct AtomicBatch {
     /// Counts those of a long batch until it is applied.
     pub _memory: ArrivingChange,
     /// The wall clocks of the primary and of this node at the last message of the atomic batch.
-    pub sent_ms: u64,
+    pub primary_ms: u64,
     pub received_ms: u64,
 }
 
@@ -154,7 +154,7 @@ impl Applier {
     ) -> Result<Vec<LostKey>, BatchError> {
         let keyspace = &self.hub.keyspace;
         let mut incoming = IncomingSlots::of_hidden(slots.iter());
-        incoming.set_clock_offset(batch.sent_ms, batch.received_ms);
+        incoming.set_clock_offset(batch.primary_ms, batch.received_ms);
 
         let shards = keyspace.shard_map().shards_of(slots.iter());
         wait_for_training(keyspace).await;

@@ -27,9 +27,10 @@ use crate::replication::changesets::{self, ChangesetPart, PartialBatch};
 use crate::replication::checksum;
 use crate::replication::copy_target::IncomingCopy;
 use crate::replication::error::RequestRefused;
+use crate::replication::primary_clock::PrimaryClock;
 use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::RpcClient;
-use crate::rpc::message::{self, CopyRequest, RpcRequest, RpcResponse};
+use crate::rpc::message::{self, CopyRequest, RpcRequest, RpcResponse, SendTime};
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
 use crate::transport::frame::PeerHello;
@@ -92,8 +93,7 @@ struct StreamQueue {
 
 struct QueuedChangesets {
     sequence: u64,
-    /// Wall clock of the primary.
-    sent_ms: u64,
+    sent: SendTime,
     known_missing: u64,
     payload: Bytes,
     _room: OwnedSemaphorePermit,
@@ -105,6 +105,7 @@ struct Copies {
     stream: u64,
     /// Number of applied messages of the stream.
     messages: u64,
+    clock: PrimaryClock,
     present: CopiesOf,
     /// Slots of which the primary believes that this node has a copy.
     promised: SlotSet,
@@ -194,9 +195,9 @@ impl ReplicaReceiver {
             RpcRequest::CopyRecords {
                 copy,
                 sequence,
-                now_ms,
+                sent,
             } => {
-                self.continue_copy(&primary, *copy, *sequence, *now_ms, payload)
+                self.continue_copy(&primary, *copy, *sequence, *sent, payload)
                     .await
             }
             RpcRequest::CompleteCopy { copy, messages } => {
@@ -312,7 +313,7 @@ impl ReplicaReceiver {
         primary: &Primary,
         number: u64,
         sequence: u64,
-        sent_ms: u64,
+        sent: SendTime,
         records: &[u8],
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
@@ -320,7 +321,7 @@ impl ReplicaReceiver {
             .as_mut()
             .filter(|copy| copy.request.copy == number)
             .ok_or("the copy has ended")?;
-        copy.apply(sequence, sent_ms, records).await?;
+        copy.apply(sequence, sent, records).await?;
         self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
         Ok(RpcResponse::Done)
     }
@@ -364,6 +365,7 @@ impl ReplicaReceiver {
 
         copies.stream = stream;
         copies.messages = 0;
+        copies.clock = PrimaryClock::default();
         copies.first_missing = 0;
         // The primary sends an incomplete atomic batch again from its first changeset.
         copies.batches.clear();
@@ -440,7 +442,7 @@ impl ReplicaReceiver {
         let RpcRequest::Changesets {
             stream,
             sequence,
-            now_ms: sent_ms,
+            sent,
             known_missing,
         } = *request
         else {
@@ -461,7 +463,7 @@ impl ReplicaReceiver {
             Ok(room) => {
                 let changesets = QueuedChangesets {
                     sequence,
-                    sent_ms,
+                    sent,
                     known_missing,
                     payload,
                     _room: room,
@@ -680,6 +682,7 @@ impl ReplicaReceiver {
             .drain(..known.min(copies.missing.len()))
             .count() as u64;
 
+        let primary_ms = copies.clock.wall_ms(message.sent, self.hub.clock.boot_ns());
         let received_ms = self.hub.clock.wall_ms();
         for part in changesets::parts(&message.payload) {
             let ChangesetPart {
@@ -719,7 +722,7 @@ impl ReplicaReceiver {
                 changeset: number,
                 chunks,
                 _memory: memory,
-                sent_ms: message.sent_ms,
+                primary_ms,
                 received_ms,
             });
         }

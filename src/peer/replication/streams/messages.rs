@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use super::ReplicaStreams;
 use crate::replication::stream::Stream;
-use crate::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -124,7 +124,7 @@ impl ReplicaStreams {
             let request = RpcRequest::Changesets {
                 stream: number,
                 sequence,
-                now_ms: self.hub.clock.wall_ms(),
+                sent: SendTime::now(&self.hub.clock),
                 known_missing,
             };
 
