@@ -214,9 +214,7 @@ fn restore_journals(hub: &Hub, loaded: &mut Loaded) {
     }
     // Maintenance may evict at any time, and only from here on do the journals record that.
     if hub.keyspace.removals().evicted > 0 {
-        for slot in slots {
-            hub.keyspace.forget_journal(slot);
-        }
+        hub.keyspace.forget_journals(slots);
     }
 }
 

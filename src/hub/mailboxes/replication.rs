@@ -335,22 +335,27 @@ impl Replication {
 
     /// Those of the slots with a change that a replica that counts, or a detached copy, may lack.
     pub fn unreplicated(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
-        let is_unreplicated = |slot: &Slot| {
-            let shard = self.shard_map.shard_of(*slot);
-            let changeset = keyspace
-                .lock(shard)
-                .last_logged_change(self.shard_map.slot_in_shard(*slot));
+        let mut last_changes = Vec::new();
+        keyspace.with_shards_of(slots.iter(), |slot, shard, local| {
+            last_changes.push((slot, shard.last_logged_change(local)));
+        });
+
+        let mut unreplicated = SlotSet::default();
+        for (slot, changeset) in last_changes {
+            let shard = self.shard_map.shard_of(slot);
             let at = changeset.map(|changeset| WritePosition {
-                slot: Some(*slot),
+                slot: Some(slot),
                 shard: shard as u8,
                 changeset,
             });
             let progress = self.shards[shard].lock();
-            at.map_or(progress.missed.contains(slot), |at| {
+            if at.map_or(progress.missed.contains(&slot), |at| {
                 !progress.is_applied(at)
-            })
-        };
-        slots.iter().filter(is_unreplicated).collect()
+            }) {
+                unreplicated.insert(slot);
+            }
+        }
+        unreplicated
     }
 
     /// Records that a slot has a new epoch, at this node or another. Call it before its replicas

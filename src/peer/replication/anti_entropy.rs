@@ -119,7 +119,7 @@ fn replace_copies(node: &Node, replica: NodeProcess, diverged: &SlotSet) {
     for slot in diverged.iter() {
         increment(&node.hub().cluster.counters.diverged_slots);
         // No journal need know of the difference.
-        node.hub().keyspace.forget_journal(slot);
+        node.hub().keyspace.forget_journals([slot]);
         tracing::error!(
             "the copy of slot {} on node {} has diverged and is being replaced; please report this",
             slot.number(),

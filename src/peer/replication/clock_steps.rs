@@ -68,9 +68,7 @@ async fn announce_steps(node: &Node) {
                 "the clock has changed by {step_ms} ms; the TTLs of the copies are being repaired"
             );
             // The step may have ended keys, which no journal records.
-            for slot in SlotSet::all().iter() {
-                node.hub().keyspace.forget_journal(slot);
-            }
+            node.hub().keyspace.forget_journals(SlotSet::all().iter());
             steps += 1;
             recent_until_ms = Some(node.now_ms() + RECENT_MS);
             node.gossip()

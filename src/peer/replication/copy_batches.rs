@@ -202,7 +202,7 @@ async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedB
     }
 
     let bytes = if needs_room {
-        slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum()
+        keyspace.slots_bytes(slots.iter())
     } else {
         0
     };

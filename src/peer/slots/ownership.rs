@@ -200,9 +200,7 @@ impl SlotOwnership {
             self.hub.replication.record_failover();
         }
         // DBSIZE and SCAN must not show stale keys until they are purged.
-        for slot in lost.iter() {
-            self.hub.keyspace.hide_slot(slot);
-        }
+        self.hub.keyspace.hide_slots(lost.iter());
         if !lost.is_empty() {
             // Other nodes will change these keys without this one noticing, so no watch or fill
             // lease may outlast the loss.
@@ -318,24 +316,27 @@ impl SlotOwnership {
             &arrived.iter().map(|(slot, _)| *slot).collect(),
             LocalEvent::TakeOver,
         );
+        let mut taken = SlotSet::default();
         for (slot, range) in arrived {
             // A forbidden transition has the keys purged first.
             if !state.dirty.contains(slot) {
-                self.take_over(state, slot, range, complete.contains(slot));
-                ready.insert(slot);
+                Self::take_over(state, slot, range, complete.contains(slot));
+                taken.insert(slot);
             }
         }
-        ready.without(&state.paused).without(&state.unlogged.all)
-    }
-
-    fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange, has_copy: bool) {
-        state.epochs[usize::from(slot.number())] = range.epoch;
         // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before
         // the log has begun. The replicas would keep such a key, and a later DEL would find nothing
         // to log.
-        if has_copy && range.in_sync == NO_REPLICAS {
-            self.hub.keyspace.show_slot(slot);
-        }
+        let shown = taken.intersection(&complete).without(&state.unlogged.all);
+        self.hub.keyspace.show_slots(shown.iter());
+        ready
+            .union(&taken)
+            .without(&state.paused)
+            .without(&state.unlogged.all)
+    }
+
+    fn take_over(state: &mut OwnershipState, slot: Slot, range: &SlotRange, has_copy: bool) {
+        state.epochs[usize::from(slot.number())] = range.epoch;
         // A recovery may return a slot to an owner that has given its keys away since.
         if !has_copy && (range.continues != 0 || state.view.table.predates_recovery(range.epoch)) {
             state.unannounced_losses.insert(slot);
@@ -387,9 +388,9 @@ impl SlotOwnership {
             state.unlogged.continued.is_subset(&state.unlogged.all),
             "a slot that is still hidden is not served",
         );
-        for slot in state.unlogged.continued.intersection(slots).iter() {
-            self.hub.keyspace.show_slot(slot);
-        }
+        self.hub
+            .keyspace
+            .show_slots(state.unlogged.continued.intersection(slots).iter());
         // Another thread may have taken further slots over since these were read.
         state.unlogged.all = state.unlogged.all.without(slots);
         state.unlogged.continued = state.unlogged.continued.without(slots);
@@ -420,7 +421,7 @@ impl SlotOwnership {
                 break;
             }
             state.dirty.remove(slot);
-            self.hub.keyspace.show_slot(slot);
+            self.hub.keyspace.show_slots([slot]);
             has_own |= state.view.is_local(slot);
             // Empty slots are cheap, but a step removes the keys of only one slot, because it holds
             // the lock.
@@ -479,11 +480,9 @@ impl SlotOwnership {
     }
 
     fn suspend_eviction(&self, slots: &SlotSet, is_paused: bool) {
-        for slot in slots.iter() {
-            self.hub.keyspace.with_slot(slot, |db, number| {
-                SlotRole::new(db, number).set_paused(is_paused)
-            });
-        }
+        self.hub.keyspace.with_slots(slots.iter(), |_, db, number| {
+            SlotRole::new(db, number).set_paused(is_paused);
+        });
     }
 
     /// Withdraws slots, and waits until no command runs in them. A command checks its slot under

@@ -67,9 +67,9 @@ impl SlotOwnership {
         // Only the owner and the in-sync members are known to have the keys with which the new
         // epoch begins.
         let continued = continued.intersection(&owned.union(&in_sync));
-        for slot in lost.intersection(&continued).iter() {
-            self.hub.keyspace.set_replica_slot(slot, true);
-        }
+        self.hub
+            .keyspace
+            .set_replica_slots(lost.intersection(&continued).iter(), true);
         let facts = [
             &unchanged.without(lost),
             &continued,
@@ -124,9 +124,7 @@ impl SlotOwnership {
         slots: &SlotSet,
         event: LocalEvent,
     ) {
-        for slot in slots.iter() {
-            self.hub.keyspace.set_replica_slot(slot, true);
-        }
+        self.hub.keyspace.set_replica_slots(slots.iter(), true);
         state.dirty = state.dirty.without(slots);
         self.apply(state, slots, event);
     }
@@ -250,12 +248,7 @@ impl SlotOwnership {
     /// Additional memory for copies of slots with about `bytes`. They replace the keys that this
     /// node has there.
     pub fn copy_growth_bytes(&self, slots: &SlotSet, bytes: u64) -> u64 {
-        bytes.saturating_sub(
-            slots
-                .iter()
-                .map(|slot| self.hub.keyspace.slot_bytes(slot))
-                .sum(),
-        )
+        bytes.saturating_sub(self.hub.keyspace.slots_bytes(slots.iter()))
     }
 
     /// Whether this node takes copies of slots that need `growth_bytes`. If they do not fit, it
@@ -393,9 +386,7 @@ impl SlotOwnership {
     /// Ends copies that are damaged or do not fit, and purges their keys.
     pub fn discard_copies(&self, slots: &SlotSet) {
         // A change may be half applied, and the next copy may begin before the purge.
-        for slot in slots.iter() {
-            self.hub.keyspace.forget_journal(slot);
-        }
+        self.hub.keyspace.forget_journals(slots.iter());
         self.discard(&mut self.state.lock(), slots);
     }
 

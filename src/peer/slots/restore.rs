@@ -106,10 +106,9 @@ impl SlotOwnership {
         } else {
             SlotSet::all()
         };
-        for slot in others.iter().filter(|slot| keyspace.slot_len(*slot) > 0) {
-            keyspace.hide_slot(slot);
-            state.dirty.insert(slot);
-        }
+        let stale = SlotSet::from_iter(keyspace.slots_with_keys(others.iter()));
+        keyspace.hide_slots(stale.iter());
+        state.dirty = state.dirty.union(&stale);
         self.has_dirty_slots.notify_one();
         if !is_restored {
             return;

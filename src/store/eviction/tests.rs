@@ -195,7 +195,7 @@ fn a_hash_tag_that_has_become_cold_gives_way() {
 #[test]
 fn copies_do_not_displace_the_keys_of_their_shard() {
     let keyspace = cache(3, Policy::AllkeysLru);
-    keyspace.set_replica_slot(slot_of(b"{copy}"), true);
+    keyspace.set_replica_slots([slot_of(b"{copy}")], true);
     write(&keyspace, "{copy}", 0..2000, HOUR_MS);
     write(&keyspace, "own", 0..12_000, HOUR_MS);
     assert_eq!(read(&keyspace, "own", 10_000..12_000), 2000);
@@ -207,10 +207,10 @@ fn keys_that_were_taken_over_leave_with_the_own_keys_of_their_age() {
     for policy in QUEUE_POLICIES.into_iter().chain([Policy::VolatileTtl]) {
         let keyspace = keyspace(2, policy, 1);
         let names = tagged_names(6000);
-        keyspace.set_replica_slot(slot_of(b"a"), true);
+        keyspace.set_replica_slots([slot_of(b"a")], true);
         write_slowly(&keyspace, &names, START_MS);
 
-        keyspace.show_slot(slot_of(b"a"));
+        keyspace.show_slots([slot_of(b"a")]);
         assert_next_victims(&keyspace, &names);
     }
 }
@@ -248,7 +248,7 @@ fn a_change_of_role_visits_only_the_keys_of_its_slot() {
     write(&keyspace, "{a}", 0..100, HOUR_MS);
 
     for is_replica in [true, false] {
-        keyspace.set_replica_slot(slot_of(b"a"), is_replica);
+        keyspace.set_replica_slots([slot_of(b"a")], is_replica);
         each_shard(&keyspace, |db| {
             let mut slice = EvictionSlice::default();
             assert!(!Evictor::new(db).rebuild(&mut slice));
@@ -278,11 +278,11 @@ fn only_the_primary_evicts_the_keys_of_a_slot() {
         let lasting = usize::from(policy.is_volatile());
         keyspace.set_policy(policy);
 
-        keyspace.set_replica_slot(slot_of(b"a"), true);
+        keyspace.set_replica_slots([slot_of(b"a")], true);
         assert_eq!(evict_all(&keyspace, 0), lasting, "{policy:?}");
         assert_eq!(keyspace.slot_len(slot_of(b"a")), 3000, "{policy:?}");
 
-        keyspace.show_slot(slot_of(b"a"));
+        keyspace.show_slots([slot_of(b"a")]);
         assert_eq!(evict_all(&keyspace, 0), lasting, "{policy:?}");
     }
 }

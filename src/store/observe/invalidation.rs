@@ -266,13 +266,13 @@ mod tests {
         }
         assert_eq!(names(&taken), [("before".into(), false)]);
         assert!(!keyspace.has_modified_keys(), "it was taken under the lock");
-        keyspace.hide_slot(key.slot);
+        keyspace.hide_slots([key.slot]);
         set(&keyspace, 0, b"before", ExpiryUpdate::Clear, 1_000);
         assert!(
             !keyspace.has_modified_keys(),
             "no client sees a hidden slot"
         );
-        keyspace.show_slot(key.slot);
+        keyspace.show_slots([key.slot]);
         for shard in 0..keyspace.shards() {
             keyspace.lock(shard).set_modified_keys_enabled(false);
         }

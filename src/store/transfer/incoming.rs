@@ -225,9 +225,7 @@ impl IncomingSlots {
     /// Hides slots of one database and accepts their records. They keep their keys until a record
     /// replaces or removes them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
-        for &slot in slots {
-            keyspace.hide_slot(slot);
-        }
+        keyspace.hide_slots(slots.iter().copied());
         Self {
             is_copy: true,
             ..Self::of_hidden(slots.iter().copied())

@@ -30,15 +30,9 @@ impl Keyspace {
     /// [`WriteHistory::record_replicated`](crate::write_order::WriteHistory::record_replicated) for
     /// these slots. `now_ms` is on the monotonic clock. No lock may be held.
     pub fn record_replicated(&self, slots: impl Iterator<Item = Slot>, now_ms: u64) {
-        let mut locked: Option<ShardGuard<'_>> = None;
-        for slot in slots {
-            let shard = self.shard_map().shard_of(slot);
-            drop(locked.take_if(|guard| guard.number() != shard));
-            let guard = locked.get_or_insert_with(|| self.lock(shard));
-            guard
-                .history
-                .record_replicated(self.shard_map().slot_in_shard(slot), now_ms.cast_signed());
-        }
+        self.with_shards_of(slots, |_, shard, local| {
+            shard.history.record_replicated(local, now_ms.cast_signed());
+        });
     }
 
     /// Bound of the backlog: the sealed changesets of all shards that some replica has not applied.

@@ -1,5 +1,6 @@
 //! The interface of the [journals](super::journal), for the crates `peer` and `persistence`.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -93,9 +94,13 @@ impl ShardGuard<'_> {
 }
 
 impl Keyspace {
-    /// The checkpoints in a slot's journal, from the latest to the earliest.
-    pub fn journal_tails(&self, slot: Slot) -> Vec<JournalTail> {
-        self.with_slot(slot, |db, local| {
+    /// The checkpoints in the journals of slots, from the latest to the earliest.
+    pub fn journal_tails(
+        &self,
+        slots: impl IntoIterator<Item = Slot>,
+    ) -> BTreeMap<Slot, Vec<JournalTail>> {
+        let mut all = BTreeMap::new();
+        self.with_slots(slots, |slot, db, local| {
             let mut tails = Vec::new();
             let mut name_bytes = 0;
             for (section, sections) in sections_of(db, local).iter().rev().zip(1..) {
@@ -108,8 +113,9 @@ impl Keyspace {
                     });
                 }
             }
-            tails
-        })
+            all.insert(slot, tails);
+        });
+        all
     }
 
     /// The names of the first sections of the spans, in order: at least one section, and about
@@ -139,10 +145,10 @@ impl Keyspace {
         Some(page)
     }
 
-    /// Drops the journal of a slot whose keys may have changed without a record, so that its next
-    /// copy is made anew.
-    pub fn forget_journal(&self, slot: Slot) {
-        self.with_slot(slot, |db, local| {
+    /// Drops the journals of slots whose keys may have changed without a record, so that their
+    /// next copies are made anew.
+    pub fn forget_journals(&self, slots: impl IntoIterator<Item = Slot>) {
+        self.with_slots(slots, |_, db, local| {
             if let Some(journals) = db.observers_mut().journals_mut() {
                 journals.forget(local);
             }

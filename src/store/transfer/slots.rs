@@ -2,6 +2,7 @@
 
 use crate::db::Db;
 use crate::keyspace::Keyspace;
+use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use larder_base::slot::Slot;
@@ -80,17 +81,61 @@ impl Keyspace {
         )
     }
 
+    /// As [`Self::with_slot`] for each slot, by way of [`Self::with_shards_of`].
+    pub fn with_slots(
+        &self,
+        slots: impl IntoIterator<Item = Slot>,
+        mut with: impl FnMut(Slot, &mut Db, LocalSlot),
+    ) {
+        self.with_shards_of(slots, |slot, shard, local| {
+            with(slot, shard.db(MIGRATION_DB), local);
+        });
+    }
+
+    /// Runs `with` for each slot under the lock of its shard, and takes each lock only once. On a
+    /// busy node, thousands of waits for a lock would add up to more than a lease.
+    pub fn with_shards_of(
+        &self,
+        slots: impl IntoIterator<Item = Slot>,
+        mut with: impl FnMut(Slot, &mut ShardGuard<'_>, LocalSlot),
+    ) {
+        let shard_map = self.shard_map();
+        let shard_of = |slot: &Slot| shard_map.shard_of(*slot);
+        let mut slots = Vec::from_iter(slots);
+        slots.sort_by_key(shard_of);
+
+        for group in slots.chunk_by(|one, other| shard_of(one) == shard_of(other)) {
+            let mut shard = self.lock(shard_of(&group[0]));
+            for &slot in group {
+                with(slot, &mut shard, shard_map.slot_in_shard(slot));
+            }
+        }
+    }
+
     /// Number of entries of a slot, hidden or not.
     pub fn slot_len(&self, slot: Slot) -> usize {
         self.with_slot(slot, |db, local| db.table.index.slot_len(local))
     }
 
-    /// Memory of a slot in bytes, estimated from the mean entry of its shard.
-    pub fn slot_bytes(&self, slot: Slot) -> u64 {
-        self.with_slot(slot, |db, local| db.slot_bytes(local) as u64)
+    /// Those of the slots that have entries, hidden or not.
+    pub fn slots_with_keys(&self, slots: impl IntoIterator<Item = Slot>) -> Vec<Slot> {
+        let mut found = Vec::new();
+        self.with_slots(slots, |slot, db, local| {
+            if db.table.index.slot_len(local) > 0 {
+                found.push(slot);
+            }
+        });
+        found
     }
 
-    /// As [`Self::slot_bytes`], if no value were compressed.
+    /// Memory of slots in bytes, estimated from the mean entries of their shards.
+    pub fn slots_bytes(&self, slots: impl IntoIterator<Item = Slot>) -> u64 {
+        let mut bytes = 0;
+        self.with_slots(slots, |_, db, local| bytes += db.slot_bytes(local) as u64);
+        bytes
+    }
+
+    /// As [`Self::slots_bytes`] for one slot, if no value were compressed.
     pub fn plain_slot_bytes(&self, slot: Slot) -> u64 {
         self.with_slot(slot, |db, local| db.plain_slot_bytes(local) as u64)
     }
@@ -126,22 +171,22 @@ impl Keyspace {
         }
     }
 
-    /// Hides a slot in O(1): its entries are neither counted nor listed.
-    pub fn hide_slot(&self, slot: Slot) {
-        self.with_slot(slot, |db, local| SlotRole::new(db, local).hide());
+    /// Hides slots, each in O(1): their entries are neither counted nor listed.
+    pub fn hide_slots(&self, slots: impl IntoIterator<Item = Slot>) {
+        self.with_slots(slots, |_, db, local| SlotRole::new(db, local).hide());
     }
 
-    /// Hides a slot, and sets whether only its primary evicts its keys.
-    pub fn set_replica_slot(&self, slot: Slot, is_replica: bool) {
-        self.with_slot(slot, |db, local| {
+    /// Hides slots, and sets whether only their primaries evict their keys.
+    pub fn set_replica_slots(&self, slots: impl IntoIterator<Item = Slot>, is_replica: bool) {
+        self.with_slots(slots, |_, db, local| {
             let mut role = SlotRole::new(db, local);
             role.hide();
             role.set_replica(is_replica);
         });
     }
 
-    /// Shows a hidden slot, in O(1).
-    pub fn show_slot(&self, slot: Slot) {
-        self.with_slot(slot, |db, local| SlotRole::new(db, local).show());
+    /// Shows hidden slots, each in O(1).
+    pub fn show_slots(&self, slots: impl IntoIterator<Item = Slot>) {
+        self.with_slots(slots, |_, db, local| SlotRole::new(db, local).show());
     }
 }

@@ -224,9 +224,9 @@ fn replicate_second_node(node: &EmbeddedServer) -> SlotTable {
             .map(|number| member(number, 7000 + u16::from(number)))
             .collect(),
     );
-    for slot in table.owned_slots(id(1)).iter() {
-        node.hub.keyspace.set_replica_slot(slot, true);
-    }
+    node.hub
+        .keyspace
+        .set_replica_slots(table.owned_slots(id(1)).iter(), true);
     node.hub
         .cluster
         .router

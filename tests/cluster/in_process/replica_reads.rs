@@ -106,7 +106,7 @@ fn a_replica_serves_reads_after_readonly() {
     let slot = slot_of(key.as_bytes());
     let shard_map = hub.keyspace.shard_map();
     hub.keyspace.set_expiry_delay_ms(3_600_000);
-    hub.keyspace.hide_slot(slot);
+    hub.keyspace.hide_slots([slot]);
     SlotRole::new(
         hub.keyspace.lock(shard_map.shard_of(slot)).db(0),
         shard_map.slot_in_shard(slot),

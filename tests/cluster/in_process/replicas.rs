@@ -787,7 +787,7 @@ fn a_full_replica_can_resync_its_outdated_copies() {
     let first: SlotSet = slots.iter().take(10).collect();
     let bytes: u64 = first
         .iter()
-        .map(|slot| hubs[0].keyspace.slot_bytes(slot))
+        .map(|slot| hubs[0].keyspace.slots_bytes([slot]))
         .sum();
     let growth_bytes = ownership.copy_growth_bytes(&first, bytes);
     assert!(

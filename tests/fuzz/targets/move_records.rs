@@ -44,7 +44,7 @@ pub fn run(input: &[u8]) {
     assert_eq!(keyspace.entries(0), 0, "incoming keys are hidden");
     for slot in slots {
         while !keyspace.purge_slot(slot, usize::MAX) {}
-        keyspace.show_slot(slot);
+        keyspace.show_slots([slot]);
     }
     assert_eq!(keyspace.entries(0), 0);
 }

@@ -31,11 +31,11 @@ pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
         RpcRequest::Checkpoints { slots } => {
             let slots = SlotSet::from_ranges(slots);
             wait_for_shards(keyspace, keyspace.shard_map().shards_of(slots.iter())).await;
-            let stored = slots.iter().filter(|slot| keyspace.slot_len(*slot) > 0);
+            let stored = keyspace
+                .journal_tails(keyspace.slots_with_keys(slots.iter()))
+                .into_iter();
             RpcResponse::Checkpoints {
-                slots: stored
-                    .map(|slot| (slot.number(), keyspace.journal_tails(slot)))
-                    .collect(),
+                slots: stored.map(|(slot, tails)| (slot.number(), tails)).collect(),
                 now_ms: hub.clock.wall_ms(),
             }
         }
@@ -96,18 +96,26 @@ impl<'a> Differences<'a> {
 
         let keyspace = &node.hub().keyspace;
         wait_for_shards(keyspace, keyspace.shard_map().shards_of(slots.iter())).await;
+        let mut own = keyspace.journal_tails(slots.iter());
         for (number, tails) in stored {
             let slot = Slot::new(number)
                 .filter(|slot| slots.contains(*slot))
                 .ok_or(TransferError::UnexpectedResponse)?;
-            differences.add_slot(slot, &tails, offset_ms);
+            let own_tails = own.remove(&slot).unwrap_or_default();
+            differences.add_slot(slot, &own_tails, &tails, offset_ms);
         }
         Ok(differences)
     }
 
     /// `offset_ms` is the other node's clock minus this one's, modulo 2^64.
-    fn add_slot(&mut self, slot: Slot, their_tails: &[JournalTail], offset_ms: u64) {
-        for own in self.node.hub().keyspace.journal_tails(slot) {
+    fn add_slot(
+        &mut self,
+        slot: Slot,
+        own_tails: &[JournalTail],
+        their_tails: &[JournalTail],
+        offset_ms: u64,
+    ) {
+        for own in own_tails {
             let is_common = |theirs: &&JournalTail| {
                 let earlier_offset_ms = theirs
                     .checkpoint
@@ -122,7 +130,7 @@ impl<'a> Differences<'a> {
 
             self.known
                 .insert(slot, own.name_bytes.saturating_add(theirs.name_bytes));
-            for (tail, spans) in [(&own, &mut self.own), (theirs, &mut self.theirs)] {
+            for (tail, spans) in [(own, &mut self.own), (theirs, &mut self.theirs)] {
                 if tail.name_bytes > 0 {
                     spans.push_back(JournalSpan {
                         slot: slot.number(),

@@ -171,9 +171,7 @@ impl Copying {
     fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
-        for &slot in &slots {
-            keyspace.set_replica_slot(slot, true);
-        }
+        keyspace.set_replica_slots(slots.iter().copied(), true);
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
             incoming: IncomingSlots::begin(&keyspace, &slots),

@@ -176,7 +176,7 @@ pub(crate) fn flush(keyspace: &Keyspace) {
 fn purge(keyspace: &Keyspace) {
     for slot in migrating_slots() {
         while !keyspace.purge_slot(slot, usize::MAX) {}
-        keyspace.show_slot(slot);
+        keyspace.show_slots([slot]);
     }
 }
 
@@ -391,15 +391,13 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     let mut late = Vec::new();
     Record::Absent { key: b"{a}" }.encode_into(&mut late);
     assert_eq!(incoming.apply(&target, &late, START_MS), Ok(late.len()));
-    target.show_slot(slots[0]);
+    target.show_slots([slots[0]]);
     assert_eq!(
         incoming.apply(&target, &late, START_MS),
         Err(ApplyError::UnexpectedSlot(slots[0]))
     );
-    target.show_slot(slot_of(b"{c}"));
-    for &slot in &slots {
-        target.show_slot(slot);
-    }
+    target.show_slots([slot_of(b"{c}")]);
+    target.show_slots(slots.iter().copied());
     assert_eq!(target.entries(0), 1);
 }
 
@@ -507,8 +505,8 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
             START_MS,
         );
     }
-    keyspace.hide_slot(slot);
-    keyspace.hide_slot(slot);
+    keyspace.hide_slots([slot]);
+    keyspace.hide_slots([slot]);
     let counts = |keyspace: &Keyspace| {
         let mut shard = keyspace.lock(0);
         (
@@ -524,15 +522,15 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
         500
     );
     assert_eq!(keyspace.removals(), Default::default());
-    keyspace.show_slot(slot);
+    keyspace.show_slots([slot]);
     assert_eq!(counts(&keyspace), (500, 0, 500));
     // A purge takes no more entries than each step allows.
-    keyspace.hide_slot(slot);
+    keyspace.hide_slots([slot]);
     assert!(!keyspace.purge_slot(slot, 100));
     let left = keyspace.lock(0).db(0).table.index.slot_len(number);
     assert!((390..=400).contains(&left), "{left} left");
     while !keyspace.purge_slot(slot, PURGED_PER_STEP) {}
-    keyspace.show_slot(slot);
+    keyspace.show_slots([slot]);
     assert!(keyspace.lock(0).db(0).observers.get().is_none());
     let mut handles = Vec::new();
     assert_eq!(

@@ -309,9 +309,7 @@ impl World {
         let before = target.entries(0);
         let moved = entries(&target, &migrating_slots()).len();
         export.end(&source);
-        for slot in migrating_slots() {
-            target.show_slot(slot);
-        }
+        target.show_slots(migrating_slots());
         assert_eq!(target.entries(0), before + moved);
         purge(&source, now_ms);
         each_shard(&target, |db| db.validate());
