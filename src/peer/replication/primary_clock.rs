@@ -1,8 +1,9 @@
 //! A replica's estimate of its primary's wall clock, by which it converts expirations (R10).
 //!
 //! A message shows that clock at the time of its sending. It may have waited since then, as in the
-//! socket of a paused replica, and that wait must not lengthen the TTLs of its keys. The boot clocks
-//! tell how much longer it took than the messages before it, also if a wall clock has been set.
+//! socket of a paused replica, and that wait must not lengthen the TTLs of its keys. The boot
+//! clocks tell how much longer it took than the messages before it, also if a wall clock has been
+//! set.
 
 use crate::rpc::message::SendTime;
 
