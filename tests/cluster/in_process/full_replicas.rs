@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
+use larder::cluster::slot_table::{MembershipState, SlotTable, TableChange};
 use larder::hub::Hub;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::eviction::policy::Policy;
@@ -176,15 +176,7 @@ fn a_node_that_does_not_evict_refuses_for_good() {
 fn a_node_that_starts_later_knows_whether_another_is_missing_or_was_removed() {
     for (may_return, wait_s) in [(true, LONG_WAIT_S), (false, SHORT_WAIT_S)] {
         let mut replica = Replica::new();
-        replica.change(|table| {
-            commit(
-                table,
-                &TableChange::Join(Member {
-                    weight: 0,
-                    ..member(3, 7003)
-                }),
-            )
-        });
+        replica.change(|table| commit(table, &TableChange::Join(member(3, 7003))));
         replica.change(|table| {
             commit(
                 table,
