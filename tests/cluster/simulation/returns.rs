@@ -152,6 +152,10 @@ impl Scene {
                 &["SET", &key(number), "1", "PX", &HOUR_MS.to_string()],
             );
         }
+        // A write that a replica has not applied yet would count among those that it has missed.
+        for slot in self.slots().iter() {
+            self.wait_for_log(slot);
+        }
         self.world.settle(SETTLE_MS);
 
         let ttl_ms = REST_MS + AWAY_MS / 2;
@@ -265,15 +269,19 @@ impl Scene {
         self.world.settle(SETTLE_MS);
 
         for slot in self.slots().iter() {
-            self.world
-                .wait(SETTLE_MS, "the replicas have applied the log", |world| {
-                    world
-                        .seen
-                        .replicated_primary_of(&world.hosts, slot)
-                        .is_some()
-                });
+            self.wait_for_log(slot);
             self.check_copies(slot);
         }
+    }
+
+    fn wait_for_log(&mut self, slot: Slot) {
+        self.world
+            .wait(SETTLE_MS, "the replicas have applied the log", |world| {
+                world
+                    .seen
+                    .replicated_primary_of(&world.hosts, slot)
+                    .is_some()
+            });
     }
 
     fn check_copies(&self, slot: Slot) {
