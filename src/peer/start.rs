@@ -221,7 +221,7 @@ async fn start_tasks(
     }
     let storage = node_identity::open(
         dir,
-        config.write_mode,
+        config.write_mode.clone(),
         levels,
         hub.clock.wall_ms(),
         &mut rng,

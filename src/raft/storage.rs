@@ -15,6 +15,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -41,12 +42,14 @@ pub struct RaftStorage {
 }
 
 /// The thread that writes the state file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum WriteMode {
     /// A thread for blocking work, because a disk is slow.
     Background,
     /// The calling thread: in a simulation no other thread may affect the timing.
     Blocking,
+    /// As `Blocking`, after a pause of so many ms, with which a simulation makes the disk slow.
+    Delayed(Arc<AtomicU64>),
 }
 
 struct Shared {
@@ -188,10 +191,16 @@ impl RaftStorage {
             let (state, holds) = self.shared.state.lock().clone();
             let file = Arc::clone(file);
             let write = move || file.write(&encode(&state)?);
-            let result = if *writing == WriteMode::Blocking {
-                write()
-            } else {
-                run_blocking(write).await
+            let result = match writing {
+                WriteMode::Background => run_blocking(write).await,
+                WriteMode::Blocking => write(),
+                WriteMode::Delayed(pause_ms) => {
+                    let pause = Duration::from_millis(pause_ms.load(Ordering::Relaxed));
+                    if !pause.is_zero() {
+                        tokio::time::sleep(pause).await;
+                    }
+                    write()
+                }
             };
             let failure = result.err().map(|error| error.to_string());
             let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());

@@ -5,6 +5,7 @@
 //! snapshot.
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,7 @@ use tokio::runtime::Handle;
 use turmoil::Sim;
 
 use crate::STEP_MS;
+use crate::ailments::Ailments;
 use crate::gateway::connection::{Connection, Gateway};
 use crate::network::SimNet;
 use support::compression;
@@ -78,6 +80,7 @@ type Cell = Rc<RefCell<Option<Process>>>;
 pub struct Host {
     /// The machine's name in the simulation.
     pub name: String,
+    pub ip: IpAddr,
     /// The client address in the slot table.
     pub address: String,
     /// Whether the node keeps its state across crashes.
@@ -105,6 +108,7 @@ pub struct Host {
     /// Virtual time for which the node has had no lease, in ms.
     silent_ms: u64,
     failure_grace_s: u64,
+    ailments: Arc<Ailments>,
     process: Cell,
     /// The data directory of a durable node. Dropped with the machine.
     dir: Option<TempDir>,
@@ -140,7 +144,7 @@ pub struct Plan {
 
 impl Host {
     /// Adds a machine to the simulation and starts its node.
-    pub fn new(sim: &mut Sim<'_>, plan: Plan) -> Self {
+    pub fn new(sim: &mut Sim<'_>, plan: Plan, ailments: &Arc<Ailments>) -> Self {
         let name = format!("node-{}", plan.number);
         let dir = plan.is_durable.then(|| {
             let memory = std::path::Path::new("/dev/shm");
@@ -182,17 +186,22 @@ impl Host {
                 .unwrap_or_default(),
             weight: 1,
             dir: dir.as_ref().map(|dir| dir.path().to_owned()),
-            write_mode: WriteMode::Blocking,
+            write_mode: WriteMode::Delayed(ailments.disk_write_ms(ip)),
+        };
+        let net = SimNet {
+            ip,
+            ailments: Arc::clone(ailments),
         };
         let cell = Rc::clone(&process);
         let draws = Rc::new(RefCell::new(Rng::seeded(plan.seed)));
         sim.host(name.as_str(), move || {
             let seed = draws.borrow_mut().next_u64();
-            live(Rc::clone(&cell), settings.clone(), plan, seed)
+            live(Rc::clone(&cell), settings.clone(), net.clone(), plan, seed)
         });
         Self {
             address: format!("{ip}:{CLIENT_PORT}"),
             name,
+            ip,
             is_durable: plan.is_durable,
             has_left: false,
             known_as: None,
@@ -206,6 +215,7 @@ impl Host {
             holder: None,
             silent_ms: 0,
             failure_grace_s: plan.failure_grace_s,
+            ailments: Arc::clone(ailments),
             process,
             dir,
         }
@@ -257,7 +267,9 @@ impl Host {
             .as_ref()
             .and_then(|process| process.gateway.as_ref())
         {
-            gateway.set_suspended(self.is_busy || self.frozen_until_ms.is_some());
+            let step_began = elapsed - Duration::from_millis(STEP_MS);
+            let is_throttled = self.ailments.next_run(self.ip, step_began) > step_began;
+            gateway.set_suspended(self.is_busy || is_throttled || self.frozen_until_ms.is_some());
         }
         // The clock of a frozen process stands still, so its lease seems to last.
         let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
@@ -455,7 +467,13 @@ fn shown_ms(elapsed: Duration, rate: f64, offset_ms: u64) -> u64 {
 
 /// The life of a process: it is built, starts its node, and runs until it is killed or has shut
 /// down.
-async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoil::Result {
+async fn live(
+    cell: Cell,
+    settings: NodeConfig,
+    net: SimNet,
+    plan: Plan,
+    seed: u64,
+) -> turmoil::Result {
     let mut rng = Rng::seeded(seed);
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     let clock = Clock::manual(shown_ms(elapsed, plan.rate, plan.offset_ms));
@@ -523,7 +541,7 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     };
     // All threads are the simulation's one, but the nodes divide their work for one to four.
     let threads = NodeThreads::new(vec![Handle::current(); 1 + plan.number % 4]);
-    let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), threads, rng).await?;
+    let node = start(Arc::clone(&hub), settings, Arc::new(net), threads, rng).await?;
     restart::end_load(&hub);
     let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
     update(&|process| process.node = Some(Arc::clone(&node)));

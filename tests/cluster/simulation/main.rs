@@ -35,6 +35,7 @@
 //! failure names its seed, and `LARDER_SIM_SEED=n` repeats it with all events and the logs of the
 //! nodes. The same build prints the same lines for it.
 
+mod ailments;
 mod bootstrap;
 mod caching;
 mod checks;
@@ -65,12 +66,14 @@ mod restarts;
 mod returns;
 mod scale;
 mod scripts;
+mod sick_machines;
 mod slow_network;
 mod stopped_copies;
 mod values;
 
 use std::ops::Range;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -86,6 +89,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use turmoil::{Builder, Sim};
 
+use crate::ailments::Ailments;
 use crate::caching::Applications;
 use crate::checks::Seen;
 use crate::clients::Clients;
@@ -127,6 +131,7 @@ const WORLDS_MAX: u64 = 60;
 pub struct World {
     sim: Sim<'static>,
     hosts: Vec<Host>,
+    ailments: Arc<Ailments>,
     rng: Rng,
     expect: usize,
     /// Replicas of each slot.
@@ -225,6 +230,7 @@ impl World {
         Self {
             sim,
             hosts: Vec::new(),
+            ailments: Arc::new(Ailments::new(seed)),
             rng,
             expect,
             replicas: 0,
@@ -332,7 +338,7 @@ impl World {
             has_gateway: self.has_gateways,
             zone: self.hosts.len().checked_rem(self.zones),
         };
-        let host = Host::new(&mut self.sim, plan);
+        let host = Host::new(&mut self.sim, plan, &self.ailments);
         self.hosts.push(host);
     }
 

@@ -255,6 +255,25 @@ pub const SCRIPTS: &[Script] = &[
     script!(returns::a_return_leaves_equal_copies_after_an_overflow, 8),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),
+    script!(
+        sick_machines::no_key_is_lost_with_a_sick_node_that_loses_packets,
+        8
+    ),
+    script!(
+        sick_machines::no_key_is_lost_with_a_sick_node_whose_link_is_full,
+        4
+    ),
+    script!(sick_machines::a_sick_node_stays_aside_until_it_is_well, 12),
+    script!(
+        sick_machines::a_sick_node_steps_aside_when_its_link_is_full,
+        2
+    ),
+    script!(
+        sick_machines::nothing_changes_if_all_nodes_are_equally_sick,
+        4
+    ),
+    script!(sick_machines::slightly_sick_machines_cause_no_failover, 6),
+    script!(sick_machines::a_leader_is_elected_with_sick_disks, 8),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
     script!(

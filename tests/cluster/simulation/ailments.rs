@@ -1,0 +1,151 @@
+//! What can be wrong with a machine that still runs. The [network](crate::network), the worker and
+//! the Raft storage of its node slow down accordingly.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use larder::base::lock::Mutex;
+use larder::base::rng::Rng;
+
+use crate::World;
+
+/// A process with a CPU quota runs at the start of each period.
+const QUOTA_MS: u64 = 10;
+const QUOTA_PERIOD_MS: u64 = 100;
+/// A write of the state file syncs the file, and then its directory.
+const SYNCS_A_WRITE: u64 = 2;
+
+/// The fault of a sick machine. If both ends of a connection have a delay or a loss, the larger one
+/// counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ailment {
+    Delay {
+        round_trip_ms: u64,
+    },
+    /// Packets are lost in both directions.
+    Loss {
+        percent: u64,
+    },
+    /// All that the machine sends and receives waits in one queue.
+    NarrowLink {
+        mbit_per_s: u64,
+    },
+    /// The process has used up a tenth of a core. Its worker and its messages wait for the next
+    /// period. Its timers still end, because the simulation cannot stop them.
+    CpuQuota,
+    SlowDisk {
+        fsync_ms: u64,
+    },
+}
+
+#[derive(Default)]
+struct Machine {
+    ailment: Option<Ailment>,
+    /// The virtual time at which the queue of a narrow link is empty.
+    link_idle_at: Duration,
+    disk_write_ms: Arc<AtomicU64>,
+}
+
+/// The sender and the receiver of a packet.
+pub type Route = [IpAddr; 2];
+
+/// The ailments of all machines of a world.
+pub struct Ailments {
+    machines: Mutex<BTreeMap<IpAddr, Machine>>,
+    rng: Mutex<Rng>,
+}
+
+impl Ailments {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            machines: Mutex::default(),
+            rng: Mutex::new(Rng::seeded(seed ^ 0x51C4)),
+        }
+    }
+
+    fn set(&self, ip: IpAddr, ailment: Option<Ailment>) {
+        let write_ms = match ailment {
+            Some(Ailment::SlowDisk { fsync_ms }) => SYNCS_A_WRITE * fsync_ms,
+            _ => 0,
+        };
+        self.disk_write_ms(ip).store(write_ms, Ordering::Relaxed);
+        self.machines.lock().entry(ip).or_default().ailment = ailment;
+    }
+
+    fn of(&self, ip: IpAddr) -> Option<Ailment> {
+        self.machines.lock().get(&ip)?.ailment
+    }
+
+    /// The time that a machine needs to write its state file.
+    pub fn disk_write_ms(&self, ip: IpAddr) -> Arc<AtomicU64> {
+        Arc::clone(&self.machines.lock().entry(ip).or_default().disk_write_ms)
+    }
+
+    /// The first virtual time from `at` on at which the process of a machine may run.
+    pub fn next_run(&self, ip: IpAddr, at: Duration) -> Duration {
+        let at_ms = at.as_millis() as u64;
+        if self.of(ip) == Some(Ailment::CpuQuota) && at_ms % QUOTA_PERIOD_MS >= QUOTA_MS {
+            Duration::from_millis(at_ms.next_multiple_of(QUOTA_PERIOD_MS))
+        } else {
+            at
+        }
+    }
+
+    /// Whether both ends of a route are well.
+    pub fn is_clear(&self, route: Route) -> bool {
+        route.iter().all(|ip| self.of(*ip).is_none())
+    }
+
+    /// Decides whether a packet is lost.
+    pub fn loses_packet(&self, route: Route) -> bool {
+        let losses = route.iter().filter_map(|ip| match self.of(*ip) {
+            Some(Ailment::Loss { percent }) => Some(percent),
+            _ => None,
+        });
+        losses
+            .max()
+            .is_some_and(|percent| self.rng.lock().below(100) < percent)
+    }
+
+    /// Queues bytes on the links of a route. Returns the virtual time at which they have passed.
+    pub fn transmit(&self, route: Route, bytes: usize, mut at: Duration) -> Duration {
+        let mut machines = self.machines.lock();
+        let mut delay_ms = 0;
+        for ip in route {
+            let machine = machines.entry(ip).or_default();
+            match machine.ailment {
+                Some(Ailment::Delay { round_trip_ms }) => {
+                    delay_ms = u64::max(delay_ms, round_trip_ms / 2);
+                }
+                Some(Ailment::NarrowLink { mbit_per_s }) => {
+                    let sending = Duration::from_micros(8 * bytes as u64 / mbit_per_s);
+                    at = at.max(machine.link_idle_at) + sending;
+                    machine.link_idle_at = at;
+                }
+                _ => {}
+            }
+        }
+        at + Duration::from_millis(delay_ms)
+    }
+}
+
+impl World {
+    /// Gives machines an ailment in place of their last one. It outlasts their processes.
+    pub fn sicken(&self, numbers: &[usize], ailment: Ailment) {
+        for number in numbers {
+            let host = &self.hosts[*number];
+            self.log(&format!("{} is sick: {ailment:?}", host.name));
+            self.ailments.set(host.ip, Some(ailment));
+        }
+    }
+
+    /// Ends the ailments of all machines.
+    pub fn cure(&self) {
+        for host in &self.hosts {
+            self.ailments.set(host.ip, None);
+        }
+    }
+}
