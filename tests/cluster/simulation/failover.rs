@@ -4,11 +4,11 @@ use crate::clients::ask;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{FORM_MS, World, case_of};
 
-/// Longest time until the other nodes serve the slots of a lost node. The promise of "about 2.3 s"
+/// Longest time until the other nodes serve the slots of a lost node. Most of it
 /// is the wait of R4. The leader's last confirmation and its messages add to it.
-pub const PROMISED_MS: u64 = 2_500;
+pub const PROMISED_MS: u64 = 1_000;
 /// Longest time until all slots are served again if the process of a follower is restarted at once.
-const PROMISED_RESTART_MS: u64 = 1_000;
+const PROMISED_RESTART_MS: u64 = NODE_TIMEOUT_MS;
 /// As [`PROMISED_MS`], if the new leader waits a whole timeout: after a recovery, or if further
 /// members miss their renewal. The longest election timeout is 4/5 of the node timeout.
 pub const NEW_LEADER_MS: u64 = NODE_TIMEOUT_MS * 4 / 5 + PROMISED_MS;

@@ -9,6 +9,7 @@ use larder::base::rng::Rng;
 use larder::raft::RaftStatus;
 
 use crate::World;
+use crate::ailments::Ailment;
 use crate::host::Host;
 
 /// Largest number of machines.
@@ -42,7 +43,7 @@ impl Faults {
 
     /// Injects a fault and lets some time pass.
     pub fn inject(&mut self, world: &mut World) {
-        match self.rng.below(19) {
+        match self.rng.below(23) {
             0 => self.split(world),
             1 => self.drop_one_way(world),
             2 | 3 => self.hold(world),
@@ -55,7 +56,8 @@ impl Faults {
             10 => self.join(world),
             11 => self.drain(world),
             12 => self.set_clock(world),
-            _ => self.slow_down(world),
+            18 => self.slow_down(world),
+            _ => self.sicken(world),
         }
         let pause_ms = self.rng.below(PAUSE_MS);
         world.pass(pause_ms);
@@ -203,6 +205,26 @@ impl Faults {
             .set_max_message_latency(Duration::from_millis(latency_ms));
     }
 
+    /// Makes a machine sick until the network is healed.
+    fn sicken(&mut self, world: &World) {
+        let ailment = match self.rng.below(5) {
+            0 => Ailment::Delay {
+                round_trip_ms: 20 + self.rng.below(600),
+            },
+            1 => Ailment::Loss {
+                percent: 5 + self.rng.below(26),
+            },
+            2 => Ailment::NarrowLink {
+                mbit_per_s: 1 + self.rng.below(10),
+            },
+            3 => Ailment::CpuQuota,
+            _ => Ailment::SlowDisk {
+                fsync_ms: 20 + self.rng.below(481),
+            },
+        };
+        world.sicken(&[self.any(world)], ailment);
+    }
+
     /// Ends all faults: all nodes run and all connections work.
     pub fn end(&mut self, world: &mut World) {
         heal(world);
@@ -218,9 +240,10 @@ impl Faults {
     }
 }
 
-/// Repairs every connection. Nodes still have to notice lost messages.
+/// Repairs every connection and machine. Nodes still have to notice lost messages.
 pub fn heal(world: &mut World) {
-    world.log("all connections work");
+    world.log("all connections work, and no machine is sick");
+    world.cure();
     for one in 0..world.hosts.len() {
         for other in one + 1..world.hosts.len() {
             let one = &world.hosts[one];

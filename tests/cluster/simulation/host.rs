@@ -52,7 +52,7 @@ const PEER_PORT: u16 = 17_000;
 const CLIENT_PORT: u16 = 6379;
 const GATEWAY_PORT: u16 = 6380;
 /// Length of a lease, as by default.
-pub const NODE_TIMEOUT_MS: u64 = 2_000;
+pub const NODE_TIMEOUT_MS: u64 = 750;
 /// Short, so that clusters with new nodes settle soon.
 const JOIN_DELAY_S: u64 = 2;
 /// `maxmemory` of a node that clients fill.
@@ -130,6 +130,8 @@ pub struct Plan {
     pub seed: u64,
     /// Replicas of each slot, if the node creates the cluster.
     pub replicas: u8,
+    /// `cluster-node-timeout`.
+    pub node_timeout_ms: u64,
     /// `cluster-failure-grace`. A restart gets three times as long.
     pub failure_grace_s: u64,
     /// Whether `maxmemory` is so small that clients can fill the node.
@@ -170,7 +172,7 @@ impl Host {
             accepted_secret: None,
             seeds: seeds.collect(),
             expected_nodes: plan.expect,
-            node_timeout_ms: NODE_TIMEOUT_MS,
+            node_timeout_ms: plan.node_timeout_ms,
             listen: vec![([0, 0, 0, 0], PEER_PORT).into()],
             peer_address: (ip, PEER_PORT).into(),
             detects_address: false,
@@ -481,6 +483,7 @@ async fn live(
         cluster_enabled: true,
         threads: 1,
         gateway_port: settings.client_address.gateway_port,
+        cluster_node_timeout: plan.node_timeout_ms,
         cluster_join_delay: JOIN_DELAY_S,
         cluster_replicas: plan.replicas.into(),
         cluster_failure_grace: plan.failure_grace_s,

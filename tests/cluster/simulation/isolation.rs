@@ -81,14 +81,11 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
 
 pub fn a_total_partition_causes_no_failover(seed: u64) {
     let among = case_of(seed, &[Among::All, Among::Followers]);
-    let silent_ms = case_of(
-        seed / 2,
-        &[2_300, 4_500, 2_000, 2_600, 1_000, 1_700, 3_000, 9_000],
-    );
+    let silent_ms = case_of(seed / 2, &[860, 1_700, 750, 980, 380, 640, 4_500, 9_000]);
     play(
         seed,
         among,
-        silent_ms + case_of(seed / 16, &[0, 70, 140, 210]),
+        silent_ms + case_of(seed / 16, &[0, 25, 50, 80]),
     );
 }
 

@@ -2,12 +2,12 @@
 //! faults.
 //!
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops
-//! messages. Processes freeze, crash and restart, with and without their disks, and several of them
-//! shut down together and return with their snapshots. Faults overlap, and in a quarter of the
-//! seeds the nodes are full. In one of four other seeds, they compress every string. Each machine's
-//! clock has its own offset and a rate of 0.95 to 1.05, and is sometimes changed by up to an hour.
-//! Clients read and write throughout. After every step of 5 ms the simulation checks these
-//! guarantees:
+//! messages. Machines fall [sick](ailments). Processes freeze, crash and restart, with and without
+//! their disks, and several of them shut down together and return with their snapshots. Faults
+//! overlap, and in a quarter of the seeds the nodes are full. In one of four other seeds, they
+//! compress every string. Each machine's clock has its own offset and a rate of 0.95 to 1.05, and
+//! is sometimes changed by up to an hour. Clients read and write throughout. After every step of
+//! 5 ms the simulation checks these guarantees:
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
 //! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
@@ -82,6 +82,7 @@ use larder::base::budget::COPY_WAIT_MS;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cluster::slot_table::TableVersion;
+use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::compression;
 use tracing_subscriber::filter::Targets;
@@ -96,7 +97,7 @@ use crate::clients::Clients;
 use crate::databases::DatabaseClient;
 use crate::faults::Faults;
 use crate::gateway::ImpatientClient;
-use crate::host::{Host, Plan};
+use crate::host::{Host, NODE_TIMEOUT_MS, Plan};
 use crate::publishers::Publishers;
 use crate::scripts::{SCRIPTS, Script};
 
@@ -136,6 +137,7 @@ pub struct World {
     expect: usize,
     /// Replicas of each slot.
     replicas: u8,
+    node_timeout_ms: u64,
     failure_grace_s: u64,
     seen: Seen,
     /// The newest version of the slot table at the last check of the replicas.
@@ -234,6 +236,7 @@ impl World {
             rng,
             expect,
             replicas: 0,
+            node_timeout_ms: NODE_TIMEOUT_MS,
             failure_grace_s: GRACE_S,
             seen: Seen::default(),
             checked_version: None,
@@ -332,6 +335,7 @@ impl World {
             }),
             seed: self.rng.next_u64(),
             replicas: self.replicas,
+            node_timeout_ms: self.node_timeout_ms,
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
             compresses: self.compresses,
@@ -755,6 +759,7 @@ fn main() -> ExitCode {
         process::play(seed, || play_alone(seed, &name));
         return ExitCode::SUCCESS;
     }
+    assert_eq!(NODE_TIMEOUT_MS, Config::default().cluster_node_timeout);
     let mut trials = Vec::from(SEEDED.map(|name| trial(name, FULL_SEEDS / 2, summarize)));
     trials.push(Trial::test(
         "a_seed_is_reproducible",

@@ -9,6 +9,8 @@ use std::time::Duration;
 use crate::host::Host;
 use crate::{SETTLE_MS, STEP_MS, World};
 
+/// The `cluster-node-timeout` for such a network. The default is too short for it.
+const LONG_TIMEOUT_MS: u64 = 2_000;
 /// Longest delay of a packet.
 const DELAY_MAX_MS: u64 = 100;
 const LOSS_PERCENT: u64 = 5;
@@ -59,7 +61,10 @@ fn expired_leases(host: &Host) -> u64 {
 
 /// Delays and moderate packet loss must cause no failover, and must rarely let a lease expire.
 pub fn a_slow_and_lossy_network_causes_no_failover(seed: u64) {
-    let mut world = World::timed(seed, &[false; 5], 1);
+    let mut world = World::empty(seed, false);
+    world.has_exact_clocks = true;
+    world.node_timeout_ms = LONG_TIMEOUT_MS;
+    let mut world = world.with_hosts(&[false; 5], 1);
     while let Some(missing) = world.seen.missing(&world.hosts) {
         assert!(
             world.now_ms() < SETTLE_MS,
