@@ -114,10 +114,16 @@ impl Cluster {
     /// As [`start`](Self::start), on a network from `place` on.
     #[track_caller]
     pub fn start_on(network: &Arc<Network>, place: usize, count: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare_on(network, place, flags);
+        cluster.bootstrap(count);
+        cluster
+    }
+
+    /// As [`prepare`](Self::prepare), on a network from `place` on.
+    pub fn prepare_on(network: &Arc<Network>, place: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(flags);
         cluster.network = Some(Arc::clone(network));
         cluster.next_place = place;
-        cluster.bootstrap(count);
         cluster
     }
 

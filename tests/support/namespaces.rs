@@ -11,15 +11,16 @@
 //! else.
 
 use super::paths::in_repository;
+use super::tool::Background;
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::Once;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, Once};
 use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -39,18 +40,30 @@ pub struct Network {
     name: String,
     places: usize,
     /// The program that replaces the bridge of a slow network.
-    switch: Option<Child>,
+    switch: Option<Mutex<Background>>,
 }
 
-/// Faults of a slow network.
-#[derive(Clone, Copy)]
+/// Faults of a slow network, or of the link of one place.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct LinkFaults {
     /// Delay of a frame in ms.
-    pub delay_ms: u32,
+    pub delay_ms: f64,
     /// Variation of the delay in ms, up or down. It reorders frames.
     pub jitter_ms: u32,
     /// Percentage of frames lost.
     pub loss_percent: u32,
+    /// The rate at which all frames pass one queue; 0 for no limit.
+    pub mbit_per_s: u32,
+}
+
+impl LinkFaults {
+    /// A healthy local network, with 1 ms of round trip.
+    pub const LOCAL: Self = Self {
+        delay_ms: 0.5,
+        jitter_ms: 0,
+        loss_percent: 0,
+        mbit_per_s: 0,
+    };
 }
 
 /// Whether namespaces can be created. If not, the test is [skipped](super::tool::skip).
@@ -98,23 +111,38 @@ impl Network {
             delay_ms,
             jitter_ms,
             loss_percent,
+            mbit_per_s,
         } = faults;
-        let mut child = inside(&network.namespace("hub"), "python3")
-            .arg(script)
-            .args([delay_ms, jitter_ms, loss_percent].map(|number| number.to_string()))
-            .args((0..places).map(|place| format!("p{place}")))
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("python3 runs");
-        let output = child.stdout.take().expect("standard output is a pipe");
-        network.switch = Some(child);
-        let mut line = String::new();
-        BufReader::new(output)
-            .read_line(&mut line)
-            .expect("valid UTF-8");
-        assert_eq!(line, "ready\n", "the switch does not start");
+        assert_eq!(mbit_per_s, 0, "only the link of one place can be narrow");
+        let mut switch = Background::start(
+            inside(&network.namespace("hub"), "python3")
+                .arg(script)
+                .arg(delay_ms.to_string())
+                .args([jitter_ms, loss_percent].map(|number| number.to_string()))
+                .args((0..places).map(|place| format!("p{place}")))
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped()),
+        );
+        wait_for_switch(&mut switch);
+        network.switch = Some(Mutex::new(switch));
         network
+    }
+
+    /// Gives one place of a [slow](Self::slow) network further faults, in both directions.
+    #[track_caller]
+    pub fn spoil_link(&self, place: usize, faults: LinkFaults) {
+        let LinkFaults {
+            delay_ms,
+            jitter_ms,
+            loss_percent,
+            mbit_per_s,
+        } = faults;
+        let line = format!("p{place} {delay_ms} {jitter_ms} {loss_percent} {mbit_per_s}\n");
+        let switch = self.switch.as_ref().expect("the network is a slow one");
+        let mut switch = switch.lock().expect("no order has failed");
+        let input = switch.0.stdin.as_mut().expect("standard input is a pipe");
+        input.write_all(line.as_bytes()).expect("the switch runs");
+        wait_for_switch(&mut switch);
     }
 
     /// Creates places, each with its end in the hub.
@@ -248,16 +276,21 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        if let Some(switch) = &mut self.switch {
-            // Both fail only if the process has ended already.
-            let _ = switch.kill();
-            let _ = switch.wait();
-        }
+        // The switch ends before its ports vanish.
+        self.switch = None;
         for name in self.namespaces() {
             // The namespace is missing if the network was created only in part.
             let _ = ip(&["netns", "del", &name]);
         }
     }
+}
+
+#[track_caller]
+fn wait_for_switch(switch: &mut Background) {
+    let output = switch.0.stdout.as_mut().expect("standard output is a pipe");
+    let mut line = [0; 6];
+    output.read_exact(&mut line).expect("the switch runs");
+    assert_eq!(&line, b"ready\n");
 }
 
 fn hardware(place: usize) -> String {

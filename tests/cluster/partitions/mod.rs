@@ -6,7 +6,7 @@
 //! shows the measured times, and the nightly run compares them with the documented ones.
 //! `cargo bench --bench cluster` measures the same, and compares with Redis.
 //!
-//! Needs root and `ip`. Without namespaces the tests are skipped, or fail with `CI=true`.
+//! Needs root, `ip` and Python. Without namespaces the tests are skipped, or fail with `CI=true`.
 
 mod endurance;
 mod gateway_reads;
@@ -15,6 +15,7 @@ mod links;
 mod locks;
 mod probe;
 mod scale;
+mod sick_machines;
 mod soak;
 
 use std::env;
@@ -62,6 +63,9 @@ fn flags<'a>(more: &[&'a str]) -> Vec<&'a str> {
 /// Flags with which slots start empty at once if all their copies are cut off, so that the majority
 /// serves all slots.
 const NO_GRACE: &[&str] = &["--cluster-failure-grace", "0"];
+
+/// Flags for round trips of up to 200 ms, for which the default timeout is too short.
+const SLOW_NETWORK_TIMEOUT: &[&str] = &["--cluster-node-timeout", "2000"];
 
 /// Not println!, which the test runner hides for tests that pass.
 fn say(text: &str) {
@@ -142,7 +146,7 @@ fn a_majority_serves_all_slots_without_the_leader() {
     if !namespaces::are_possible() {
         return;
     }
-    let network = Arc::new(Network::new(5));
+    let network = Arc::new(Network::slow(5, LinkFaults::LOCAL));
     let cluster = Cluster::start_on(&network, 0, 5, &flags(NO_GRACE));
     cluster.wait_ok();
     let lost = with_leader(&cluster);
@@ -218,7 +222,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         return None;
     }
     let network = Arc::new(Network::slow(5, faults));
-    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[]));
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(SLOW_NETWORK_TIMEOUT));
     let formed = cluster.wait_ok();
     let owners = cluster.connect(0).line("CLUSTER SLOTS");
     let version = number(&cluster, 0, "cluster_table_version");
@@ -245,6 +249,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         delay_ms,
         jitter_ms,
         loss_percent,
+        ..
     } = faults;
     say(&format!(
         "{delay_ms} ms ± {jitter_ms} ms and {loss_percent} % lost: formed after {formed:?}; in {time:?} {declared_dead} nodes \
@@ -266,9 +271,10 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
 #[ignore = "nightly: a pause of the machine looks like a failover"]
 fn a_slow_and_lossy_network_causes_no_failover() {
     let Some((declared_dead, expired)) = run_with_faults(LinkFaults {
-        delay_ms: 50,
+        delay_ms: 50.0,
         jitter_ms: 50,
         loss_percent: 5,
+        ..LinkFaults::default()
     }) else {
         return;
     };
@@ -288,9 +294,10 @@ fn a_slow_and_lossy_network_causes_no_failover() {
 #[ignore = "nightly: the result is a matter of luck, and says most over ten minutes"]
 fn losing_a_fifth_of_all_packets_causes_few_failovers() {
     let Some((declared_dead, _)) = run_with_faults(LinkFaults {
-        delay_ms: 50,
+        delay_ms: 50.0,
         jitter_ms: 50,
         loss_percent: 20,
+        ..LinkFaults::default()
     }) else {
         return;
     };

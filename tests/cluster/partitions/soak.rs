@@ -15,10 +15,10 @@ use crate::partitions::locks::{self, LockClients};
 use crate::partitions::probe::Watch;
 use crate::partitions::{duration_from_env, flags, history, say};
 use support::cluster::Cluster;
-use support::namespaces::{self, Network};
+use support::namespaces::{self, LinkFaults, Network};
 use support::{nightly, tool};
 
-/// Longest fault. A node is replaced after about 2.3 s.
+/// Longest fault. A node is replaced within a second.
 const FAULT_MAX_MS: u64 = 8_000;
 
 #[derive(Clone, Copy)]
@@ -77,7 +77,8 @@ pub fn inject(
 
 /// Runs the faults on the cluster that `start` returns. `None` without namespaces.
 fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Findings> {
-    let network = namespaces::are_possible().then(|| Arc::new(Network::new(6)))?;
+    let network =
+        namespaces::are_possible().then(|| Arc::new(Network::slow(6, LinkFaults::LOCAL)))?;
     let mut cluster = start(&network);
     cluster.wait_ok();
     let began = Instant::now();
