@@ -73,6 +73,44 @@ impl Health {
     }
 }
 
+/// The part of a voter that makes elections slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bottleneck {
+    Disk,
+    Network,
+}
+
+impl Bottleneck {
+    pub const ALL: [Self; 2] = [Self::Disk, Self::Network];
+
+    /// The word in reports and gossip.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Network => "network",
+        }
+    }
+}
+
+/// The `cluster-node-timeout` that a voter needs, because leases would expire during an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeoutAdvice {
+    pub bottleneck: Bottleneck,
+    pub timeout_ms: u64,
+}
+
+impl TimeoutAdvice {
+    /// Adds the warning of the node `name` to a reason. The status stays: nothing fails yet, and a
+    /// new timeout takes a rollout.
+    pub fn append_to(self, reason: &mut String, name: &str) {
+        *reason += &format!(
+            "; warning: {name} has a slow {}, so raise cluster-node-timeout to {}",
+            self.bottleneck.name(),
+            self.timeout_ms
+        );
+    }
+}
+
 /// The cluster as one node sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Observations<'a> {

@@ -37,6 +37,9 @@ impl Hub {
             let progress = self.cluster.copy_progress();
             progress.append_to(&mut health.reason, self.clock.wall_ms());
         }
+        if let Some((name, advice)) = &self.cluster.status().timeout_advice {
+            advice.append_to(&mut health.reason, name);
+        }
         health
     }
 

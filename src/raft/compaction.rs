@@ -49,7 +49,7 @@ impl Compaction {
 }
 
 impl Consensus {
-    /// Waits for at most a node timeout until the log has room for `change`, or this node no longer
+    /// Waits for at most a commit timeout until the log has room for `change`, or this node no longer
     /// leads. Returns whether one of them has happened.
     pub(crate) async fn wait_for_room(&self, change: &TableChange) -> bool {
         let full_bytes = match change {

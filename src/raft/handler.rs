@@ -1,6 +1,8 @@
 //! Incoming Raft messages: passed to openraft in their generation, or refused.
 
-use super::network::{RaftMessage, RaftReply, RaftRequest, decode_message, encode_reply};
+use super::network::{
+    ELECTION_IN_PROGRESS, RaftMessage, RaftReply, RaftRequest, decode_message, encode_reply,
+};
 use super::{Consensus, ConsensusError};
 use crate::state_file::StoredSnapshot;
 use crate::state_machine::to_raft_snapshot;
@@ -55,10 +57,15 @@ impl Consensus {
                 let appended = self.with_rng_seed(raft.append_entries(append)).await;
                 appended.map(|result| RaftReply::Append(result.map_err(StreamAppendError::from)))
             }
-            RaftRequest::PreVote(vote) => self
-                .with_rng_seed(raft.pre_vote(vote))
-                .await
-                .map(vote_reply),
+            RaftRequest::PreVote(vote) => {
+                let response = self.with_rng_seed(raft.pre_vote(vote)).await;
+                // Checked afterwards, because the request may have waited for the write of a vote.
+                let pause = self.shared.timing.election_timeout_min();
+                if self.shared.storage.has_voted_within(pause) {
+                    return Err(ELECTION_IN_PROGRESS.to_owned());
+                }
+                response.map(vote_reply)
+            }
             RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(vote_reply),
             RaftRequest::Snapshot { vote, meta, table } => {
                 let snapshot = to_raft_snapshot(StoredSnapshot { meta, table });

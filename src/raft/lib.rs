@@ -12,6 +12,9 @@
 //! - The state file contains each vote, log entry and snapshot before any other node learns of it.
 //! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]),
 //!   never by a clock.
+//! - An election lasts as long as its writes. A voter takes no part in a pre-vote while it writes a
+//!   vote, nor for an election timeout after that. So a further election can interrupt it only if a
+//!   majority is not waiting for its disks.
 //! - The log is bounded in bytes, and is never encoded as a whole on the thread of the runtime.
 //! - Messages of one generation never reach the log of another (see [`Consensus::recover`]).
 #![warn(unreachable_pub)]
@@ -19,6 +22,7 @@
 mod compaction;
 mod error;
 mod handler;
+mod latency;
 mod leader_contacts;
 mod network;
 pub mod node_identity;
@@ -35,7 +39,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
-use openraft::{Config, ReadPolicy, SnapshotPolicy};
+use openraft::{Config, LinearizerOption, ReadPolicy, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
 use larder_base::clock::Clock;
@@ -47,6 +51,7 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::LogEnd;
 use larder_cluster::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
 
+use crate::latency::RoundTrips;
 use crate::leader_contacts::LeaderContacts;
 use crate::state_file::encoded_bytes;
 use crate::state_machine::TableStateMachine;
@@ -75,9 +80,16 @@ pub struct Timing {
 impl Timing {
     /// Shortest node timeout with which elections work.
     const MIN_MS: u64 = 100;
+    /// A short node timeout makes no disk faster.
+    const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
     fn node_timeout(self) -> Duration {
         Duration::from_millis(self.node_timeout_ms.max(Self::MIN_MS))
+    }
+
+    /// Time limit of a step that waits for the disks of the voters.
+    fn commit_timeout(self) -> Duration {
+        self.node_timeout().max(Self::COMMIT_TIMEOUT_MIN)
     }
 
     /// Longest time between two messages of a leader to each follower.
@@ -92,20 +104,23 @@ impl Timing {
     /// Time after its last message during which followers trust a leader and refuse other
     /// candidates.
     fn leader_stickiness(self) -> Duration {
-        self.node_timeout() * 2 / 5
+        self.node_timeout() / 3
+    }
+
+    fn election_timeout_min(self) -> Duration {
+        self.node_timeout() / 6
     }
 
     /// openraft lets a follower campaign after `leader_stickiness` (the longest election timeout)
-    /// and one election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. So
-    /// there is a new leader before the lease of the old one has expired. A node timeout has ten
-    /// heartbeats.
+    /// and one election timeout. That is 1/2 to 2/3 of a node timeout after the last heartbeat. A
+    /// lease has 3/4 of it left at any time, so the other nodes get their next one without a gap.
     fn config(self) -> Config {
         let total = self.node_timeout().as_millis() as u64;
         Config {
             cluster_name: "larder".to_owned(),
             heartbeat_interval: self.heartbeat_ms(),
-            election_timeout_min: total / 5,
-            election_timeout_max: total * 2 / 5,
+            election_timeout_min: self.election_timeout_min().as_millis() as u64,
+            election_timeout_max: self.leader_stickiness().as_millis() as u64,
             install_snapshot_timeout: total,
             max_payload_entries: RAFT_LOG_BATCH as u64,
             replication_lag_threshold: 4 * RAFT_SNAPSHOT_ENTRIES,
@@ -178,6 +193,7 @@ struct Shared {
     /// the leader.
     contact: Arc<Notify>,
     leader_contacts: Arc<LeaderContacts>,
+    round_trips: Arc<RoundTrips>,
 }
 
 /// The openraft instance of one generation, and the task that watches its metrics.
@@ -212,6 +228,7 @@ impl Consensus {
             let status = watch::Sender::new(RaftStatus::default());
             let contact = Arc::new(Notify::new());
             let leader_contacts = Arc::new(LeaderContacts::new(clock));
+            let round_trips = Arc::new(RoundTrips::default());
             let parts = CoreParts {
                 id,
                 storage: &storage,
@@ -219,6 +236,7 @@ impl Consensus {
                 timing,
                 table: &table,
                 leader_contacts: &leader_contacts,
+                round_trips: &round_trips,
             };
             let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
             let generation = storage.generation();
@@ -244,6 +262,7 @@ impl Consensus {
                 status,
                 contact,
                 leader_contacts,
+                round_trips,
             };
             Ok(Self {
                 shared: Arc::new(shared),
@@ -313,7 +332,7 @@ impl Consensus {
         let mut status = self.status();
         let is_decided = |status: &RaftStatus| status.is_leader || status.generation > generation;
         let decided = status.wait_for(is_decided);
-        match tokio::time::timeout(2 * self.shared.timing.node_timeout(), decided).await {
+        match tokio::time::timeout(2 * self.shared.timing.commit_timeout(), decided).await {
             Ok(Ok(status)) if status.generation > generation => {
                 Err(ConsensusError::AlreadyRecovered)
             }
@@ -333,7 +352,7 @@ impl Consensus {
     ) -> BoxFuture<'_, Result<ChangeResult, ProposeError>> {
         Box::pin(async move {
             let commit =
-                tokio::time::timeout(self.shared.timing.node_timeout(), self.commit(change));
+                tokio::time::timeout(self.shared.timing.commit_timeout(), self.commit(change));
             commit.await.unwrap_or(Err(ProposeError::Timeout))
         })
     }
@@ -376,8 +395,10 @@ impl Consensus {
             // safe.
             let term = self.shared.status.borrow().term;
             self.shared.leader_contacts.record((term, self.id()));
-            let ensure = self.with_rng_seed(raft.ensure_linearizable(ReadPolicy::ReadIndex));
-            match tokio::time::timeout(self.shared.timing.node_timeout(), ensure).await {
+            let limit = self.shared.timing.node_timeout();
+            let read = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit / 2);
+            let ensure = self.with_rng_seed(raft.ensure_linearizable(read));
+            match tokio::time::timeout(limit, ensure).await {
                 Ok(Ok(_)) => {
                     self.shared.contact.notify_one();
                     Ok(())
@@ -536,6 +557,7 @@ impl Consensus {
             timing: shared.timing,
             table: &shared.table,
             leader_contacts: &shared.leader_contacts,
+            round_trips: &shared.round_trips,
         };
         let raft = self.with_rng_seed(parts.start()).await.map_err(failed)?;
         let watcher = status::watch_metrics(
@@ -588,6 +610,7 @@ struct CoreParts<'a> {
     timing: Timing,
     table: &'a watch::Sender<Arc<SlotTable>>,
     leader_contacts: &'a Arc<LeaderContacts>,
+    round_trips: &'a Arc<RoundTrips>,
 }
 
 impl CoreParts<'_> {
@@ -599,6 +622,9 @@ impl CoreParts<'_> {
             generation: self.storage.generation(),
             from: self.id,
             leader_contacts: Arc::clone(self.leader_contacts),
+            round_trips: Arc::clone(self.round_trips),
+            storage: self.storage.clone(),
+            timing: self.timing,
         };
         let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
         Raft::new(

@@ -16,7 +16,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::type_config::TypeConfigExt;
+use openraft::{EmptyNode, Instant, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use larder_base::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
@@ -25,12 +26,22 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::latency::RoundTrips;
 use crate::leader_contacts::{LeaderContacts, Leadership};
 use crate::state_file::{TERM_AND_INDEX_MAX, is_in_range, is_valid_entry};
 use crate::state_machine::RaftSnapshot;
+use crate::{RaftStorage, Timing};
 
 /// Speed at which a long message still arrives before its timeout.
 const SLOW_LINK_BYTES_PER_MS: usize = 1024;
+/// Least time for a voter to store entries or a snapshot. If its disk takes longer, the leader
+/// sends them again, and the voter answers when they are stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a voter to store its vote. A request for it is not repeated within a term, and a late
+/// vote still counts. The wait does not delay the next election.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Reason that a voter takes no part in a pre-vote.
+pub(super) const ELECTION_IN_PROGRESS: &str = "an election is in progress";
 
 /// Future of the response to a Raft message, see [`RaftTransport::call`].
 pub type TransportFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>>;
@@ -89,6 +100,16 @@ impl RaftRequest {
     /// Whether only a leader sends this request.
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Append(_) | Self::Snapshot { .. })
+    }
+
+    /// The time that the receiver gets for its disk; `None` if it has nothing to write.
+    fn write_timeout(&self) -> Option<Duration> {
+        match self {
+            Self::PreVote(_) => None,
+            Self::Append(append) if append.entries.is_empty() => None,
+            Self::Append(_) | Self::Snapshot { .. } | Self::Transfer(_) => Some(STORE_TIMEOUT),
+            Self::Vote(_) => Some(VOTE_TIMEOUT),
+        }
     }
 
     /// The leadership that the sender has or asks for.
@@ -196,6 +217,9 @@ pub(super) struct PeerClientFactory {
     pub generation: Generation,
     pub from: NodeId,
     pub leader_contacts: Arc<LeaderContacts>,
+    pub round_trips: Arc<RoundTrips>,
+    pub storage: RaftStorage,
+    pub timing: Timing,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
@@ -208,6 +232,9 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
             from: self.from,
             to: target,
             leader_contacts: Arc::clone(&self.leader_contacts),
+            round_trips: Arc::clone(&self.round_trips),
+            storage: self.storage.clone(),
+            timing: self.timing,
         }
     }
 }
@@ -219,6 +246,9 @@ pub(super) struct PeerClient {
     from: NodeId,
     to: NodeId,
     leader_contacts: Arc<LeaderContacts>,
+    round_trips: Arc<RoundTrips>,
+    storage: RaftStorage,
+    timing: Timing,
 }
 
 type NetworkError = RPCError<TypeConfig>;
@@ -238,10 +268,15 @@ impl PeerClient {
         };
         let body = postcard::to_allocvec(&message)
             .map_err(|error| unreachable_error(&error.to_string()))?;
+
         // An entry that never arrives in time would keep all later ones from being committed.
-        let timeout = option.soft_ttl().max(Duration::from_millis(
-            (body.len() / SLOW_LINK_BYTES_PER_MS) as u64,
-        ));
+        let transmission = Duration::from_millis((body.len() / SLOW_LINK_BYTES_PER_MS) as u64);
+        let write_timeout = message.request.write_timeout();
+        let timeout = write_timeout
+            .unwrap_or(self.timing.node_timeout() / 2)
+            .max(option.soft_ttl())
+            .max(transmission);
+        let began = TypeConfig::now();
         let reply =
             tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
         let Ok(reply) = reply else {
@@ -254,6 +289,10 @@ impl PeerClient {
             .into());
         };
         let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
+        if write_timeout.is_none() {
+            self.round_trips.record(began.elapsed());
+        }
+
         match postcard::from_bytes(&answer) {
             Ok(RaftReply::Refused(reason)) => Err(unreachable_error(&reason)),
             Ok(reply) => Ok(reply),
@@ -334,6 +373,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
+        let pause = self.timing.election_timeout_min();
+        if self.storage.has_voted_within(pause) {
+            return Err(unreachable_error(ELECTION_IN_PROGRESS));
+        }
         match self
             .call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option)
             .await?

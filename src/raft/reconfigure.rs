@@ -184,7 +184,7 @@ impl Consensus {
     ) -> Result<(), ConsensusError> {
         let raft = self.raft();
         let changing = self.with_rng_seed(raft.change_membership(change, retain));
-        match tokio::time::timeout(2 * self.shared.timing.node_timeout(), changing).await {
+        match tokio::time::timeout(2 * self.shared.timing.commit_timeout(), changing).await {
             Err(_) => Err(ConsensusError::NoQuorum),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
@@ -228,7 +228,7 @@ impl Consensus {
         }
     }
 
-    /// Waits for at most a node timeout until the metrics satisfy `is_so`.
+    /// Waits for at most a commit timeout until the metrics satisfy `is_so`.
     pub(super) async fn wait_for_metrics(&self, is_so: impl Fn(&Metrics) -> bool) -> bool {
         let mut metrics = self.raft().metrics();
         let wait = async {
@@ -239,7 +239,7 @@ impl Consensus {
             }
             true
         };
-        let limit: Duration = self.shared.timing.node_timeout();
+        let limit: Duration = self.shared.timing.commit_timeout();
         tokio::time::timeout(limit, wait).await.unwrap_or(false)
     }
 

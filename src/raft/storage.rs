@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use openraft::{OptionalSend, RaftSnapshotBuilder};
+use openraft::type_config::TypeConfigExt;
+use openraft::{Instant, OptionalSend, RaftSnapshotBuilder};
 
 use larder_base::format::FormatLevels;
 use larder_base::limits::RAFT_LOG_BATCH_BYTES;
@@ -28,7 +29,8 @@ use larder_cluster::generation::Generation;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{Entry, LogId, RaftInstant, TypeConfig, Vote};
+use crate::latency::WriteTimes;
 use crate::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState, encode};
 
 /// Pause before a failed write is repeated.
@@ -59,6 +61,9 @@ struct Shared {
     /// Number of the last change in the file. Locked during a write.
     flushed_change: tokio::sync::Mutex<u64>,
     failure: Mutex<Option<String>>,
+    write_times: WriteTimes,
+    /// The end of the last write of a vote.
+    voted_at: Mutex<Option<RaftInstant>>,
 }
 
 impl RaftStorage {
@@ -106,6 +111,8 @@ impl RaftStorage {
                 file,
                 flushed_change: tokio::sync::Mutex::new(0),
                 failure: Mutex::new(None),
+                write_times: WriteTimes::default(),
+                voted_at: Mutex::new(None),
             }),
         }
     }
@@ -188,6 +195,7 @@ impl RaftStorage {
         };
         let mut written = self.shared.flushed_change.lock().await;
         while *written < count {
+            let began = TypeConfig::now();
             let (state, holds) = self.shared.state.lock().clone();
             let file = Arc::clone(file);
             let write = move || file.write(&encode(&state)?);
@@ -215,7 +223,10 @@ impl RaftStorage {
             }
             match failure {
                 Some(_) => tokio::time::sleep(RETRY).await,
-                None => *written = holds,
+                None => {
+                    *written = holds;
+                    self.shared.write_times.record(began.elapsed());
+                }
             }
         }
     }
@@ -223,6 +234,16 @@ impl RaftStorage {
     /// The error of the last write, if it has failed.
     pub(super) fn failure(&self) -> Option<String> {
         self.shared.failure.lock().clone()
+    }
+
+    pub(super) fn write_times(&self) -> &WriteTimes {
+        &self.shared.write_times
+    }
+
+    /// Whether the write of a vote has ended less than `period` ago.
+    pub(super) fn has_voted_within(&self, period: Duration) -> bool {
+        let voted_at = *self.shared.voted_at.lock();
+        voted_at.is_some_and(|voted_at| voted_at.elapsed() < period)
     }
 
     /// The log of the current generation, for openraft.
@@ -344,10 +365,19 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let earlier = self.storage.read(|state| state.vote);
         let count = self
             .storage
             .modify(self.generation, |state| state.vote = Some(*vote))?;
+        // openraft saves a vote again when its candidate has won, and handles no heartbeat until
+        // that is done. The vote in the file refuses the same candidates and leaders, so the news
+        // can wait for the write of the winner's first entry.
+        if earlier.is_some_and(|earlier| earlier.leader_id == vote.leader_id) {
+            return Ok(());
+        }
+
         self.storage.flush(count).await;
+        *self.storage.shared.voted_at.lock() = Some(TypeConfig::now());
         Ok(())
     }
 

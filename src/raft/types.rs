@@ -33,6 +33,8 @@ pub(super) type Vote = alias::VoteOf<TypeConfig>;
 pub(super) type Entry = alias::EntryOf<TypeConfig>;
 pub(super) type Membership = alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+/// A time of the runtime, on which openraft's timers run.
+pub(super) type RaftInstant = alias::InstantOf<TypeConfig>;
 pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// A slot table change as a log entry.

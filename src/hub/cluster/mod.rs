@@ -42,6 +42,7 @@ use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
 use larder_cluster::forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
+use larder_cluster::health::TimeoutAdvice;
 use larder_cluster::id::{ClusterId, NodeId};
 use larder_cluster::routing::{RoutingView, SlotRouter};
 use larder_cluster::slot_set::SlotSet;
@@ -141,6 +142,8 @@ pub struct NodeStatus {
     pub reachable: Vec<NodeId>,
     /// The live nodes, this one included, that cannot write their state file.
     pub unable_to_vote: Vec<NodeId>,
+    /// The name and the advice of the live node that needs the longest timeout.
+    pub timeout_advice: Option<(String, TimeoutAdvice)>,
     /// Longest time for which a replica of this node has made no progress although there are
     /// changes.
     pub replica_lag_ms: u64,

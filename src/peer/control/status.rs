@@ -136,10 +136,12 @@ fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
         generation,
         version,
     } = node.ownership().table().full_version();
+    let timeout_advice = node.consensus().timeout_advice();
     node.gossip().update_metadata(|metadata| {
         metadata.cluster = status.cluster_id;
         metadata.table_generation = u64::from(generation.0);
         metadata.table_version = version;
+        metadata.timeout_advice = timeout_advice;
     });
 }
 
@@ -217,6 +219,14 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
             .filter(|peer| peer.metadata.cannot_vote)
             .map(|peer| peer.id)
             .collect(),
+        timeout_advice: view
+            .alive()
+            .filter_map(|peer| {
+                peer.metadata
+                    .timeout_advice
+                    .map(|advice| (peer.metadata.name.clone(), advice))
+            })
+            .max_by_key(|(_, advice)| advice.timeout_ms),
         awaited: None,
     }
 }

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use larder_base::format::FormatLevels;
 use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_cluster::forecast::{KeyCount, NodeMemory};
+use larder_cluster::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster::id::{ClusterId, NodeId};
 
 /// Metadata of a node, except its id and incarnation.
@@ -41,6 +42,7 @@ pub struct NodeMetadata {
     pub cluster: ClusterId,
     /// The node cannot write its Raft state. It may still serve slots.
     pub cannot_vote: bool,
+    pub timeout_advice: Option<TimeoutAdvice>,
     /// Other nodes forecast with it whether their keys will fit.
     pub memory: NodeMemory,
     /// Other nodes estimate with it the keys that are moved or lost.
@@ -71,6 +73,9 @@ impl NodeMetadata {
                 },
             )
         };
+        let advice = self
+            .timeout_advice
+            .map(|advice| format!("{}:{}", advice.bottleneck.name(), advice.timeout_ms));
         let mut values = vec![
             text(
                 "ip",
@@ -101,6 +106,7 @@ impl NodeMetadata {
                 },
             ),
             flag("voteless", self.cannot_vote),
+            text("slow", advice.unwrap_or_default()),
             text(
                 "memory",
                 format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes),
@@ -183,6 +189,16 @@ impl NodeMetadata {
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
             "voteless" => self.cannot_vote = !value.is_empty(),
+            "slow" if value.is_empty() => self.timeout_advice = None,
+            "slow" => {
+                let (name, timeout_ms) = value.split_once(':')?;
+                self.timeout_advice = Some(TimeoutAdvice {
+                    bottleneck: Bottleneck::ALL
+                        .into_iter()
+                        .find(|part| part.name() == name)?,
+                    timeout_ms: timeout_ms.parse().ok()?,
+                });
+            }
             "step" => self.clock_step = Some(value.parse().ok()?),
             "keys" => {
                 let (keys, slots) = value.split_once(':')?;
@@ -238,7 +254,7 @@ impl PeerMetadata {
 
 #[cfg(test)]
 mod tests {
-    use super::{FormatLevels, MetadataError, NodeMetadata, decode};
+    use super::{Bottleneck, FormatLevels, MetadataError, NodeMetadata, TimeoutAdvice, decode};
     use larder_base::rng::Rng;
     use larder_cluster::forecast::{KeyCount, NodeMemory};
     use larder_cluster::id::{ClusterId, NodeId};
@@ -272,6 +288,10 @@ mod tests {
             table_version: 77,
             cluster: ClusterId(5),
             cannot_vote: true,
+            timeout_advice: Some(TimeoutAdvice {
+                bottleneck: Bottleneck::Disk,
+                timeout_ms: 1_500,
+            }),
             memory: NodeMemory {
                 used_bytes: 3,
                 limit_bytes: 1 << 40,

@@ -12,6 +12,7 @@ use chitchat::{
 use larder::base::format::FormatLevels;
 use larder::cluster::bootstrap::PersistedState;
 use larder::cluster::forecast::{KeyCount, NodeMemory};
+use larder::cluster::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::saved_node::SavedNode;
 use larder::cluster::slot_table::SlotTable;
@@ -184,6 +185,10 @@ fn the_metadata_of_a_node_is_frozen() {
         table_version: 7,
         cluster: ClusterId(8),
         cannot_vote: true,
+        timeout_advice: Some(TimeoutAdvice {
+            bottleneck: Bottleneck::Disk,
+            timeout_ms: 1_500,
+        }),
         memory: NodeMemory {
             used_bytes: 9,
             limit_bytes: 10,

@@ -1,0 +1,71 @@
+//! Latencies of the disk and the network, and the node timeout that they call for.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use larder_base::lock::Mutex;
+use larder_cluster::health::{Bottleneck, TimeoutAdvice};
+
+use crate::Consensus;
+
+/// An election takes three writes and three round trips. They should end within the third of a
+/// node timeout that is left when it begins.
+const LATENCIES_PER_TIMEOUT: u64 = 10;
+/// The advice is rounded up to a multiple of this, so that it rarely changes.
+const ADVICE_STEP_MS: u64 = 500;
+
+/// Writes of the state file, which are rare.
+pub(crate) type WriteTimes = Latency<3>;
+/// Round trips to all other voters, so one distant voter alone does not count.
+pub(crate) type RoundTrips = Latency<16>;
+
+/// The last `SAMPLES` durations of an operation.
+#[derive(Default)]
+pub(crate) struct Latency<const SAMPLES: usize> {
+    samples: Mutex<VecDeque<Duration>>,
+}
+
+impl<const SAMPLES: usize> Latency<SAMPLES> {
+    pub(crate) fn record(&self, duration: Duration) {
+        let mut samples = self.samples.lock();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(duration);
+    }
+
+    /// The shortest duration, which outliers do not affect. It is 0 until there are enough samples.
+    fn shortest_ms(&self) -> u64 {
+        let samples = self.samples.lock();
+        match samples.iter().min() {
+            Some(shortest) if samples.len() == SAMPLES => shortest.as_millis() as u64,
+            _ => 0,
+        }
+    }
+}
+
+impl Consensus {
+    /// A longer node timeout, if this voter's disk or network is too slow for the present one.
+    pub fn timeout_advice(&self) -> Option<TimeoutAdvice> {
+        let shared = &self.shared;
+        let status = shared.status.borrow();
+        let write_ms = shared.storage.write_times().shortest_ms();
+        let round_trip_ms = match status.leader {
+            // A follower sends no requests, so its samples are outdated.
+            Some(leader) if leader != shared.id => 0,
+            _ => shared.round_trips.shortest_ms(),
+        };
+
+        let bottleneck = if write_ms >= round_trip_ms {
+            Bottleneck::Disk
+        } else {
+            Bottleneck::Network
+        };
+        let needed_ms = LATENCIES_PER_TIMEOUT * (write_ms + round_trip_ms);
+        let has_elections = status.is_voter && status.voters.len() > 1;
+        (has_elections && needed_ms > shared.timing.node_timeout_ms).then(|| TimeoutAdvice {
+            bottleneck,
+            timeout_ms: needed_ms.next_multiple_of(ADVICE_STEP_MS),
+        })
+    }
+}
