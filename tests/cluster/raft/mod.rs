@@ -9,4 +9,5 @@ mod guarantees;
 mod log_size;
 mod network;
 mod persistence;
+mod slow_disks;
 mod voters;

@@ -30,7 +30,7 @@ fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, St
     storage.map_err(|error| error.to_string())
 }
 
-async fn bootstrapped(net: &Net, storages: &[RaftStorage]) -> Vec<NodeId> {
+pub async fn bootstrapped(net: &Net, storages: &[RaftStorage]) -> Vec<NodeId> {
     for storage in storages {
         net.open(storage.clone()).await;
     }
