@@ -22,7 +22,8 @@ x-node: &node
   stop_grace_period: 2h
   # A node takes three quarters of its memory for data, and a thread for each processor.
   mem_limit: ${LARDER_MEMORY:-512m}
-  cpus: ${LARDER_CPUS:-1}
+  # 0 for no limit. A node that has used up its quota pauses, and so do the writes that it replicates.
+  cpus: ${LARDER_CPUS:-0}
   # The image has its own health check: a node is healthy when it has its share of the keys, and serves.
   # Docker restarts a crashed node after 100 ms, and waits longer only if it keeps crashing.
   restart: unless-stopped
@@ -42,7 +43,7 @@ x-environment: &environment
   # Password for clients. An empty value serves every client that reaches the network.
   LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
-  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
+  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-750}
   # For clients that know no clusters: any node serves every key there.
   LARDER_GATEWAY_PORT: 6380
   # Seconds without progress after which a stopping node gives up passing its keys to the others.
@@ -65,8 +66,8 @@ services:
     command: [haproxy, -W, -db, -f, /usr/local/etc/haproxy/haproxy.cfg]
     depends_on: [larder]
     environment:
-      # A quarter of LARDER_CLUSTER_NODE_TIMEOUT.
-      HAPROXY_CHECK_TIMEOUT: ${HAPROXY_CHECK_TIMEOUT:-500ms}
+      # A third of LARDER_CLUSTER_NODE_TIMEOUT.
+      HAPROXY_CHECK_TIMEOUT: ${HAPROXY_CHECK_TIMEOUT:-250ms}
     volumes: ["./haproxy:/usr/local/etc/haproxy:ro"]
     ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]
     # The image's own signal would wait for all clients to leave.

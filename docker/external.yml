@@ -18,7 +18,8 @@ x-node: &node
   user: "999:999"
   stop_grace_period: 2h
   mem_limit: ${LARDER_MEMORY:-512m}
-  cpus: ${LARDER_CPUS:-1}
+  # 0 for no limit. A node that has used up its quota pauses, and so do the writes that it replicates.
+  cpus: ${LARDER_CPUS:-0}
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -30,7 +31,7 @@ x-environment: &environment
   LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
   LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
-  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
+  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-750}
   LARDER_CLUSTER_EXTERNAL_PORT: 6381
   # The name or address of this machine as clients know it.
   LARDER_CLUSTER_ANNOUNCE_EXTERNAL_HOST: ${LARDER_EXTERNAL_HOST:-127.0.0.1}

@@ -11,11 +11,12 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# A node takes up to 75 % of the memory limit for data, and at most a thread for each core of the CPU limit.
-# Kubernetes requests as much as the limits, unless you add `requests`.
+# A node takes up to 75 % of the memory limit for data, and at most a thread for each core; see `threads`.
+# There is no CPU limit: a node that has used up its quota pauses, and so do the writes that it replicates.
 resources:
-  limits:
+  requests:
     cpu: 1
+  limits:
     memory: 1Gi
 
 # Any parameter of config/README.md, except for ports, paths and secrets. A change replaces the pods one by one.

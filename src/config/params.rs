@@ -375,7 +375,7 @@ parameters! {
         /// Milliseconds without a lease renewal after which this node stops serving. Shortly
         /// afterwards the others declare it dead and reassign its slots. Nodes may have different
         /// values during a change.
-        cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "2000");
+        cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "750");
         /// Seconds without progress after which a shutdown gives up migrating slots to other nodes;
         /// 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
@@ -425,7 +425,7 @@ parameters! {
         /// none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
         /// Time, in milliseconds, for which the gateway holds a request that no node can execute,
-        /// as during a failover. 0 for five times `cluster-node-timeout`.
+        /// as during a failover. 0 for five times `cluster-node-timeout`, but at least 10 seconds.
         gateway_hold_timeout: u64 = Param::integer("gateway-hold-timeout", 0, 3_600_000, "0").mutable();
         /// Whether the gateway runs a transaction over several slots as one transaction for each
         /// slot. If not, `EXEC` fails with `CROSSSLOT`.
@@ -607,11 +607,12 @@ impl Config {
         }
     }
 
-    /// `gateway-hold-timeout` in effect. The loss of the leader takes two node timeouts, and more
-    /// if an election fails.
+    /// `gateway-hold-timeout` in effect. A failover takes several node timeouts if an election
+    /// fails, and seconds if the disks are slow.
     pub fn gateway_hold_ms(&self) -> u64 {
+        const DEFAULT_HOLD_MIN_MS: u64 = 10_000;
         match self.gateway_hold_timeout {
-            0 => 5 * self.cluster_node_timeout,
+            0 => (5 * self.cluster_node_timeout).max(DEFAULT_HOLD_MIN_MS),
             timeout_ms => timeout_ms,
         }
     }

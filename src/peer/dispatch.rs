@@ -266,7 +266,7 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     let Some(leader) = leader.filter(|leader| *leader != node.id()) else {
         return propose(node, change).await;
     };
-    let timeout = Duration::from_nanos(node.local().lease_ns() / 2);
+    let timeout = Duration::from_millis(node.local().patience_ms() / 2);
     let reply = node
         .rpc()
         .call(leader, &RpcRequest::Propose(change), &[], timeout)

@@ -66,6 +66,13 @@ impl LocalMember {
         self.properties.read().lease_ns()
     }
 
+    /// The longest delay to expect of a node that is busy but alive. It grows with a long lease,
+    /// but a short lease makes no node faster.
+    pub(crate) fn patience_ms(&self) -> u64 {
+        const PATIENCE_MIN_MS: u64 = 2_000;
+        (self.lease_ns() / 1_000_000).max(PATIENCE_MIN_MS)
+    }
+
     /// Sets the state with which the node registers if the slot table does not list it.
     pub(crate) fn set_state(&self, state: MembershipState) {
         self.properties.write().state = state;

@@ -362,8 +362,7 @@ async fn listen(
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
     let hub = Arc::clone(node.hub());
     let ownership = Arc::clone(node.ownership());
-    hub.keyspace
-        .set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
+    hub.keyspace.set_expiry_delay_ms(node.local().patience_ms());
     let threads = node.threads();
     threads
         .sealing()

@@ -49,8 +49,8 @@ impl Compaction {
 }
 
 impl Consensus {
-    /// Waits for at most a commit timeout until the log has room for `change`, or this node no longer
-    /// leads. Returns whether one of them has happened.
+    /// Waits for at most a commit timeout until the log has room for `change`, or this node no
+    /// longer leads. Returns whether one of them has happened.
     pub(crate) async fn wait_for_room(&self, change: &TableChange) -> bool {
         let full_bytes = match change {
             TableChange::SetSettings(_) => RAFT_SNAPSHOT_BYTES,

@@ -47,7 +47,7 @@ const METRICS_PORT: &str = "9121";
 /// The `cluster-node-timeout` of a test that does not ask for another.
 pub const PATIENT_TIMEOUT_MS: &str = "30000";
 /// Flags for the product's node timeout, for a test that waits until a failure is detected.
-pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "2000"];
+pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "750"];
 /// Flags for the product's linger, for a test whose clients must stay served while a node leaves.
 pub const LINGER: &[&str] = &["--cluster-linger", "5"];
 
@@ -293,7 +293,7 @@ impl Cluster {
             "--save",
             "",
         ]);
-        command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
+        command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "750"]);
         command.args(["--repl-diskless-sync-delay", "0"]);
         command
     }

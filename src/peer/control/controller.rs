@@ -81,7 +81,13 @@ pub(crate) async fn run(node: Arc<Node>) {
             .until_next_expiry_ms()
             .unwrap_or(TICK_MS)
             .min(TICK_MS);
-        tick::wait_for(pause_ms, table.changed()).await;
+        let mut raft = node.consensus().status();
+        tokio::select! {
+            biased;
+            _ = tick::wait_for(pause_ms, table.changed()) => {}
+            // After an election, the leases of all nodes are about to expire.
+            _ = raft.wait_for(|now| now.is_leader && !status.is_leader) => {}
+        }
         // The yield lets `broadcast_table` run first, because paused slots resume only when the new
         // table arrives.
         tokio::task::yield_now().await;

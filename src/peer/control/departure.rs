@@ -34,9 +34,6 @@ const RETRY_MS: u64 = 20;
 /// Time without progress after which a restart ends its hand-overs. The slots that are left wait
 /// for the node, or fail over.
 const HAND_OVER_MS: u64 = 5_000;
-/// Leases for which a node that shuts down waits for a leader. The other nodes have probably
-/// stopped, too.
-const LEASES_WITHOUT_LEADER: u64 = 2;
 /// Part of `cluster-drain-timeout` that a node keeps for its stop.
 const STOP_MS: u64 = 500;
 /// Time limit for an unfinished departure, and for the table that shows it, before the node joins
@@ -155,7 +152,8 @@ async fn until_handed_over(node: &Node, state: MembershipState) {
     let signal = &node.hub().shutdown_signal;
     let mut progress = Progress::default();
     let mut progress_ms = node.now_ms();
-    let patience_ms = LEASES_WITHOUT_LEADER * node.local().lease_ns() / 1_000_000;
+    // Without a leader for so long, the other nodes have probably stopped, too.
+    let patience_ms = 2 * node.local().patience_ms();
     let mut leased_ms = node.now_ms();
     loop {
         let table = node.ownership().table();

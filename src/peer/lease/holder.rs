@@ -31,7 +31,7 @@ const TABLES_PER_RENEWAL: usize = 8;
 /// leader would keep out those at its successor.
 const ATTEMPTS_MAX: usize = 20 * RenewalPath::ALL.len();
 /// Rounds that use all paths after a missing response: half a minute by default.
-const REDUNDANT_ROUNDS: u32 = 64;
+const REDUNDANT_ROUNDS: u32 = 256;
 
 /// Path of a lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

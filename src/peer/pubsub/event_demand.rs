@@ -71,7 +71,7 @@ async fn inform(
     id: NodeId,
     notice: DemandNotice,
 ) -> Option<(NodeId, DemandNotice)> {
-    let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
+    let timeout = Duration::from_millis(node.local().patience_ms() / 4);
     let reply = node
         .rpc()
         .call(id, &RpcRequest::EventDemand(notice), &[], timeout)

@@ -96,9 +96,9 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     if first.is_empty() {
         return;
     }
-    // A replica removes expired keys one lease late. A difference that lasts twice as long has
+    // A replica removes expired keys with a delay. A difference that lasts twice as long has
     // another cause.
-    sleep(Duration::from_nanos(2 * node.local().lease_ns())).await;
+    sleep(Duration::from_millis(2 * node.local().patience_ms())).await;
     let second = differences(node, replica, &first.keys().copied().collect()).await;
     let diverged: SlotSet = first
         .keys()
@@ -294,7 +294,7 @@ impl<'a> KeySampler<'a> {
         let first = self.differences(at_rest()).await;
         let mut second = Vec::new();
         if first.iter().any(|difference| is_at_rest(&difference.name)) {
-            sleep(Duration::from_nanos(2 * self.node.local().lease_ns())).await;
+            sleep(Duration::from_millis(2 * self.node.local().patience_ms())).await;
             second = self.differences(at_rest()).await;
         }
         for (name, flag) in &flags {

@@ -129,10 +129,7 @@ fn a_crashed_leader_is_replaced_in_time() {
             );
             took
         });
-        assert!(
-            took < TIMEOUT + Duration::from_secs(1),
-            "seed {seed}: {took:?}"
-        );
+        assert!(took < TIMEOUT * 3 / 4, "seed {seed}: {took:?}");
         worst = worst.max(took);
     }
     println!("20 dead leaders, followed after {worst:?} at most");
