@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::id::NodeId;
+use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, SlotTable, TableVersion};
 use larder_base::invariant;
 
@@ -43,6 +43,26 @@ impl Lease {
         let is_valid = installed.generation == self.table.generation && installed >= self.table;
         is_valid.then(|| self.requested_ns.saturating_add(self.duration_ns))
     }
+}
+
+/// Whether a process may go on serving by its `installed` table under a lease for a `later` one
+/// (R3). It must have been present throughout, and keep all its slots. The settings must be the
+/// same, too, because they may take a permission away.
+pub fn takes_nothing_from(process: NodeProcess, installed: &SlotTable, later: &SlotTable) -> bool {
+    let joined_at = |table: &SlotTable| {
+        let member = table.current_member(process.id, process.incarnation)?;
+        Some(member.joined_at)
+    };
+    // A slot with a later epoch may have had another owner in between.
+    let kept = later
+        .slots_where(|range| range.epoch <= installed.version)
+        .intersection(&later.owned_slots(process.id));
+
+    later.generation == installed.generation
+        && joined_at(installed).is_some()
+        && joined_at(later) == joined_at(installed)
+        && installed.owned_slots(process.id).is_subset(&kept)
+        && later.settings == installed.settings
 }
 
 /// Lease grants of one leadership.
@@ -265,8 +285,10 @@ impl LeaseTable {
 mod tests {
     use std::sync::Arc;
 
-    use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable};
-    use crate::slot_table::examples::{absent, member, new_cluster};
+    use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable, takes_nothing_from};
+    use crate::slot_table::examples::{
+        absent, commit, fail, member, new_cluster, replicated, settle,
+    };
     use crate::slot_table::{MembershipState, TableChange};
 
     fn table_of(count: u8) -> Arc<SlotTable> {
@@ -297,6 +319,30 @@ mod tests {
 
     const LEASE_NS: u64 = 2_000_000_000;
     const TIMEOUT_NS: u64 = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
+
+    #[test]
+    fn a_failover_takes_something_only_from_the_node_that_has_failed() {
+        let installed = replicated(3, 1);
+        let mut later = installed.clone();
+        fail(&mut later, &[2]);
+        assert!(takes_nothing_from(member(0).process(), &installed, &later));
+        assert!(!takes_nothing_from(member(2).process(), &installed, &later));
+
+        commit(&mut later, &TableChange::Join(member(2)));
+        assert!(!takes_nothing_from(member(2).process(), &installed, &later));
+    }
+
+    #[test]
+    fn a_join_takes_nothing_until_slots_are_handed_over() {
+        let installed = replicated(3, 1);
+        let mut later = installed.clone();
+        commit(&mut later, &TableChange::Join(member(3)));
+        assert!(takes_nothing_from(member(0).process(), &installed, &later));
+        assert!(!takes_nothing_from(member(3).process(), &installed, &later));
+
+        settle(&mut later);
+        assert!(!takes_nothing_from(member(0).process(), &installed, &later));
+    }
 
     #[test]
     fn a_lease_expires_only_after_its_duration_and_the_margin() {

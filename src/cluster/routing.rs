@@ -196,6 +196,11 @@ impl SlotRouter {
         self.copied.store(slots);
     }
 
+    /// Ends the reads from the copies of all other slots than these.
+    pub fn retain_copies(&self, slots: &SlotSet) {
+        self.copied.retain(slots);
+    }
+
     /// Whether the lease is valid at `boot_ns` (`CLOCK_BOOTTIME`).
     #[inline]
     pub fn is_leased(&self, boot_ns: u64) -> bool {

@@ -29,6 +29,13 @@ impl Default for SharedSlotSet {
 }
 
 impl SharedSlotSet {
+    /// Removes all other slots than these.
+    pub(crate) fn retain(&self, slots: &SlotSet) {
+        for (word, bits) in self.0.iter().zip(&slots.0) {
+            word.fetch_and(*bits, Ordering::AcqRel);
+        }
+    }
+
     /// Replaces the slots.
     pub fn store(&self, slots: &SlotSet) {
         for (word, bits) in self.0.iter().zip(&slots.0) {

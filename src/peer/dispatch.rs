@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::node::Node;
 use super::pubsub::state::DedupFilter;
@@ -24,16 +24,27 @@ use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
 use crate::transport::threads::run_on;
 use crate::{reports, witnesses};
+use larder_base::limits::{PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{TableChange, TableVersion};
 use larder_hub::cluster::links::Link;
 use larder_raft::ProposeError;
+
+/// Bytes of the requests that the Raft thread has passed to other threads. They may wait there for
+/// a slow command, and must leave room on their connections for Raft and the leases.
+const DEFERRED_REQUESTS_BYTES: usize = PEER_INFLIGHT_BYTES / 2;
+/// Acknowledgements of replicas that wait for the control thread.
+const DEFERRED_ACKS_MAX: usize = 1024;
 
 /// Handles the messages of other nodes; see the module.
 pub(crate) struct RpcServer {
     node: Arc<Node>,
     bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>,
     pubsub_filter: DedupFilter,
+    /// The rest of [`DEFERRED_REQUESTS_BYTES`].
+    room_for_requests: Arc<Semaphore>,
+    /// The rest of [`DEFERRED_ACKS_MAX`].
+    room_for_acks: Arc<Semaphore>,
 }
 
 impl RpcServer {
@@ -46,6 +57,26 @@ impl RpcServer {
             node,
             bootstrap_messages,
             pubsub_filter: DedupFilter::default(),
+            room_for_requests: Arc::new(Semaphore::new(DEFERRED_REQUESTS_BYTES)),
+            room_for_acks: Arc::new(Semaphore::new(DEFERRED_ACKS_MAX)),
+        }
+    }
+
+    /// Handles an acknowledgement at once, because replies to clients wait for it. If that would
+    /// block or overtake an earlier one, the control thread handles it.
+    fn receive_applied(&self, from: NodeProcess, applied: RpcRequest) {
+        let is_next = self.room_for_acks.available_permits() == DEFERRED_ACKS_MAX;
+        if is_next && self.node.streams().try_receive_applied(from, &applied) {
+            return;
+        }
+
+        // If it is dropped, the next one has the same, or the stream is opened again.
+        if let Ok(room) = Arc::clone(&self.room_for_acks).try_acquire_owned() {
+            let node = Arc::clone(&self.node);
+            self.node.threads().control().spawn(async move {
+                node.streams().receive_applied(from, &applied);
+                drop(room);
+            });
         }
     }
 }
@@ -71,19 +102,35 @@ impl RequestHandler for RpcServer {
         let Some((request, payload)) = message::decode::<RpcRequest>(&body) else {
             return Box::pin(ready(message::encode(&RpcResponse::Malformed, &[])));
         };
-        // Work on keys belongs on a replication thread, and all else on the control thread,
-        // whatever the connection.
+
+        // Each request has its thread, whatever the connection.
         let threads = self.node.threads();
-        let other_thread = match (request.works_on_keys(), from.class.carries_client_data()) {
-            (true, false) => Some(threads.receiving(from.node_id).clone()),
-            (false, true) => Some(threads.control().clone()),
-            _ => None,
+        let is_on_raft_thread = !from.class.carries_client_data();
+        let other_thread = if request.is_for_raft_thread() {
+            (!is_on_raft_thread).then(|| threads.raft().clone())
+        } else if request.works_on_keys() {
+            is_on_raft_thread.then(|| threads.receiving(from.node_id).clone())
+        } else {
+            Some(threads.control().clone())
         };
+
+        let deferred_bytes = if is_on_raft_thread && other_thread.is_some() {
+            body.len().max(PEER_INFLIGHT_MIN_BYTES) as u32
+        } else {
+            0
+        };
+        let Ok(room) = Arc::clone(&self.room_for_requests).try_acquire_many_owned(deferred_bytes)
+        else {
+            let response = RpcResponse::Refused("the node is busy".to_owned());
+            return Box::pin(ready(message::encode(&response, &[])));
+        };
+
         let node = Arc::clone(&self.node);
         let from = from.process();
         let payload = body.slice_ref(payload);
         let handling = async move {
             let (response, payload) = handle_request(&node, from, request, &payload).await;
+            drop(room);
             message::encode(&response, &payload)
         };
         match other_thread {
@@ -134,14 +181,10 @@ impl RequestHandler for RpcServer {
                         .record(error, from.peer_addr);
                 }
             }
-            RpcRequest::Applied { .. } => {
-                self.node
-                    .streams()
-                    .receive_applied(from.process(), &request);
-            }
+            RpcRequest::Applied { .. } => self.receive_applied(from.process(), request),
             RpcRequest::TableUpdate => {
                 if let Some(table) = self.node.tables().decode(payload) {
-                    self.node.tables().install(table);
+                    self.node.tables().receive(&table);
                 }
             }
             RpcRequest::Progress(progress) => self.node.note_progress(from.process(), progress),
@@ -173,7 +216,8 @@ async fn handle_request(
             node.tables()
                 .decode(payload)
                 .map_or(RpcResponse::Malformed, |table| {
-                    node.tables().install(table);
+                    node.tables().receive(&table);
+                    node.ownership().install_newest();
                     RpcResponse::Done
                 })
         }
@@ -193,10 +237,11 @@ async fn handle_request(
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
         | RpcRequest::PrepareHandOver { table, .. } => {
-            let own = node.ownership().table().full_version();
+            let own = node.ownership().newest().full_version();
             if table > own {
                 node.tables().fetch(from, own).await;
             }
+            node.ownership().install_newest();
             answer_primary(node, process, &request, payload).await
         }
         RpcRequest::Checkpoints { .. } | RpcRequest::ChangedKeys { .. } => {
@@ -296,7 +341,7 @@ async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
 }
 
 fn newer_table(node: &Arc<Node>, version: TableVersion) -> (RpcResponse, Vec<u8>) {
-    let table = node.ownership().table();
+    let table = node.ownership().newest();
     if table.full_version() <= version {
         return (RpcResponse::Done, Vec::new());
     }

@@ -1,9 +1,10 @@
 //! Communication between the nodes of a cluster, and the tasks that keep a node in it.
 //!
-//! The tasks run on threads of their own, apart from the workers that serve clients. The control
-//! thread has Raft, gossip, leases and all decisions on slots. The replication threads move the
-//! keys: they seal, encrypt, decrypt and apply changes, and they copy, compare and purge slots.
-//! They also forward published messages. So no amount of writes delays a lease. This crate knows
+//! The tasks run on threads of their own, apart from the workers that serve clients. The Raft
+//! thread has Raft, gossip and leases, and never waits for a shard. The control thread installs
+//! slot tables, and decides on this node's slots. The replication threads move the keys: they seal,
+//! encrypt, decrypt and apply changes, and they copy, compare and purge slots. They also forward
+//! published messages. So no command and no amount of writes delays a lease. This crate knows
 //! sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time comes only
 //! from `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that
 //! a simulation can control both.
@@ -22,7 +23,7 @@
 //! Modules:
 //! - `node`: the handles that all tasks share
 //! - `local_member`: this node as a member of the cluster
-//! - `table_client`: submits slot table changes to the leader, and installs new tables
+//! - `table_client`: submits slot table changes to the leader, and receives new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `reports`: fetches the reports of other nodes for the overview
 //! - `witnesses`: asks the members whether the answer of a replica may go to a client

@@ -25,7 +25,7 @@ use crate::table_client::TableClient;
 use crate::transport::pool::Identity;
 use crate::transport::threads::NodeThreads;
 use larder_base::clock::Clock;
-use larder_base::lock::Mutex;
+use larder_base::lock::{Mutex, OuterMutex};
 use larder_base::rng::Rng;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::id::{NodeId, NodeProcess};
@@ -62,7 +62,7 @@ pub struct Node {
     receiver: Arc<ReplicaReceiver>,
     /// The reports of members that the control loop has not read.
     progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
-    event_receivers: Mutex<EventReceivers>,
+    event_receivers: OuterMutex<EventReceivers>,
 }
 
 impl Node {
@@ -105,7 +105,7 @@ impl Node {
             streams,
             receiver: Arc::new(receiver),
             progress: Mutex::default(),
-            event_receivers: Mutex::default(),
+            event_receivers: OuterMutex::default(),
         })
     }
 
@@ -114,7 +114,7 @@ impl Node {
     pub(crate) fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
         if self
             .ownership
-            .table()
+            .newest()
             .member(process.id)
             .map(Member::process)
             == Some(process)
@@ -128,8 +128,8 @@ impl Node {
         std::mem::take(&mut *self.progress.lock())
     }
 
-    /// The gateways that want the keyspace events of this node. Shards are locked under this lock.
-    pub(crate) fn event_receivers(&self) -> &Mutex<EventReceivers> {
+    /// The gateways that want the keyspace events of this node.
+    pub(crate) fn event_receivers(&self) -> &OuterMutex<EventReceivers> {
         &self.event_receivers
     }
 
@@ -275,7 +275,7 @@ impl Node {
         request: LeaseRequest,
     ) -> (RpcResponse, Vec<u8>) {
         let (mut response, mut table) = self.lease_grantor.grant(request).await;
-        let newest = self.ownership.table();
+        let newest = self.ownership.newest();
         if newest.generation > request.table_version.generation {
             response = RpcResponse::StaleTable;
             table = Some(newest);

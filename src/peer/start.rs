@@ -37,7 +37,7 @@ use crate::slots::ownership::SlotOwnership;
 use crate::transport::net::{Net, PeerListener};
 use crate::transport::noise::Secrets;
 use crate::transport::pool::{ConnectionPool, Identity};
-use crate::transport::threads::NodeThreads;
+use crate::transport::threads::{NodeThreads, run_on};
 use crate::witnesses;
 use larder_base::format::FormatLevels;
 use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
@@ -228,7 +228,9 @@ async fn start_tasks(
     )
     .map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
-    let listeners = listen(&*net, &config.listen).await?;
+    // Sockets and tasks belong to the runtime in which they are created.
+    let raft = threads.raft().clone();
+    let listeners = run_on(&raft, listen(Arc::clone(&net), config.listen.clone())).await?;
     let member = config.member(id, incarnation, levels);
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
@@ -247,12 +249,15 @@ async fn start_tasks(
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
     let gossip_config = config.gossip(id, incarnation, rng.next_u64());
-    let gossip = Gossip::start(
-        gossip_config,
-        pool.clone(),
-        metadata_of(&member),
-        seeds.addresses(),
-    );
+    let gossip = {
+        let _runtime = raft.enter();
+        Gossip::start(
+            gossip_config,
+            pool.clone(),
+            metadata_of(&member),
+            seeds.addresses(),
+        )
+    };
     let timing = Timing {
         node_timeout_ms: config.node_timeout_ms,
         align_pause: crate::tick::time_within_ms,
@@ -260,16 +265,20 @@ async fn start_tasks(
     let transport = Arc::new(RpcRaftTransport {
         rpc: Arc::clone(&rpc),
     });
-    let consensus = Consensus::open(
+    let opening = Consensus::open(
         storage,
         transport,
         timing,
         hub.clock.clone(),
         Rng::seeded(rng.next_u64()),
-    )
-    .await;
-    let consensus = consensus.map_err(StartError::Consensus)?;
-    let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
+    );
+    let consensus = run_on(&raft, opening)
+        .await
+        .map_err(StartError::Consensus)?;
+    let lease_grantor = {
+        let _runtime = raft.enter();
+        LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns())
+    };
     let ownership = Arc::new(SlotOwnership::new(
         Arc::clone(&hub),
         NodeProcess { id, incarnation },
@@ -287,7 +296,7 @@ async fn start_tasks(
         .gateway_links
         .take_dial_requests()
         .ok_or(StartError::AlreadyStarted)?;
-    tokio::spawn(pool.clone().dial_links(dial_requests));
+    raft.spawn(pool.clone().dial_links(dial_requests));
     let node = Node::new(NodeParts {
         hub: Arc::clone(&hub),
         member,
@@ -301,13 +310,14 @@ async fn start_tasks(
     });
     // A restarted voter has the slot table on disk, and looks for no other cluster.
     let stored_table = node.consensus().table().borrow().clone();
-    node.tables().install(stored_table);
+    node.tables().receive(&stored_table);
+    node.ownership().install_newest();
     let (bootstrap_messages, messages) = mpsc::channel(BOOTSTRAP_MESSAGES_MAX);
     let server = Arc::new(RpcServer::new(Arc::clone(&node), bootstrap_messages));
     for listener in listeners {
         let pool = pool.clone();
         let server = Arc::clone(&server);
-        tokio::spawn(async move { pool.serve(listener, server).await });
+        raft.spawn(async move { pool.serve(listener, server).await });
     }
     let context = BootstrapContext {
         node: Arc::clone(&node),
@@ -321,7 +331,7 @@ async fn start_tasks(
     if config.detects_address {
         tokio::spawn(advertised_address::track_changes(Arc::clone(&node), net));
     }
-    tokio::spawn(follow_cluster(Arc::clone(&node), joined));
+    raft.spawn(follow_cluster(Arc::clone(&node), joined));
     spawn_tasks(&node, requests);
     Ok(node)
 }
@@ -347,13 +357,13 @@ fn start_seeds(
 }
 
 async fn listen(
-    net: &dyn Net,
-    addresses: &[SocketAddr],
+    net: Arc<dyn Net>,
+    addresses: Vec<SocketAddr>,
 ) -> Result<Vec<Box<dyn PeerListener>>, StartError> {
     let mut listeners = Vec::new();
     for address in addresses {
-        let listener = net.listen(*address).await;
-        listeners.push(listener.map_err(|error| StartError::Listen(*address, error))?);
+        let listener = net.listen(address).await;
+        listeners.push(listener.map_err(|error| StartError::Listen(address, error))?);
     }
     Ok(listeners)
 }
@@ -384,16 +394,25 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     threads
         .replication(1)
         .spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
-    tokio::spawn(controller::broadcast_table(Arc::clone(node)));
-    tokio::spawn(controller::run(Arc::clone(node)));
-    tokio::spawn(Arc::clone(&node.tables().batches).run(node.consensus().clone()));
-    tokio::spawn(reconnect::run(Arc::clone(node)));
+
+    let raft = threads.raft();
+    raft.spawn(controller::broadcast_table(Arc::clone(node)));
+    raft.spawn(controller::run(Arc::clone(node)));
+    raft.spawn(Arc::clone(&node.tables().batches).run(node.consensus().clone()));
+    raft.spawn(reconnect::run(Arc::clone(node)));
     tokio::spawn(links::watch(Arc::clone(node)));
-    tokio::spawn(recovery::fence_old_generation(
+    raft.spawn(recovery::fence_old_generation(
         node.consensus().clone(),
         Arc::clone(&ownership),
     ));
-    tokio::spawn(holder::renew_forever(Arc::clone(node)));
+    raft.spawn(holder::renew_forever(Arc::clone(node)));
+    raft.spawn(registration::track_peers(Arc::clone(node)));
+    raft.spawn(publish_vote_failure(
+        node.consensus().clone(),
+        node.gossip().clone(),
+    ));
+
+    tokio::spawn(Arc::clone(&ownership).install_forever());
     tokio::spawn(expiry::watch(hub, Arc::clone(&ownership), node.process()));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
@@ -402,7 +421,6 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(clock_steps::run(Arc::clone(node)));
     tokio::spawn(duplicate_nodes::watch(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
-    tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), queues));
     tokio::spawn(event_demand::announce(Arc::clone(node)));
@@ -410,10 +428,6 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));
-    tokio::spawn(publish_vote_failure(
-        node.consensus().clone(),
-        node.gossip().clone(),
-    ));
     tokio::spawn(admin::run_requests(Arc::clone(node), requests));
 }
 
@@ -430,7 +444,7 @@ async fn run_bootstrap(hub: Arc<Hub>, context: BootstrapContext) {
 /// Adds the cluster's id and format level to the identity for peers, and the level to the state
 /// file.
 async fn follow_cluster(node: Arc<Node>, joined: watch::Sender<bool>) {
-    let mut tables = node.ownership().subscribe();
+    let mut tables = node.ownership().subscribe_to_newest();
     while let Ok(table) = tables
         .wait_for(|table| table.cluster.is_bootstrapped())
         .await

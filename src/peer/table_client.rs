@@ -1,4 +1,4 @@
-//! Client for the cluster's slot table: submits changes to the leader, and fetches and installs
+//! Client for the cluster's slot table: submits changes to the leader, and fetches and receives
 //! newer tables.
 //!
 //! Each node can submit changes. The Raft leader commits them, and sends the new table to all
@@ -43,7 +43,7 @@ pub enum SubmitError {
     NoLeader,
 }
 
-/// Submits changes and installs tables; see the module.
+/// Submits changes and receives tables; see the module.
 pub struct TableClient {
     pub(super) own_id: NodeId,
     pub(super) clock: Clock,
@@ -84,7 +84,7 @@ impl TableClient {
 
     fn member_ids(&self) -> Vec<NodeId> {
         self.ownership
-            .table()
+            .newest()
             .present()
             .map(|member| member.id)
             .collect()
@@ -199,13 +199,13 @@ impl TableClient {
     /// Asks the probable leader for a newer table.
     pub(crate) async fn refresh(&self) {
         if let Some(leader) = self.remote_leader() {
-            self.fetch(leader, self.ownership.table().full_version())
+            self.fetch(leader, self.ownership.newest().full_version())
                 .await;
         }
         sleep(Duration::from_millis(RETRY_MS)).await;
     }
 
-    /// Asks a node for a table later than `version`, and installs it.
+    /// Asks a node for a table later than `version`, and [receives](Self::receive) it.
     pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         match self
@@ -222,7 +222,7 @@ impl TableClient {
         {
             Ok(reply) if reply.response == RpcResponse::Table => {
                 if let Some(table) = self.decode(&reply.payload) {
-                    self.install(table);
+                    self.receive(&table);
                 }
             }
             Ok(_) => {}
@@ -233,14 +233,15 @@ impl TableClient {
     /// Decodes a table from another node. An [abridged] one is completed from the table of this
     /// node.
     pub fn decode(&self, payload: &[u8]) -> Option<Arc<SlotTable>> {
-        abridged::decode(payload, &self.ownership.table()).map(Arc::new)
+        abridged::decode(payload, &self.ownership.newest()).map(Arc::new)
     }
 
-    /// Installs a table if it is later than the current one.
-    pub fn install(&self, table: Arc<SlotTable>) {
-        let before = self.ownership.table();
-        if self.ownership.install(Arc::clone(&table)) {
-            self.update_addresses(&before, &table);
+    /// Takes a table if it is later than the newest one. The control thread installs it as soon as
+    /// it can.
+    pub(crate) fn receive(&self, table: &Arc<SlotTable>) {
+        let before = self.ownership.newest();
+        if self.ownership.receive(table) {
+            self.update_addresses(&before, table);
             if table.generation > before.generation {
                 self.leader_hint.clear();
             }

@@ -1,5 +1,5 @@
-//! Cooperative scheduling on the threads of a node. Leases and replies to clients depend on them,
-//! so no task may block one for long.
+//! Cooperative scheduling on the threads of a node. Failovers and replies to clients depend on
+//! them, so no task may block one for long.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::snapshot::LoadedSnapshot;
 use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
+use larder_base::lock;
 use larder_base::rng::Rng;
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
@@ -80,33 +81,40 @@ impl NodeThread {
     }
 }
 
-/// A replication thread. It runs the tasks that it gets until the value is dropped.
-struct ReplicationThread {
+/// A thread beside the control thread. It runs the tasks that it gets until the value is dropped.
+struct RuntimeThread {
     runtime: Handle,
     running: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
 }
 
-impl ReplicationThread {
-    fn start(number: usize) -> anyhow::Result<Self> {
-        let runtime = new_runtime()?;
-        let handle = runtime.handle().clone();
+impl RuntimeThread {
+    /// Starts a thread, which first calls `prepare`.
+    fn start(name: &str, prepare: fn()) -> anyhow::Result<Self> {
+        let (report, started) = mpsc::sync_channel(1);
         let (is_needed, released) = oneshot::channel();
-        let builder = thread::Builder::new().name(format!("larder-repl-{number}"));
+        let builder = thread::Builder::new().name(name.to_owned());
         let thread = builder.spawn(move || {
+            let runtime = match new_runtime() {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(report.send(Err(error))),
+            };
             tick::start();
-            allocator::use_arena_of_values();
+            prepare();
+            drop(report.send(Ok(runtime.handle().clone())));
             // The sender is only ever dropped.
             let _ = runtime.block_on(released);
         });
-        let thread = thread.context("cannot start a replication thread")?;
+
+        let failure = || format!("cannot start the thread {name}");
+        let thread = thread.with_context(failure)?;
         Ok(Self {
-            runtime: handle,
+            runtime: started.recv().with_context(failure)??,
             running: Some((is_needed, thread)),
         })
     }
 }
 
-impl Drop for ReplicationThread {
+impl Drop for RuntimeThread {
     fn drop(&mut self) {
         if let Some((is_needed, thread)) = self.running.take() {
             drop(is_needed);
@@ -156,16 +164,24 @@ pub(crate) fn start(
     let count =
         (config.worker_count() / WORKERS_PER_REPLICATION_THREAD).clamp(1, REPLICATION_THREADS_MAX);
     let replication = (0..count)
-        .map(ReplicationThread::start)
+        .map(|number| {
+            RuntimeThread::start(
+                &format!("larder-repl-{number}"),
+                allocator::use_arena_of_values,
+            )
+        })
         .collect::<anyhow::Result<Vec<_>>>()?;
+    let raft = RuntimeThread::start("larder-raft", || {
+        lock::forbid_waiting_for_shards();
+        // chitchat allocates 64 KiB for each message. A failure only costs wake-ups.
+        let _ = allocator::keep_freed_pages_of_thread();
+    })?;
     let run = move || {
         let runtime = match new_runtime() {
             Ok(runtime) => runtime,
             Err(error) => return drop(report.send(Err(error))),
         };
         tick::start();
-        // chitchat allocates 64 KiB for each message. A failure only costs wake-ups.
-        let _ = allocator::keep_freed_pages_of_thread();
         runtime.block_on(async {
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);
@@ -176,7 +192,8 @@ pub(crate) fn start(
                     .iter()
                     .map(|thread| thread.runtime.clone())
                     .collect(),
-            );
+            )
+            .with_raft(raft.runtime.clone());
             match start_node(
                 Arc::clone(&hub),
                 settings,

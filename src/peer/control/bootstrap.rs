@@ -19,6 +19,7 @@ use crate::node::Node;
 use crate::rpc::message::RpcRequest;
 use crate::table_client::SubmitError;
 use crate::transport::frame::PeerHello;
+use crate::transport::threads::run_on;
 use larder_base::rng::Rng;
 use larder_base::text::counted;
 use larder_cluster::bootstrap::{
@@ -194,7 +195,10 @@ fn has_lost_former_voters(node: &Arc<Node>, members: &[NodeId]) -> bool {
 /// Discards an unfinished bootstrap whose voters are gone.
 async fn reset_consensus(node: &Arc<Node>) -> Result<(), BootstrapError> {
     tracing::warn!("lost most voters before the cluster was created; restarting the bootstrap");
-    Ok(node.consensus().reset().await?)
+    // Raft starts anew on the thread of this call.
+    let consensus = node.consensus().clone();
+    let resetting = async move { consensus.reset().await };
+    Ok(run_on(node.threads().raft(), resetting).await?)
 }
 
 /// Creates the cluster. All voters have promised this node, so no other node can create it.
@@ -302,6 +306,7 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
         for peer in view.alive().filter(|peer| peer.metadata.cluster == cluster) {
             node.rpc().set_address(peer.id, peer.peer_addr);
             node.tables().fetch(peer.id, TableVersion::default()).await;
+            node.ownership().install_newest();
             if node.ownership().table().cluster.is_bootstrapped() {
                 return;
             }

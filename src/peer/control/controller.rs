@@ -39,9 +39,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
-        absences.update(&node.ownership().table(), node.is_leased(), node.now_ms());
+        absences.update(&node.ownership().newest(), node.is_leased(), node.now_ms());
         for (process, progress) in node.take_progress() {
-            absences.note_progress(&node.ownership().table(), process, progress, node.now_ms());
+            absences.note_progress(&node.ownership().newest(), process, progress, node.now_ms());
         }
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
@@ -103,7 +103,7 @@ pub(super) fn configured_grace(node: &Node) -> Grace {
     }
 }
 
-/// Installs each committed slot table. The leader also sends it to all members, and for
+/// Receives each committed slot table. The leader also sends it to all members, and for
 /// `DEPARTED_INFORMED_MS` to those that have left on request. Their last clients would otherwise
 /// read outdated slots from them.
 pub(crate) async fn broadcast_table(node: Arc<Node>) {
@@ -113,7 +113,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
     let mut last_version = None;
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
-        node.tables().install(Arc::clone(&table));
+        node.tables().receive(&table);
         departed.extend(
             draining
                 .drain(..)

@@ -64,7 +64,7 @@ async fn succession(node: &Node, member: &Member, process: NodeProcess) -> Succe
 
 /// Whether a process may speak for its node.
 pub(crate) async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
-    let table = node.ownership().table();
+    let table = node.ownership().newest();
     match other_process(&table, process) {
         Some(member) if member.is_present() || member.incarnation > process.incarnation => {
             matches!(
@@ -81,7 +81,7 @@ pub(crate) async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
 pub(crate) async fn admit(node: Arc<Node>, process: NodeProcess, address: SocketAddr) -> bool {
     let is_admitted = is_admitted(&node, process).await;
     if !is_admitted {
-        let table = abridged::encode(&node.ownership().table(), None);
+        let table = abridged::encode(&node.ownership().newest(), None);
         let update = message::encode(&RpcRequest::TableUpdate, &table);
         node.rpc()
             .pool()

@@ -18,7 +18,7 @@ use larder_cluster::slot_table::SlotTable;
 pub(crate) async fn run(node: Arc<Node>) {
     for round in 0.. {
         tick::within_ms(GOSSIP_SEED_PERIOD_MS).await;
-        let table = node.ownership().table();
+        let table = node.ownership().newest();
         let view = node.gossip().view().borrow().clone();
         for (id, address) in silent_members(&table, &view, node.id(), round) {
             // The last address from gossip may belong to another node now.

@@ -6,7 +6,7 @@
 //!
 //! A lease belongs to a generation. A leader grants it after a quorum of the generation's voters
 //! has confirmed the leadership, and only to nodes with a slot table of the same generation. The
-//! lease ends at once when its holder installs a table of a later generation. A leader that knows a
+//! lease ends at once when its holder receives a table of a later generation. A leader that knows a
 //! later generation grants nothing. So two generations could only serve the same slot if a node of
 //! the old one has not heard of the new one. These rules prevent that:
 //!
@@ -34,6 +34,7 @@ use crate::node::Node;
 use crate::rpc::abridged;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
+use crate::transport::threads::run_on;
 use larder_base::limits::PEER_BACKOFF_MS;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{Member, SlotTable};
@@ -48,7 +49,7 @@ const RETRY_MS: u64 = 50;
 /// Leaves the Raft group of an earlier generation when a later one is known. This node never votes
 /// in the earlier one again.
 pub(crate) async fn fence_old_generation(consensus: Consensus, ownership: Arc<SlotOwnership>) {
-    let mut tables = ownership.subscribe();
+    let mut tables = ownership.subscribe_to_newest();
     loop {
         let generation = tables.borrow_and_update().generation;
         if let Err(error) = consensus.join_generation(generation).await {
@@ -83,7 +84,7 @@ pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) ->
             return false;
         }
     }
-    node.ownership().table().generation <= table.generation
+    node.ownership().newest().generation <= table.generation
 }
 
 /// Time for the response of a member: a quarter of a lease, and the longest backoff of a
@@ -93,7 +94,7 @@ fn response_timeout(node: &Node) -> Duration {
         + Duration::from_millis(*PEER_BACKOFF_MS.end())
 }
 
-/// Sends `table` to all other members, and installs later tables from their responses.
+/// Sends `table` to all other members, and receives later tables from their responses.
 async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
     let encoded: Arc<[u8]> = abridged::encode(table, None).into();
     let limit = response_timeout(node);
@@ -122,7 +123,7 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
         if let Ok(Ok(reply)) = reply
             && let Some(later) = node.tables().decode(&reply.payload)
         {
-            node.tables().install(later);
+            node.tables().receive(&later);
         }
     }
 }
@@ -137,11 +138,11 @@ pub(crate) fn handle_announcement(
     let Some(table) = node.tables().decode(payload) else {
         return (RpcResponse::Malformed, Vec::new());
     };
-    let newest = node.ownership().table();
+    let newest = node.ownership().newest();
     if newest.generation > table.generation {
         return (RpcResponse::Table, abridged::encode(&newest, None));
     }
-    node.tables().install(table);
+    node.tables().receive(&table);
     node.tables()
         .leader_hint()
         .set_leader(node.id(), Some(leader));
@@ -154,17 +155,19 @@ pub(crate) fn handle_announcement(
 /// There is a leader, another node has recovered the cluster, or this node has no table or cannot
 /// write its state.
 pub(crate) async fn recover(node: &Arc<Node>) -> Result<(), AdminError> {
-    let before = node.ownership().table();
+    let before = node.ownership().newest();
     if !before.cluster.is_bootstrapped() || node.local().has_left() {
         return Err(AdminError::NotAMember);
     }
     wait_for_leases_to_expire(node, &before).await?;
-    let table = node.ownership().table();
+    let table = node.ownership().newest();
     if table.generation != before.generation {
         return Err(AdminError::HasLeader);
     }
-    node.consensus()
-        .recover((*table).clone())
+    // Raft starts anew on the thread of this call.
+    let consensus = node.consensus().clone();
+    let recovering = async move { consensus.recover((*table).clone()).await };
+    run_on(node.threads().raft(), recovering)
         .await
         .map_err(|error| AdminError::Recovery(error.to_string()))?;
     Ok(())

@@ -93,7 +93,7 @@ pub(crate) async fn track_peers(node: Arc<Node>) {
     loop {
         let current = view.borrow_and_update().clone();
         update_addresses(&node, &current).await;
-        let table = node.ownership().table();
+        let table = node.ownership().newest();
         node.rpc()
             .retain_addresses(|id| table.member(*id).is_some() || current.peers.contains_key(id));
         let is_newer = |peer: &&PeerMetadata| {

@@ -2,7 +2,9 @@
 //! request (R1).
 //!
 //! It is valid only with the slot table that the leader had when it granted it, or a later one of
-//! the same generation (R3). A response includes that table if this node has another one.
+//! the same generation (R3). A response includes that table if this node has another one. The
+//! renewals go on while the table waits for its installation, so the leader sees that this node is
+//! alive.
 //!
 //! A request goes to the leader, or through another voter if the leader is unreachable (R11). After
 //! a request without a response, all paths are used at once for a while: both connections to the
@@ -15,6 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -24,7 +27,7 @@ use crate::tick;
 use larder_cluster::lease::Lease;
 use larder_hub::cluster::counters::increment;
 
-/// Maximum number of slot tables installed during one attempt.
+/// Maximum number of slot tables received during one attempt.
 const TABLES_PER_RENEWAL: usize = 8;
 /// Maximum number of concurrent attempts. During an election, each twentieth of a lease may start a
 /// round, and a response after a whole lease is useless. With less room, the attempts at a silent
@@ -51,6 +54,10 @@ impl RenewalPath {
 /// Renews the lease as long as the node runs.
 pub(crate) async fn renew_forever(node: Arc<Node>) {
     let lease = Duration::from_nanos(node.local().lease_ns());
+    let (deferred, leases) = watch::channel(None);
+    node.threads()
+        .control()
+        .spawn(apply_deferred(Arc::clone(&node), leases));
     let mut attempts = JoinSet::new();
     let mut redundant_rounds = 0_u32;
     let mut had_lease = false;
@@ -70,7 +77,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         };
         redundant_rounds = redundant_rounds.saturating_sub(1);
         for path in paths.iter().take(ATTEMPTS_MAX - attempts.len()) {
-            attempts.spawn(renew(Arc::clone(&node), lease, *path));
+            attempts.spawn(renew(Arc::clone(&node), lease, *path, deferred.clone()));
         }
         let Some(is_granted) = await_renewal(&mut attempts, lease).await else {
             redundant_rounds = REDUNDANT_ROUNDS;
@@ -108,12 +115,34 @@ async fn await_renewal(attempts: &mut JoinSet<bool>, lease: Duration) -> Option<
     }
 }
 
+/// Puts the leases into effect that have to wait for the control thread.
+async fn apply_deferred(node: Arc<Node>, mut leases: watch::Receiver<Option<Lease>>) {
+    let hub = node.hub();
+    while leases.changed().await.is_ok() {
+        let lease = *leases.borrow_and_update();
+        node.ownership().install_newest();
+
+        let table = node.ownership().table();
+        if let Some(lease) = lease
+            && lease.end_ns(table.full_version()).is_some()
+        {
+            hub.settings_installer.confirm(hub, &table);
+            node.ownership().extend_lease(lease);
+        }
+    }
+}
+
 /// Requests the lease once. Returns whether it was granted.
-async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
+async fn renew(
+    node: Arc<Node>,
+    lease: Duration,
+    path: RenewalPath,
+    deferred: watch::Sender<Option<Lease>>,
+) -> bool {
     let tables = node.tables();
     for _ in 0..TABLES_PER_RENEWAL {
         let requested_ns = node.clock().boot_ns();
-        let version = node.ownership().table().full_version();
+        let version = node.ownership().newest().full_version();
         let request = LeaseRequest {
             id: node.id(),
             incarnation: node.incarnation(),
@@ -125,7 +154,9 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
         else {
             return false;
         };
-        let newer_table = tables.decode(&payload);
+        if let Some(table) = tables.decode(&payload) {
+            tables.receive(&table);
+        }
         match response {
             RpcResponse::LeaseGranted {
                 lease_ns,
@@ -135,32 +166,24 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                 if let Some(voters) = voters {
                     tables.leader_hint().set_voters(voters);
                 }
-                if let Some(table) = newer_table {
-                    tables.install(table);
-                }
-                let installed = node.ownership().table().full_version();
+                let newest = node.ownership().newest().full_version();
                 let granted = Lease {
                     requested_ns,
                     duration_ns: lease_ns,
                     table: table_version,
                 };
-                if let Some(end_ns) = granted.end_ns(installed) {
-                    node.hub()
-                        .settings_installer
-                        .confirm(node.hub(), &node.ownership().table());
-                    node.hub().cluster.router.extend_lease(end_ns);
+                if granted.end_ns(newest).is_some() {
+                    // The first lease of a process or generation confirms the agreed settings,
+                    // which may lock shards.
+                    let is_first = node.hub().cluster.router.lease_until_ns() == 0;
+                    if is_first || !node.ownership().extend_lease(granted) {
+                        deferred.send_replace(Some(granted));
+                    }
                     return true;
                 }
             }
-            RpcResponse::StaleTable => {
-                if let Some(table) = newer_table {
-                    tables.install(table);
-                }
-            }
+            RpcResponse::StaleTable => {}
             RpcResponse::UnknownMember => {
-                if let Some(table) = newer_table {
-                    tables.install(table);
-                }
                 node.local().request_registration();
                 return false;
             }

@@ -209,6 +209,20 @@ pub enum RpcRequest {
 }
 
 impl RpcRequest {
+    /// Whether the Raft thread answers it. Its answer must never wait for a shard.
+    pub(crate) fn is_for_raft_thread(&self) -> bool {
+        matches!(
+            self,
+            Self::Raft
+                | Self::RenewLease(_)
+                | Self::Propose(_)
+                | Self::RelayProposal(_)
+                | Self::GetVoters
+                | Self::FetchTable { .. }
+                | Self::TableUpdate
+        )
+    }
+
     /// Whether its answer takes work on the keys, or the locks of their shards.
     pub(crate) fn works_on_keys(&self) -> bool {
         matches!(

@@ -22,6 +22,9 @@
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of
 //! any shard. Replication threads change the keys of copies without it, under a
 //! [claim](super::claim).
+//!
+//! So the installation of a table may wait for a slow command. The Raft thread only *receives*
+//! tables and extends the lease, which needs neither that lock nor a shard.
 
 use std::sync::Arc;
 
@@ -31,10 +34,11 @@ use crate::slots::client_notices::SlotLossNotifier;
 use crate::slots::copies::Copies;
 use crate::slots::eviction_delay::EvictionDelay;
 use larder_base::invariant;
-use larder_base::lock::Mutex;
+use larder_base::lock::OuterMutex;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{ClusterId, NodeProcess};
+use larder_cluster::lease::{Lease, takes_nothing_from};
 use larder_cluster::routing::RoutingView;
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
@@ -53,8 +57,11 @@ pub struct SlotOwnership {
     pub(super) process: NodeProcess,
     /// The cluster that this node belonged to before its start, if any.
     known_cluster: ClusterId,
-    pub(super) state: Mutex<OwnershipState>,
+    pub(super) state: OuterMutex<OwnershipState>,
     table: watch::Sender<Arc<SlotTable>>,
+    /// See [`Self::newest`]. The lease changes under its lock, so that a lease of an earlier
+    /// generation is never extended after its end.
+    newest: watch::Sender<Arc<SlotTable>>,
     pub(super) has_dirty_slots: Notify,
     /// See [`Self::subscribe_to_changes`].
     pub(super) changes: watch::Sender<()>,
@@ -129,8 +136,9 @@ impl SlotOwnership {
             hub,
             process,
             known_cluster,
-            state: Mutex::new(state),
+            state: OuterMutex::new(state),
             table: watch::Sender::new(Arc::default()),
+            newest: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
             changes: watch::Sender::new(()),
             loss_notifier: Arc::default(),
@@ -158,11 +166,81 @@ impl SlotOwnership {
         &self.loss_notifier
     }
 
+    /// The latest table that this node has received. It may still wait for its installation.
+    pub(crate) fn newest(&self) -> Arc<SlotTable> {
+        Arc::clone(&self.newest.borrow())
+    }
+
+    /// Follows the [newest](Self::newest) table.
+    pub(crate) fn subscribe_to_newest(&self) -> watch::Receiver<Arc<SlotTable>> {
+        self.newest.subscribe()
+    }
+
+    /// Makes a table the newest one if it is later and of the same cluster. Returns whether it is.
+    /// A table of a later generation ends the lease of this node.
+    pub(crate) fn receive(&self, table: &Arc<SlotTable>) -> bool {
+        self.newest.send_if_modified(|newest| {
+            if !is_successor(table, newest, self.known_cluster) {
+                return false;
+            }
+            if table.generation > newest.generation {
+                // The lease is from a leader before the recovery, and the present one does not know
+                // of it.
+                self.hub.cluster.router.end_lease();
+            }
+            *newest = Arc::clone(table);
+            true
+        })
+    }
+
+    /// Puts a granted lease into effect. Returns false if it has to wait for the installation of
+    /// its table (R3), or is of another generation.
+    pub(crate) fn extend_lease(&self, lease: Lease) -> bool {
+        let cluster = &self.hub.cluster;
+        let newest = self.newest.borrow();
+        let Some(end_ns) = lease.end_ns(newest.full_version()) else {
+            return false;
+        };
+
+        let installed = self.table();
+        if installed.full_version() < lease.table {
+            if !takes_nothing_from(self.process, &installed, &newest) {
+                return false;
+            }
+            // Neither reads from an outdated copy nor the links of a dead node (R21) may outlast
+            // the present lease.
+            cluster
+                .router
+                .retain_copies(&newest.in_sync_slots(self.process.id));
+            for dead in newest.deaths_since(&installed) {
+                cluster.fences.close(dead, self.process);
+            }
+        }
+
+        cluster.router.extend_lease(end_ns);
+        true
+    }
+
+    /// Installs the tables that this node receives. Run it on the control thread.
+    pub(crate) async fn install_forever(self: Arc<Self>) {
+        let mut received = self.subscribe_to_newest();
+        self.install_newest();
+        while received.changed().await.is_ok() {
+            self.install_newest();
+        }
+    }
+
+    /// [Installs](Self::install) the newest table, unless that has happened.
+    pub(crate) fn install_newest(&self) {
+        self.install(self.newest());
+    }
+
     /// Installs a slot table if it is later than the current one and of the same cluster. Returns
-    /// whether it was installed. A table of a later generation ends the lease of this node.
+    /// whether it was installed.
     ///
     /// Call it on the control thread only. The tasks there rely on one table between two awaits.
     pub fn install(&self, table: Arc<SlotTable>) -> bool {
+        self.receive(&table);
         let mut state = self.state.lock();
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
@@ -172,11 +250,6 @@ impl SlotOwnership {
             .install(&self.hub, &state.view.table, &table);
         self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
-        if table.generation > state.view.table.generation {
-            // The lease is from a leader before the recovery, and the present one does not know of
-            // it.
-            router.end_lease();
-        }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
         // The keys of a stopped node stay as they are, because its snapshot is being saved. It only
         // redirects clients.

@@ -12,7 +12,7 @@
 //! is lost, and [`ConnectionPool::notify`] drops the message.
 //!
 //! Connections that [carry keys or published messages](LinkClass::carries_client_data) run on the
-//! replication threads, and all others on the control thread.
+//! replication threads, and all others on the Raft thread.
 //!
 //! An address does not identify a node. With [`Destination::node`] only the intended node gets the
 //! message.
@@ -304,7 +304,7 @@ impl ConnectionPool {
         drop(outgoing);
         let thread = match to.node {
             Some(node) if to.class.carries_client_data() => self.threads().sending(node),
-            _ => self.threads().control(),
+            _ => self.threads().raft(),
         };
         thread.spawn(outbound::run(
             self.inner.clone(),

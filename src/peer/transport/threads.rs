@@ -1,5 +1,5 @@
-//! The threads of a node: one for control, and some for the keys, changes and published messages
-//! that travel between nodes.
+//! The threads of a node: one for Raft and the leases, one for the decisions on its slots, and some
+//! for the keys, changes and published messages that travel between nodes.
 
 use std::future::{Future, pending};
 use std::panic::resume_unwind;
@@ -13,26 +13,38 @@ use larder_cluster::id::NodeId;
 /// The runtimes of a node, each of which has one thread. Clones share them.
 #[derive(Clone)]
 pub struct NodeThreads {
+    raft: Handle,
     control: Handle,
     /// Never empty.
     replication: Arc<[Handle]>,
 }
 
 impl NodeThreads {
-    /// The current runtime is that of the control thread. It does all work if there is no
-    /// replication thread.
+    /// The current runtime is that of the control thread. It also does the work of each kind of
+    /// thread that the node lacks.
     pub fn new(mut replication: Vec<Handle>) -> Self {
         let control = Handle::current();
         if replication.is_empty() {
             replication.push(control.clone());
         }
         Self {
+            raft: control.clone(),
             control,
             replication: replication.into(),
         }
     }
 
-    /// The thread of Raft, gossip and leases. No other one installs slot tables.
+    /// Adds a Raft thread.
+    pub fn with_raft(self, raft: Handle) -> Self {
+        Self { raft, ..self }
+    }
+
+    /// The thread of Raft, gossip, leases and the control connections. It never waits for a shard.
+    pub(crate) fn raft(&self) -> &Handle {
+        &self.raft
+    }
+
+    /// The thread that decides on this node's slots and copies. No other one installs slot tables.
     pub fn control(&self) -> &Handle {
         &self.control
     }

@@ -43,7 +43,7 @@ use crate::observe::invalidation::PendingModifiedKeys;
 use crate::value::Value;
 use larder_base::budget::Budget;
 use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
-use larder_base::lock::{Mutex, RwLock};
+use larder_base::lock::{Mutex, RwLock, debug_assert_may_wait_for_shards};
 use larder_base::slot::Slot;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
@@ -234,6 +234,7 @@ impl Keyspace {
     /// Blocks until the shard is free. Several shards must be locked in ascending order.
     #[inline(always)]
     pub fn lock(&self, shard: usize) -> ShardGuard<'_> {
+        debug_assert_may_wait_for_shards();
         let shared = &self.shards[shard];
         ShardGuard::new(self, shard, shared, shared.shard.write())
     }
@@ -251,6 +252,7 @@ impl Keyspace {
 
     /// Locks a shard; `None` if its lock stays taken for this long.
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
+        debug_assert_may_wait_for_shards();
         let shared = &self.shards[shard];
         Some(ShardGuard::new(
             self,
@@ -263,6 +265,7 @@ impl Keyspace {
     /// As [`Self::lock`], for reads that change nothing. They do not exclude each other.
     #[inline]
     pub fn lock_shared(&self, shard: usize) -> SharedGuard<'_> {
+        debug_assert_may_wait_for_shards();
         SharedGuard::new(shard, self.shards[shard].shard.read())
     }
 

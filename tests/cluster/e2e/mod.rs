@@ -30,6 +30,7 @@ mod rollouts;
 mod security;
 mod settings;
 mod slot_loss_notices;
+mod slow_commands;
 mod small_containers;
 mod status_reasons;
 mod top;

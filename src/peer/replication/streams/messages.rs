@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::ReplicaStreams;
+use super::{ReplicaStreams, StreamsState};
 use crate::replication::stream::Stream;
 use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use larder_base::slot::Slot;
@@ -139,48 +139,71 @@ impl ReplicaStreams {
     pub(crate) fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest) {
         let RpcRequest::Applied {
             stream: number,
-            messages,
-            credit,
             missing,
             first_missing,
-            pressure_bytes,
-            is_full,
-            is_refused,
+            ..
         } = notification
         else {
             return;
         };
-        if self.open_stream(from) != Some(*number) {
-            return;
-        }
 
-        self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
-        // The lock is free between the steps below, and `repair` may wait long for a shard. A later
-        // stream may open in that time. It numbers its messages from 0 again, so this response
-        // would acknowledge messages that have not arrived.
         let known = self.with_stream(from, |(stream, ..)| {
-            if stream.number != *number {
-                return 0;
+            if !stream.is_open || stream.number != *number {
+                return None;
             }
-            // Clients must be refused before the replies that wait for these messages make them
-            // send more.
-            self.hub.replication.set_full(from.id, *is_full);
             // The replica repeats its lost keys until a message confirms them, and each must be
             // sent only once.
             let end = first_missing.saturating_add(missing.len() as u64);
             let known = stream.known_missing;
             stream.known_missing = known.max(end);
-            known.saturating_sub(*first_missing) as usize
+            Some(known.saturating_sub(*first_missing) as usize)
         });
 
-        // The messages do not count as applied before these keys have arrived.
-        self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
+        if let Some(known) = known.flatten() {
+            // The messages do not count as applied before these keys have arrived.
+            self.repair(from, missing.get(known..).unwrap_or_default());
+            self.acknowledge(&mut self.state.lock(), from, notification);
+        }
+    }
+
+    /// As [`Self::receive_applied`], but returns false instead of waiting for a lock.
+    pub(crate) fn try_receive_applied(&self, from: NodeProcess, notification: &RpcRequest) -> bool {
+        if let RpcRequest::Applied { missing, .. } = notification
+            && missing.is_empty()
+            && let Some(mut state) = self.state.try_lock()
+        {
+            self.acknowledge(&mut state, from, notification);
+            return true;
+        }
+        false
+    }
+
+    /// Records an [`RpcRequest::Applied`] whose lost keys are in the log.
+    fn acknowledge(&self, state: &mut StreamsState, from: NodeProcess, notification: &RpcRequest) {
+        let RpcRequest::Applied {
+            stream: number,
+            messages,
+            credit,
+            pressure_bytes,
+            is_full,
+            is_refused,
+            ..
+        } = notification
+        else {
+            return;
+        };
 
         let now_ns = self.hub.clock.mono_ns();
-        self.with_stream(from, |(stream, _, wake)| {
-            if stream.number != *number {
+        self.with_locked_stream(state, from, |(stream, _, wake)| {
+            // A later stream numbers its messages from 0 again, so this response would acknowledge
+            // messages that have not arrived.
+            if !stream.is_open || stream.number != *number {
                 return;
             }
+            self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
+            // Clients must be refused before the replies that wait for these messages make them
+            // send more.
+            self.hub.replication.set_full(from.id, *is_full);
             // The response to a heartbeat leaves nothing to send.
             if *is_refused || stream.has_changes_in_flight() {
                 wake.notify_one();

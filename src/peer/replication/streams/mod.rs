@@ -25,7 +25,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 pub use self::logs::UnsealedShards;
 use crate::replication::lag::SealHistory;
 use crate::replication::stream::{Reach, Stream};
-use larder_base::lock::Mutex;
+use larder_base::lock::OuterMutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
@@ -42,7 +42,7 @@ const SUSPENDED_MS: u64 = 100;
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
     hub: Arc<Hub>,
-    state: Mutex<StreamsState>,
+    state: OuterMutex<StreamsState>,
     /// False while the streams rest. It changes under the lock.
     is_active: watch::Sender<bool>,
     /// Notified when a replica has applied changesets.
@@ -110,7 +110,7 @@ impl ReplicaStreams {
         };
         Self {
             hub,
-            state: Mutex::new(state),
+            state: OuterMutex::new(state),
             is_active: watch::Sender::new(false),
             progress: Notify::new(),
         }

@@ -1,0 +1,81 @@
+//! A command holds the shards of a node for several leases while the slot table changes. The
+//! simulation has one thread, so it cannot show this.
+
+use std::thread;
+use std::time::Duration;
+
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+
+/// Time between two reads at the healthy node.
+const READ_PERIOD: Duration = Duration::from_millis(20);
+
+/// Runs the slow command on the leader, and causes `event` with the number of a follower. The other
+/// follower must serve throughout, and the leader must declare only `deaths` nodes dead.
+fn check_slow_command_during(deaths: usize, event: impl FnOnce(&mut Cluster, usize)) {
+    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    let busy = cluster.leader();
+    let healthy = (busy + 1) % 3;
+    let mut reader = cluster.connect(healthy);
+    let key = own_key(&mut reader);
+
+    let mut sleeper = cluster.connect(busy);
+    sleeper.check("MULTI", "OK");
+    // With DBSIZE, the transaction locks all shards.
+    sleeper.check("DBSIZE", "QUEUED");
+    sleeper.check("DEBUG SLEEP 8", "QUEUED");
+    sleeper.send_line("EXEC");
+    let command = thread::spawn(move || sleeper.try_receive());
+
+    event(&mut cluster, (busy + 2) % 3);
+    while !command.is_finished() {
+        let reply = reader.cmd(&["GET", &key]);
+        // A new node may get the slot.
+        let is_served = !reply.is_error() || reply.to_string().contains("MOVED");
+        assert!(is_served, "{reply}\n{}", cluster.output());
+        thread::sleep(READ_PERIOD);
+    }
+
+    let reply = command.join().expect("the client does not panic");
+    assert!(
+        reply.is_ok_and(|reply| !reply.is_error()),
+        "{}",
+        cluster.output()
+    );
+    cluster.wait("only a killed node is declared dead", || {
+        cluster.info(busy, "cluster_stats_nodes_failed") == deaths.to_string()
+    });
+    for number in [busy, healthy] {
+        let expired = cluster.info(number, "cluster_stats_leases_expired");
+        assert_eq!(expired, "0", "{}", cluster.output());
+    }
+}
+
+/// A key in a slot of the client's node.
+fn own_key(client: &mut Client) -> String {
+    (0..u16::MAX)
+        .map(|number| format!("key:{number}"))
+        .find(|key| !client.cmd(&["EXISTS", key]).is_error())
+        .expect("the node has slots")
+}
+
+#[test]
+fn a_slow_command_costs_no_lease_while_another_node_crashes() {
+    check_slow_command_during(1, Cluster::kill);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_slow_command_costs_no_lease_while_another_node_stops() {
+    check_slow_command_during(0, |cluster, other| cluster.signal(other, "TERM"));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_slow_command_costs_no_lease_while_a_node_joins() {
+    check_slow_command_during(0, |cluster, _| {
+        cluster.join();
+    });
+}
