@@ -142,13 +142,12 @@ pub fn assess(seen: &Observations<'_>) -> Health {
             Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
         });
 
-    let at_fault = seen.table.members_at_fault();
+    let is_reliable = |member: &Member| member.is_present() && !member.is_sick();
     let staying = seen
         .voters
         .iter()
         .filter(can_vote)
-        .filter(|id| !at_fault.contains(*id))
-        .filter(|id| seen.table.member(**id).is_some_and(Member::is_present));
+        .filter(|id| seen.table.member(**id).is_some_and(is_reliable));
     let spare_voters = staying.count().saturating_sub(quorum);
     Health {
         survivable_failures: spare_voters.min(spare_copies(seen)),
@@ -246,6 +245,12 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
             &format!("start the node or a new one; to shrink the cluster instead, run `{drain}`"),
         );
     }
+    if let Some(reason) = listed(table.present().filter_map(sickness).collect(), "; ") {
+        return degraded(
+            reason,
+            "check its CPU limit, its load and its network; it returns when it has been well for a while, or at its restart",
+        );
+    }
     if let Some(names) = names(seen, Member::is_restarting) {
         return degraded(
             format!("{count}; {names} stopped for a restart"),
@@ -279,6 +284,15 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     )
 }
 
+/// The sentence on a member that is sick.
+pub fn sickness(member: &Member) -> Option<String> {
+    let reason = member.sickness?.reason();
+    Some(format!(
+        "{} has stepped aside, because {reason}",
+        member.name
+    ))
+}
+
 /// The health status that broken links give the node `own`, if there are any. It is `down` while a
 /// gateway fails for some slots, except that a node which has stepped aside counts only in its own
 /// health status.
@@ -303,7 +317,7 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
         listed(ports, " and ")?
     );
     let counts = |member: &&Member| {
-        (member.weight > 0 || member.id == own) && table.is_gateway_cut_off(member.id)
+        (member.share() > 0 || member.id == own) && table.is_gateway_cut_off(member.id)
     };
     let failing: Vec<&Member> = links.iter().map(|link| link.from).filter(counts).collect();
     let mut slots = SlotSet::default();

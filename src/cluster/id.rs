@@ -14,7 +14,9 @@ use larder_base::rng::Rng;
 pub const NODE_ID_BYTES: usize = 20;
 
 /// One process of a node. A restarted node keeps its id and has a higher incarnation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct NodeProcess {
     pub id: NodeId,
     pub incarnation: u64,

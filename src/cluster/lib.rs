@@ -20,6 +20,7 @@
 //!   lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
 //! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
+//! - [`sickness`]: the members that must step aside, because they are slow or cut off.
 //! - [`health`]: the health status of the cluster, for operators.
 //! - [`forecast`]: whether a node may drain or stop now, and the keys or the quorum that this would
 //!   cost.
@@ -44,6 +45,7 @@ pub mod rebalance;
 mod replica_placement;
 pub mod routing;
 pub mod saved_node;
+pub mod sickness;
 pub mod slot_set;
 pub mod slot_table;
 pub mod voters;

@@ -221,11 +221,10 @@ impl Needs {
 
 /// The slots that a primary can hand over now, by their next owner.
 ///
-/// A slot goes to its target when that is in sync. A primary that is about to stop takes any
-/// in-sync replica, and so does one without weight that cannot reach the target.
-/// [Newcomers](crate::owner_ages::OwnerAges::newcomers) get a single slot from one of the other
-/// primaries, and their share when clients know them. Databases need not wait for that, because
-/// only gateways use them.
+/// A slot goes to its target when that is in sync. A primary that is sick or about to stop takes
+/// any in-sync replica that it can reach. [Newcomers](crate::owner_ages::OwnerAges::newcomers) get
+/// a single slot from one of the other primaries, and their share when clients know them. Databases
+/// need not wait for that, because only gateways use them.
 pub fn hand_overs(
     table: &SlotTable,
     primary: &Member,
@@ -239,24 +238,20 @@ pub fn hand_overs(
             .find(|migration| migration.target == to);
         first.is_some_and(|first| first.source == primary.id)
     };
+    let is_urgent = !primary.is_active() || primary.is_sick();
     for range in table.owned_ranges(primary.id) {
         let target = table
             .members
             .get(usize::from(range.target))
             .map(|target| target.id);
-        let replicas = table
-            .in_sync(range.start)
-            .filter(|replica| replica.accepts_slots());
-        // A slot never returns to a primary without weight, so it reaches its target in the end.
-        let is_cut_off =
-            primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
-        let fit = replicas
-            .filter(|replica| !primary.is_active() || is_cut_off || Some(replica.id) == target);
+        let replicas = table.in_sync(range.start).filter(|replica| {
+            replica.accepts_slots() && !table.is_link_broken(primary.id, replica.id)
+        });
+        let fit = replicas.filter(|replica| is_urgent || Some(replica.id) == target);
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else {
             continue;
         };
-        let is_limited =
-            primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
+        let is_limited = !is_urgent && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {
             hand_overs
                 .entry(successor.process())

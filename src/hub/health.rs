@@ -60,7 +60,7 @@ impl Hub {
         };
         let mut unreachable = status.unreachable(&view.table);
         // The ends of a broken link are known to run, although this node may not hear them.
-        let links = view.table.broken_links();
+        let links = view.table.diagnosis().broken;
         unreachable
             .retain(|id| missing_lease.is_some() || !links.iter().any(|link| link.has_end(*id)));
         let whole = health::assess(&Observations {

@@ -13,7 +13,8 @@ pub struct NotReady(pub String);
 /// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready
 /// before it has received its share of the slots for the first time, without a lease, and while it
 /// drains. So a rolling update waits for the keys, the voters and the replicas of all slots. A
-/// gateway is not ready either while a broken link keeps it from serving all slots.
+/// gateway is not ready either while a broken link keeps it from serving all slots, nor is a node
+/// that has stepped aside because it is slow.
 pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {
         return Err(NotReady("stopping".to_owned()));
@@ -28,9 +29,14 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
             .replication_failure()
             .map_or(Ok(()), |reason| Err(NotReady(reason)));
     }
+    let view = hub.cluster.router.view();
+    let is_slow = view
+        .table
+        .member(view.node_id)
+        .is_some_and(|own| own.is_slow());
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
-        (NodeState::Serving, _) if hub.cluster.is_gateway_cut_off() => {
+        (NodeState::Serving, _) if is_slow || hub.cluster.is_gateway_cut_off() => {
             Err(NotReady(hub.health().reason))
         }
         (NodeState::Serving, _) => vitals

@@ -14,6 +14,7 @@ use super::node::Node;
 use super::pubsub::state::DedupFilter;
 use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
+use crate::probes;
 use crate::pubsub::forwarding;
 use crate::replication::journals::differences;
 use crate::rpc::abridged;
@@ -223,6 +224,11 @@ async fn handle_request(
         }
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
+        RpcRequest::Probe { suspects } => {
+            node.suspicions().add_of_other(&suspects);
+            RpcResponse::Done
+        }
+        RpcRequest::ReportLinks(report) => probes::answer_report(node, from, report).await,
         RpcRequest::EventDemand(notice) => {
             node.event_receivers()
                 .lock()

@@ -27,7 +27,7 @@
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `reports`: fetches the reports of other nodes for the overview
 //! - `witnesses`: asks the members whether the answer of a replica may go to a client
-//! - `links`: finds the members that this node cannot reach, and reports them
+//! - `probes`, `suspicions`: measure the links to slow or unreachable members for the leader
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks
@@ -41,15 +41,16 @@ mod events;
 pub mod gossip;
 mod leader_hint;
 mod lease;
-mod links;
 mod local_member;
 pub mod node;
+mod probes;
 mod pubsub;
 pub mod replication;
 mod reports;
 pub mod rpc;
 pub mod slots;
 pub mod start;
+mod suspicions;
 mod table_client;
 mod task_yield;
 pub mod tick;

@@ -19,7 +19,6 @@ pub struct LocalMember {
     /// [`Member::joined_at`] of the earlier process that is known to serve no more.
     replaceable: Mutex<Option<u64>>,
     has_left: AtomicBool,
-    is_aside: AtomicBool,
     /// Whether the node has left, and the others no longer need its vote.
     departed: watch::Sender<bool>,
     registration_requested: Notify,
@@ -35,7 +34,6 @@ impl LocalMember {
             status_reason: Mutex::default(),
             replaceable: Mutex::default(),
             has_left: AtomicBool::new(false),
-            is_aside: AtomicBool::new(false),
             departed: watch::Sender::new(false),
             registration_requested: Notify::new(),
         }
@@ -81,17 +79,6 @@ impl LocalMember {
     /// Sets the share of the slots relative to other nodes.
     pub fn set_weight(&self, weight: u64) {
         self.properties.write().weight = weight;
-    }
-
-    /// Whether the node has stepped aside for its broken links. It registers a weight of 0 then.
-    pub(crate) fn is_aside(&self) -> bool {
-        self.is_aside.load(Ordering::Relaxed)
-    }
-
-    /// Steps aside, or returns.
-    pub(crate) fn set_aside(&self, is_aside: bool) {
-        self.is_aside.store(is_aside, Ordering::Relaxed);
-        self.request_registration();
     }
 
     /// Sets the advertised address, and returns the one for other nodes. Clients get the new one if

@@ -21,6 +21,7 @@ use crate::rpc::abridged;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{LeaseRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
+use crate::suspicions::Suspicions;
 use crate::table_client::TableClient;
 use crate::transport::pool::Identity;
 use crate::transport::threads::NodeThreads;
@@ -29,6 +30,7 @@ use larder_base::lock::{Mutex, OuterMutex};
 use larder_base::rng::Rng;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::sickness::{Judge, Limits};
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
 use larder_raft::Consensus;
@@ -63,6 +65,8 @@ pub struct Node {
     /// The reports of members that the control loop has not read.
     progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
     event_receivers: OuterMutex<EventReceivers>,
+    suspicions: Suspicions,
+    judge: Mutex<Judge>,
 }
 
 impl Node {
@@ -106,6 +110,8 @@ impl Node {
             receiver: Arc::new(receiver),
             progress: Mutex::default(),
             event_receivers: OuterMutex::default(),
+            suspicions: Suspicions::default(),
+            judge: Mutex::default(),
         })
     }
 
@@ -131,6 +137,21 @@ impl Node {
     /// The gateways that want the keyspace events of this node.
     pub(crate) fn event_receivers(&self) -> &OuterMutex<EventReceivers> {
         &self.event_receivers
+    }
+
+    /// The members to probe.
+    pub(crate) fn suspicions(&self) -> &Suspicions {
+        &self.suspicions
+    }
+
+    /// The judgement on sick members, while this node leads.
+    pub(crate) fn judge(&self) -> &Mutex<Judge> {
+        &self.judge
+    }
+
+    /// The limits for slow and stalled streams.
+    pub(crate) fn limits(&self) -> Limits {
+        Limits::of(self.local.lease_ns())
     }
 
     /// The id of this node.

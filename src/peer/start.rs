@@ -24,7 +24,7 @@ use crate::gossip::metadata::NodeMetadata;
 use crate::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
 use crate::lease::grantor::LeaseGrantor;
 use crate::lease::{expiry, holder};
-use crate::links;
+use crate::probes;
 use crate::pubsub::state::PeerQueues;
 use crate::pubsub::{event_demand, forwarding};
 use crate::replication::journals::checkpoints;
@@ -400,7 +400,8 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     raft.spawn(controller::run(Arc::clone(node)));
     raft.spawn(Arc::clone(&node.tables().batches).run(node.consensus().clone()));
     raft.spawn(reconnect::run(Arc::clone(node)));
-    tokio::spawn(links::watch(Arc::clone(node)));
+    raft.spawn(probes::run(Arc::clone(node)));
+    raft.spawn(probes::diagnose(Arc::clone(node)));
     raft.spawn(recovery::fence_old_generation(
         node.consensus().clone(),
         Arc::clone(&ownership),

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_table::{Member, SlotTable, TableChange};
+use larder::cluster::slot_table::links::{Diagnosis, Link};
+use larder::cluster::slot_table::{Member, Sickness, SlotTable, TableChange};
 use larder::config::Config;
 use larder::hub::Hub;
 use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
@@ -92,12 +93,17 @@ fn cluster_node() -> Arc<Hub> {
     table
         .apply(&TableChange::Place(rebalance::place(&table)))
         .expect("a placement");
-    let link = table
-        .link_report(&table.members[0], &[&table.members[2]])
-        .expect("a new report");
+    let link = Link {
+        from: table.members[0].id,
+        to: table.members[2].id,
+    };
+    let diagnosis = Diagnosis {
+        sick: [(table.members[2].process(), Sickness::CutOff)].into(),
+        broken: [link].into(),
+    };
     table
-        .apply(&TableChange::SetSettings(link))
-        .expect("a report");
+        .apply(&TableChange::Diagnose(diagnosis))
+        .expect("a new diagnosis");
     hub.cluster
         .router
         .install_view(Arc::new(RoutingView::new(Arc::new(table), ids[0])));
@@ -319,6 +325,10 @@ fn the_numbers_of_a_cluster_node_appear_as_values() {
             1.0,
         ),
         ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),
+        (
+            "larder_cluster_node_sick{node=\"cache-3\",reason=\"cut_off\"}",
+            1.0,
+        ),
         ("larder_cluster_members", 4.0),
         ("larder_cluster_members_down", 0.0),
         ("larder_cluster_members_alive", 3.0),

@@ -35,6 +35,19 @@ groups:
             {{- range printf `group by (from, to) (larder_cluster_link_broken{job="%s"})`
             $labels.job | query | sortByLabel "from" }} {{ .Labels.from }}->{{ .Labels.to }}{{ end }}.
 
+      - alert: LarderNodeSick
+        expr: >-
+          group by (job, node) (larder_cluster_node_sick{reason="slow"}
+          and on (job, instance) larder_cluster_lease_held == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node answers much more slowly than the others, and has stepped aside.
+          description: >-
+            Check the CPU limit, the load and the network of {{ $labels.node }}. The other nodes serve its slots. It
+            returns when it has been well for a while, or at its restart.
+
       - alert: LarderHealthDown
         # A node that is starting or cut off says "down" while the others serve; LarderNotReady reports that.
         expr: >-
@@ -70,7 +83,7 @@ groups:
         expr: >-
           (larder_ready == 0)
           * on (job, instance) group_left (node) instance:larder_node:info
-          unless on (job) ALERTS{alertname=~"LarderLinkBroken|LarderHealthDown", alertstate="firing"}
+          unless on (job) ALERTS{alertname=~"LarderLinkBroken|LarderNodeSick|LarderHealthDown", alertstate="firing"}
         for: 5m
         labels:
           severity: critical

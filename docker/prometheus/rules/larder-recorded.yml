@@ -33,7 +33,7 @@ groups:
       - record: job:larder_failure:firing
         expr: >-
           group by (job) (
-            ALERTS{alertname=~"LarderLinkBroken|LarderHealthDown|LarderNodeDown|LarderNotReady|LarderClusterSplit", alertstate="firing"}
+            ALERTS{alertname=~"LarderLinkBroken|LarderNodeSick|LarderHealthDown|LarderNodeDown|LarderNotReady|LarderClusterSplit", alertstate="firing"}
           )
 
       - record: instance:larder_failed_commands:rate2m

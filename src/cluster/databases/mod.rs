@@ -114,7 +114,7 @@ fn next_owner(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> Option
 fn next_target(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> u16 {
     let member = |index: u16| table.members.get(usize::from(index));
     let must_leave = member(range.owner).is_some_and(|owner| {
-        owner.is_present() && (owner.state == MembershipState::Draining || owner.weight == 0)
+        owner.is_present() && (owner.state == MembershipState::Draining || owner.share() == 0)
     });
     // A drain must not wait for a member that restarts.
     let is_fit = |target: &Member| target.accepts_slots() || target.is_restarting() && !must_leave;

@@ -98,6 +98,33 @@ pub struct Absence {
     pub has_failed: bool,
 }
 
+/// The reason why the leader has made a member [step aside](crate::sickness).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Sickness {
+    /// It answers much more slowly than the others. It delays their writes as their replica, too.
+    Slow,
+    /// It is at one end of a broken link.
+    CutOff,
+}
+
+impl Sickness {
+    /// The end of a sentence on the member, after "because".
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Slow => "it answered much more slowly than the other nodes",
+            Self::CutOff => "one of its links was broken",
+        }
+    }
+
+    /// The word in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Slow => "slow",
+            Self::CutOff => "cut_off",
+        }
+    }
+}
+
 /// Node in the slot table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
@@ -124,6 +151,8 @@ pub struct Member {
     pub joined_at: u64,
     /// `None` while the member is present. The table sets it.
     pub absence: Option<Absence>,
+    /// The leader sets it. It outlasts an absence, but not the process.
+    pub sickness: Option<Sickness>,
 }
 
 impl Member {
@@ -143,6 +172,7 @@ impl Member {
             levels: FormatLevels::default(),
             joined_at: 0,
             absence: None,
+            sickness: None,
         }
     }
 
@@ -180,8 +210,23 @@ impl Member {
         self.state == MembershipState::Restarting && (self.is_present() || self.is_awaited())
     }
 
+    /// Whether it has had to step aside.
+    pub fn is_sick(&self) -> bool {
+        self.sickness.is_some()
+    }
+
+    /// Whether it has had to step aside because it is slow.
+    pub fn is_slow(&self) -> bool {
+        self.sickness == Some(Sickness::Slow)
+    }
+
+    /// Its weight in placements.
+    pub(crate) fn share(&self) -> u64 {
+        if self.is_sick() { 0 } else { self.weight }
+    }
+
     /// Whether it receives slots of other members now, as their owner or replica.
     pub fn accepts_slots(&self) -> bool {
-        self.is_active() && self.weight > 0
+        self.is_active() && self.share() > 0
     }
 }

@@ -51,20 +51,16 @@ impl ClusterSize {
 }
 
 impl SlotTable {
-    /// Whether a node is missing, or about to stop or step aside, and is still expected back at
+    /// Whether a node is missing, sick or about to stop, and is still expected back at
     /// this Unix time. One that saves or loads its snapshot is expected for as long as that makes
     /// progress.
     pub fn awaits_node(&self, now_ms: u64) -> bool {
         self.size.awaits_node(now_ms)
             || self.active_members() < self.size.active
             || self.members.iter().any(Member::is_awaited)
-            || self
-                .members
-                .iter()
-                .any(|member| member.accepts_slots() && self.must_step_aside(member.id))
     }
 
-    /// A member that has stepped aside for its links counts as missing.
+    /// A sick member counts as missing.
     fn active_members(&self) -> u16 {
         self.members
             .iter()
@@ -141,9 +137,12 @@ impl SlotTable {
 
     /// A member as the next version lists it after its join or return.
     fn joining(&self, member: &Member) -> Member {
+        let known = self.member(member.id);
+        let same = known.filter(|known| known.incarnation == member.incarnation);
         Member {
             joined_at: self.version + 1,
             absence: None,
+            sickness: same.and_then(|same| same.sickness),
             ..member.clone()
         }
     }
@@ -204,6 +203,7 @@ impl SlotTable {
                 state: known.state,
                 joined_at: known.joined_at,
                 absence: None,
+                sickness: known.sickness,
                 ..member.clone()
             };
             if member == *known {
@@ -394,7 +394,7 @@ impl SlotTable {
     }
 
     /// Forgets the absent members that will not return, and asks the leader for a placement.
-    fn note_changed_members(&mut self) {
+    pub(super) fn note_changed_members(&mut self) {
         let mut lost: Vec<(Absence, NodeId)> = Vec::new();
         for member in self.members.iter().filter(|member| !member.is_awaited()) {
             lost.extend(member.absence.map(|absence| (absence, member.id)));

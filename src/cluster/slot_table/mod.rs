@@ -44,12 +44,13 @@ use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
+use links::{Diagnosis, Link};
 use settings::{AgreedSettings, SettingChanges};
 
 pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
 pub use in_sync::batch::Batch;
-pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState};
+pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState, Sickness};
 pub use membership::{ClusterSize, NewAbsence};
 pub use placed::{Assignment, Placement, SlotMigration};
 
@@ -182,6 +183,8 @@ pub enum TableChange {
     /// [`Self::SetInSync`] and [`Self::HandOver`] of several primaries, as one version. Those that
     /// do not fit are left out.
     Batch(Batch),
+    /// Replaces the sick members and the broken links.
+    Diagnose(Diagnosis),
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -250,6 +253,10 @@ pub struct SlotTable {
     pub unplaced_since: Option<u64>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
+    /// The version that has listed each broken link. Read it by [`Self::broken_links`].
+    pub broken_since: BTreeMap<Link, u64>,
+    /// Version of the last change of the sick members. All nodes name its events after it.
+    pub sickness_version: u64,
     /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the
     /// table share the kinds that have not changed.
     pub settings: BTreeMap<String, Arc<AgreedSettings>>,
@@ -317,6 +324,7 @@ impl SlotTable {
                 known,
             } => self.hand_over(process(id, incarnation), *to, slots, *known)?,
             TableChange::SetSettings(changes) => self.set_settings(changes)?,
+            TableChange::Diagnose(diagnosis) => self.set_diagnosis(diagnosis)?,
             TableChange::RaiseLevel(level) => self.raise_level(*level)?,
             TableChange::PlaceDatabase(new) => self.place_database(new)?,
             TableChange::MoveDatabase { slot, to } => self.move_database(*slot, *to)?,
@@ -519,7 +527,7 @@ impl SlotTable {
     pub(super) fn candidates(&self, has_share: impl Fn(&Member) -> bool) -> Vec<Candidate> {
         let candidate = |member: &Member| Candidate {
             id: member.id.0,
-            weight: if has_share(member) { member.weight } else { 0 },
+            weight: if has_share(member) { member.share() } else { 0 },
             zone: fnv1a(member.zone.as_bytes()),
         };
         self.members.iter().map(candidate).collect()

@@ -188,6 +188,14 @@ impl ReplicaPlan<'_> {
         let mut changes: BTreeMap<(u16, bool), SlotSet> = BTreeMap::new();
         for listed in self.table.owned_ranges(primary) {
             let range = &self.table.without_stopped_copies(listed);
+            // Replies wait for a slow replica, so it does not stay until another one has joined.
+            let is_slow = |index: &u16| self.table.members[usize::from(*index)].is_slow();
+            if let Some(slow) = difference(range.in_sync, NO_REPLICAS).find(is_slow) {
+                let leaving = changes.entry((slow, false)).or_default();
+                leaving.insert_range(range.start, range.end);
+                continue;
+            }
+
             let stopped = difference(listed.in_sync, range.in_sync).next();
             let displaced = stopped.filter(|_| !listed.in_sync.contains(&NO_OWNER));
             let mut start = range.start;
@@ -218,11 +226,13 @@ impl ReplicaPlan<'_> {
         changes.into_iter().filter_map(change).collect()
     }
 
-    /// The replicas that the owner of a range provides. One that is about to stop copies only what
-    /// it would lose.
+    /// The replicas that the owner of a range provides. One that is slow or about to stop copies
+    /// only what it would lose.
     fn wanted_now(&self, range: &SlotRange, planned: Replicas) -> Replicas {
         let has_successor = || self.table.in_sync(range.start).any(Member::accepts_slots);
-        match self.table.members[usize::from(range.owner)].state {
+        let owner = &self.table.members[usize::from(range.owner)];
+        match owner.state {
+            MembershipState::Active if owner.is_slow() && has_successor() => range.in_sync,
             MembershipState::Active => planned,
             MembershipState::Draining if range.target != range.owner && !has_successor() => {
                 let with_target = replaced(range.in_sync, range.target, range.target);

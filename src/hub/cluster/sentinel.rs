@@ -82,7 +82,7 @@ fn choose_master(table: &SlotTable) -> Option<&Member> {
     let candidates = table.members.iter().filter(is_candidate);
     candidates.min_by_key(|member| {
         (
-            table.is_gateway_cut_off(member.id),
+            member.is_slow() || table.is_gateway_cut_off(member.id),
             !member.is_active(),
             member.joined_at,
             member.id,

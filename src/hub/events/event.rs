@@ -42,6 +42,9 @@ pub enum EventKind {
     /// A node cannot reach another one that runs.
     LinkBroken,
     LinkRestored,
+    /// The leader has found a node sick.
+    SteppedAside,
+    WellAgain,
 }
 
 impl EventKind {

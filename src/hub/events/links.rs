@@ -1,6 +1,8 @@
-//! Links between nodes that break or work again, from the difference between two slot tables.
+//! Links that break or work again, and nodes that step aside or return, from the difference between
+//! two slot tables.
 
 use crate::events::event::{Event, EventKind};
+use larder_cluster::health::sickness;
 use larder_cluster::slot_table::links::BrokenLink;
 use larder_cluster::slot_table::{Member, SlotTable};
 
@@ -9,9 +11,10 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
     let event = |link: &BrokenLink<'_>, kind: EventKind, text: String| {
         let is_warning = kind == EventKind::LinkBroken;
         let id = format!(
-            "{}-{}-{}",
+            "{}-{}-{}-{}",
             if is_warning { "broken" } else { "restored" },
-            link.name(),
+            link.from.id.short(),
+            link.to.id.short(),
             link.version
         );
         Event {
@@ -47,5 +50,28 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
             ));
         }
     }
+
+    for member in &after.members {
+        let was_sick = before.member(member.id).is_some_and(Member::is_sick);
+        if before.lists(member.process()) && was_sick != member.is_sick() {
+            events.push(change_of_sickness(after, member, now_ms));
+        }
+    }
     events
+}
+
+fn change_of_sickness(table: &SlotTable, member: &Member, now_ms: u64) -> Event {
+    let id = format!("sickness-{}-{}", member.id.short(), table.sickness_version);
+    let event = match sickness(member) {
+        Some(text) => Event::new(id, now_ms, EventKind::SteppedAside, text),
+        None => {
+            let text = format!("{} takes its share of the slots again", member.name);
+            Event::new(id, now_ms, EventKind::WellAgain, text)
+        }
+    };
+    Event {
+        is_warning: member.is_sick(),
+        node: member.name.clone(),
+        ..event
+    }
 }

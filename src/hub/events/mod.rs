@@ -10,7 +10,7 @@
 //!   floods of these
 //! - `young_keys`: notices that keys are evicted soon after their write
 //! - [`members`]: nodes that join, leave, fail or return
-//! - [`links`]: links between nodes that break or work again
+//! - [`links`]: links between nodes that break or work again, and sick nodes
 //! - [`slots`]: the progress of rebalances
 //! - [`losses`]: slots that lose their keys
 //! - [`key_estimates`]: the numbers of keys in the events about slots

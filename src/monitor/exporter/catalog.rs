@@ -410,6 +410,9 @@ catalog! {
             "1 for the name of each member that is down or unreachable from this node, until it returns, is replaced or is \
              drained. Other members have no series."
             |now| by_label(now.down_names().into_iter().map(|name| (name, 1.0)));
+        Gauge "larder_cluster_node_sick" ["node", "reason"]
+            "1 for the name of each member that has stepped aside, because it is slow or cut_off. Other members have no series."
+            |now| now.sick_members().into_iter().map(|labels| Series::new(labels, 1.0)).collect::<Vec<_>>();
         Gauge "larder_cluster_link_broken" ["from", "to"]
             "1 for the names of two running members if the first cannot reach the cluster-port of the second. Other links \
              have no series."

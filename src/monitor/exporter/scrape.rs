@@ -165,6 +165,14 @@ impl<'a> Scrape<'a> {
             .collect()
     }
 
+    /// The name and the sickness of each sick member, each pair once.
+    pub(crate) fn sick_members(&self) -> BTreeSet<[&str; 2]> {
+        let members = self.view.table.members.iter();
+        members
+            .filter_map(|member| Some([member.name.as_str(), member.sickness?.name()]))
+            .collect()
+    }
+
     /// The names of a member and of another one that it cannot reach, each pair once.
     pub(crate) fn broken_links(&self) -> BTreeSet<[&str; 2]> {
         let links = self.view.table.broken_links().into_iter();

@@ -231,13 +231,14 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
     // it needs a majority of the old voters as well, and one more death may block it.
     let is_settled = status.learners.is_empty() && !status.is_joint;
     if wanted.is_empty() || wanted == status.voters && is_settled {
+        let is_sick = |id| table.member(id).is_some_and(Member::is_sick);
         let eligible = candidates
             .iter()
-            .filter(|voter| voter.is_eligible && wanted.contains(&voter.id));
+            .filter(|voter| voter.is_eligible && !is_sick(voter.id) && wanted.contains(&voter.id));
         let eligible: Vec<NodeId> = eligible.map(|voter| voter.id).collect();
-        // A leader that is about to stop spares the others an election.
+        // A leader that is sick or about to stop spares the others an election.
         let is_stopping = node.local().properties().state != MembershipState::Active;
-        if is_stopping && !eligible.is_empty() {
+        if (is_stopping || is_sick(node.id())) && !eligible.is_empty() {
             let consensus = node.consensus().clone();
             // The next check repeats it.
             tokio::spawn(async move { drop(consensus.resign(&eligible).await) });

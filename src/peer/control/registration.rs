@@ -41,11 +41,8 @@ pub(crate) async fn register(node: Arc<Node>) {
         let member = Member {
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
             joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
-            weight: if local.is_aside() {
-                0
-            } else {
-                weight_for_hash_slots(&node, load, own.weight)
-            },
+            sickness: listed.as_ref().and_then(|listed| listed.sickness),
+            weight: weight_for_hash_slots(&node, load, own.weight),
             ..own
         };
         if listed.as_ref() == Some(&member) {

@@ -29,6 +29,9 @@ use larder_hub::cluster::counters::increment;
 pub(crate) const PAUSE_MAX_MS: u64 = 400;
 /// Longest wait for the replicas before the pause.
 const CATCH_UP_MAX_MS: u64 = 1_000;
+/// Longest pause at a sick node. Its round trips are long, and its replicas may catch up only while
+/// its clients wait.
+const SICK_PAUSE_MAX_MS: u64 = 3_000;
 /// While first copies run, a hand-over waits until it has this many slots.
 const STEP_SLOTS: usize = 1024;
 /// Pause before a retry of one step.
@@ -165,22 +168,25 @@ impl HandOver<'_> {
         // A new replica needs a checkpoint in common with those that may leave after the hand-over.
         add_checkpoints(self.node, false).await;
 
-        // The pause is short only if the replicas have almost all changes before it.
-        let caught_up = timeout(
-            Duration::from_millis(CATCH_UP_MAX_MS),
-            self.wait_for_replicas(),
-        )
-        .await;
-        caught_up.map_err(|_| TransferError::ReplicaBehind)??;
+        let longest_pause = if self.node.listed().is_some_and(|own| own.is_slow()) {
+            Duration::from_millis(SICK_PAUSE_MAX_MS)
+        } else {
+            // The pause is short only if the replicas have almost all changes before it.
+            let limit = Duration::from_millis(CATCH_UP_MAX_MS);
+            let caught_up = timeout(limit, self.wait_for_replicas()).await;
+            caught_up.map_err(|_| TransferError::ReplicaBehind)??;
+            Duration::from_millis(PAUSE_MAX_MS)
+        };
+
         let _pause =
             Pause::begin(self.node.ownership(), &self.slots).ok_or(TransferError::SlotsInUse)?;
-        let prepared = timeout(Duration::from_millis(PAUSE_MAX_MS), self.prepare()).await;
+        let prepared = timeout(longest_pause, self.prepare(longest_pause)).await;
         prepared.map_err(|_| TransferError::ReplicaBehind)??;
         self.commit().await
     }
 
     /// Waits until all replicas have every change, and the next owner is ready to serve the slots.
-    async fn prepare(&self) -> Result<(), TransferError> {
+    async fn prepare(&self, limit: Duration) -> Result<(), TransferError> {
         self.wait_for_replicas().await?;
         let request = RpcRequest::PrepareHandOver {
             slots: self.slots.to_ranges(),
@@ -189,12 +195,7 @@ impl HandOver<'_> {
         match self
             .node
             .rpc()
-            .call(
-                self.to.id,
-                &request,
-                &[],
-                Duration::from_millis(PAUSE_MAX_MS),
-            )
+            .call(self.to.id, &request, &[], limit)
             .await?
             .response
         {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use larder_base::clock::Clock;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
-use larder_cluster::id::NodeId;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::sickness::{Finding, Measurement};
 use larder_cluster::slot_table::witnesses::Statement;
 use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
@@ -69,6 +70,13 @@ pub struct DemandNotice {
     /// an absent member is not told of changes.
     pub receiver_joined_at: u64,
     pub is_wanted: bool,
+}
+
+/// The round trips that a member has measured.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkReport {
+    pub from: NodeProcess,
+    pub measurements: Vec<Measurement>,
 }
 
 /// Start of a first copy.
@@ -206,6 +214,10 @@ pub enum RpcRequest {
     EventDemand(DemandNotice),
     /// Request for the names in the first sections of these parts of the receiver's journals.
     ChangedKeys { spans: Vec<JournalSpan> },
+    /// Measures a round trip, and asks the receiver to probe the suspects. The payload is ignored.
+    Probe { suspects: Vec<NodeId> },
+    /// For the leader, or for a voter that relays it.
+    ReportLinks(LinkReport),
 }
 
 impl RpcRequest {
@@ -218,6 +230,8 @@ impl RpcRequest {
                 | Self::Propose(_)
                 | Self::RelayProposal(_)
                 | Self::GetVoters
+                | Self::Probe { .. }
+                | Self::ReportLinks(_)
                 | Self::FetchTable { .. }
                 | Self::TableUpdate
         )
@@ -304,6 +318,7 @@ pub enum RpcResponse {
     },
     /// The names of each section; `None` if a journal no longer has one of them.
     ChangedKeys(Option<Vec<KeyNames>>),
+    Finding(Finding),
 }
 
 /// Encodes a message from its header and payload.

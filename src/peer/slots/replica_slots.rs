@@ -233,8 +233,8 @@ impl SlotOwnership {
             return;
         };
 
-        // The plan avoids a broken link, but its ends need their copies again when it works.
-        let is_avoided = member.weight == 0 || !table.broken_links().is_empty();
+        // The plan avoids sick nodes and broken links, but the copies are needed again afterwards.
+        let is_avoided = member.is_sick() || !table.broken_links().is_empty();
         let may_return = is_avoided && table.awaits_node(self.hub.clock.wall_ms());
         if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(

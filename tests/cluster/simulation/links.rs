@@ -46,11 +46,11 @@ pub fn cut_any_link(world: &mut World) -> [usize; 2] {
 pub fn wait_for_step_aside(world: &mut World) -> u64 {
     world.wait(STEP_ASIDE_MS, "a node steps aside", |world| {
         let table = world.seen.newest();
-        let at_fault = table.members_at_fault();
-        !at_fault.is_empty()
-            && at_fault
-                .iter()
-                .all(|id| table.owned_ranges(*id).next().is_none())
+        let sick = table.diagnosis().sick;
+        !sick.is_empty()
+            && sick
+                .keys()
+                .all(|sick| table.owned_ranges(sick.id).next().is_none())
     })
 }
 

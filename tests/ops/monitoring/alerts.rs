@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use support::client::{Client, encode};
 use support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
 use support::documents::noise;
-use support::namespaces::{self, Network};
+use support::namespaces::{self, LinkFaults, Network};
 use support::{http, tool};
 use tempfile::TempDir;
 
@@ -55,6 +55,8 @@ const WITHOUT_MAJORITY: &[&str] = &["LarderHealthDown"];
 const MAJORITY_EFFECTS: &[&str] = &["LarderMigrationStuck"];
 /// The alert for two running nodes that cannot reach each other.
 const CUT: &[&str] = &["LarderLinkBroken"];
+/// The alert for a node that is much slower than the others.
+const SICK: &[&str] = &["LarderNodeSick"];
 /// The alert for frequent leader changes.
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
 /// The alert for a node that loses its lease again and again.
@@ -88,6 +90,7 @@ pub const CAUSED: &[&[&str]] = &[
     WITHOUT_MAJORITY,
     MAJORITY_EFFECTS,
     CUT,
+    SICK,
     UNSTABLE,
     FLAPPING,
     UNREPLICATED,
@@ -539,6 +542,30 @@ fn a_cut_link_gives_one_alert() {
         prometheus.watch(&ips(&cluster));
         prometheus.wait_for_alerts(CUT);
         prometheus.wait_for_silenced(&["LarderNotReady"]);
+    });
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn a_slow_node_gives_an_alert() {
+    if !prometheus::is_installed() || !namespaces::are_possible() {
+        return;
+    }
+    let network = Arc::new(Network::slow(3, LinkFaults::LOCAL));
+    let flags = [&flags()[..], &["--protected-mode", "no"]].concat();
+    let cluster = Cluster::start_on(&network, 0, 3, &flags);
+    cluster.wait_ok();
+
+    let delay = LinkFaults {
+        delay_ms: 50.0,
+        ..LinkFaults::default()
+    };
+    network.spoil_link(0, delay);
+    network.at(2, || {
+        let prometheus = Prometheus::start(cluster.address(2).ip());
+        prometheus.watch(&ips(&cluster));
+        let _load = Load::start(&cluster);
+        prometheus.wait_for_alerts(SICK);
     });
 }
 

@@ -248,6 +248,34 @@ tests:
                 Open cluster-port between all nodes, in both directions, or repair the network. Until then, one node gives
                 its slots to the others, and a gateway that cannot serve all keys is not ready. Broken links:
                 cache-a->cache-b cache-b->cache-a.
+  - name: a node is slow for 20 minutes, which gives one alert with its name
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
+      - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
+      - {series: 'larder_cluster_lease_held{job="larder", instance="a:9121"}', values: '1x60'}
+      - {series: 'larder_cluster_node_sick{job="larder", instance="a:9121", node="cache-b", reason="slow"}', values: '_x11 1x19 stale'}
+      - {series: 'larder_ready{job="larder", instance="b:9121"}', values: '1x10 0x19 1x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x19 0x30'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 31m
+      - expr: *ever
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="LarderNodeSick"}', value: 1}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LarderNodeSick
+        exp_alerts:
+          - exp_labels: {job: larder, node: cache-b, severity: critical}
+            exp_annotations:
+              summary: A node answers much more slowly than the others, and has stepped aside.
+              description: >-
+                Check the CPU limit, the load and the network of cache-b. The other nodes serve its slots. It
+                returns when it has been well for a while, or at its restart.
   - name: commands fail at two gateways while all nodes serve
     interval: 1m
     input_series:

@@ -92,7 +92,7 @@ impl InSyncSets {
                 .slots_where(|range| range.epoch > joined_at)
                 .intersection(&unlogged.continued);
             let attached = streams.slots(*process).union(&continued);
-            let is_stalled = || streams.is_stalled(*process, self.node.local().lease_ns() / 2);
+            let is_stalled = || streams.is_stalled(*process, self.node.limits().stall_ns);
             let liveness = match member {
                 Some(member) if !member.is_restarting() => Liveness::Running,
                 Some(_) if replica.published.is_empty() || !is_stalled() => Liveness::Stopping,

@@ -442,10 +442,14 @@ impl InSyncSets {
     fn update_counted(&mut self) {
         let streams = self.node.streams();
         let replication = &self.node.hub().replication;
+        let limits = self.node.limits();
         let mut changed = SlotSet::default();
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
-            replica.is_stalled = streams.is_stalled(*process, self.node.local().lease_ns() / 2);
+            replica.is_stalled = streams.is_stalled(*process, limits.stall_ns);
+            if streams.has_been_slow(*process, limits.slow_ns) || replica.is_stalled {
+                self.node.suspicions().add_own(process.id);
+            }
             if !replica.is_stalled {
                 replica.responsive_ns = self.node.clock().boot_ns();
             }

@@ -9,8 +9,8 @@ use crate::table_client::SubmitError;
 use larder_cluster::copies::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::TableChange;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
+use larder_cluster::slot_table::{Member, TableChange};
 
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
 /// second.
@@ -27,21 +27,11 @@ impl InSyncSets {
         let withheld = self.node.ownership().withheld();
         let mut changes = self.ending_copies(&missed, &withheld);
         let mut is_urgent = !changes.is_empty();
-        let lease_ns = self.node.local().lease_ns();
-        let renewed_ns = self
-            .node
-            .hub()
-            .cluster
-            .router
-            .lease_until_ns()
-            .saturating_sub(lease_ns);
         // The table takes any decision on a slot for the end of its comparison. So planned removals
         // wait for that end, and so does the proposal of another compared copy.
         let to_compare = self.slots_to_compare();
         for (process, replica) in &self.replicas {
-            // If the leader has not answered during the stall either, this node may be the one that
-            // receives nothing. It is about to fail then, and its replicas must stay to take over.
-            if replica.is_stalled && renewed_ns + lease_ns / 4 < replica.responsive_ns {
+            if replica.is_stalled && !self.may_remove(replica) {
                 continue;
             }
             let healthy = if replica.is_stalled {
@@ -131,6 +121,29 @@ impl InSyncSets {
                 Err(SubmitError::NoLeader) => {}
             }
         });
+    }
+
+    /// Whether a stalled replica may leave the in-sync members. If this node is the sick end of the
+    /// stream, its replicas must stay to take over. Only the leader can tell.
+    fn may_remove(&self, replica: &Replica) -> bool {
+        let node = &self.node;
+        let id = replica.process.id;
+        let is_sick = |id| self.table.member(id).is_some_and(Member::is_sick);
+        if node.streams().is_gone(replica.process)
+            || is_sick(id)
+            || self.table.is_link_broken(node.id(), id)
+        {
+            return true;
+        }
+
+        let limits = node.limits();
+        let stall_began_ns = replica.responsive_ns.saturating_sub(limits.stall_ns);
+        let is_well = node.suspicions().well_since_ns() >= Some(stall_began_ns);
+        // The leader finds nobody well or sick if it has no link to compare with, as with two
+        // nodes. Replies must not wait for ever then.
+        let is_overdue =
+            node.clock().boot_ns() > replica.responsive_ns + 2 * limits.observation_ms * 1_000_000;
+        !is_sick(node.id()) && (is_well || is_overdue)
     }
 
     fn log_lost_replicas(&self) {

@@ -208,6 +208,8 @@ impl Stream {
                 break;
             };
             self.in_flight_bytes -= message.bytes;
+            let wait_ns = now_ns.saturating_sub(message.sent_ns);
+            self.longest_wait_ns = self.longest_wait_ns.max(wait_ns);
             self.count_applied(&message.changesets);
             self.progress_ns = now_ns;
             self.is_caught_up = self.in_flight.is_empty();

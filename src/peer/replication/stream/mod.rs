@@ -47,6 +47,8 @@ pub struct Stream {
     pub(crate) reach: Reach,
     /// It has made no progress for so long that it may be suspended.
     pub(crate) is_silent: bool,
+    /// The longest wait for a response since this was last reset.
+    pub(crate) longest_wait_ns: u64,
     /// Number of the stream that is being opened; 0 if its request is outdated.
     pub opening: u64,
     /// Slots with a complete copy at the replica.
@@ -119,6 +121,7 @@ impl Stream {
             is_open: false,
             reach: Reach::Connected,
             is_silent: false,
+            longest_wait_ns: 0,
             opening: 0,
             slots: SlotSet::default(),
             counted: SlotSet::default(),

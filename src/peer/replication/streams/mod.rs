@@ -348,6 +348,21 @@ impl ReplicaStreams {
         is_stalled.unwrap_or(true)
     }
 
+    /// Whether a replica is silent, or one of its responses has taken longer than this since the
+    /// last call.
+    pub(crate) fn has_been_slow(&self, to: NodeProcess, limit_ns: u64) -> bool {
+        self.with_stream(to, |(stream, ..)| {
+            std::mem::take(&mut stream.longest_wait_ns) > limit_ns || stream.is_silent
+        })
+        .unwrap_or(false)
+    }
+
+    /// Whether the port of a replica refuses connections, or it has no stream.
+    pub(crate) fn is_gone(&self, to: NodeProcess) -> bool {
+        self.with_stream(to, |(stream, ..)| stream.reach == Reach::Gone)
+            .unwrap_or(true)
+    }
+
     /// Records why the stream to a replica has not opened.
     pub(crate) fn set_reach(&self, to: NodeProcess, reach: Reach) {
         self.with_stream(to, |(stream, ..)| stream.reach = stream.reach.max(reach));

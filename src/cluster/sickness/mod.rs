@@ -1,0 +1,248 @@
+//! Sick members: the leader's judgement on the links that the nodes have measured.
+//!
+//! A node cannot tell a slow peer from a fault of its own, so it only reports its round trips. A
+//! link is *bad* if it does not answer, or is much slower than the others. The member with the most
+//! bad links is the *suspect*, and so on until no bad link is left. One that stays a suspect is
+//! *sick*, and steps aside. If a minority does not explain the bad links, nobody is a suspect.
+//!
+//! Times are monotonic milliseconds unless their names say otherwise.
+
+mod links;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use self::links::MeasuredLinks;
+use crate::id::{NodeId, NodeProcess};
+use crate::slot_table::links::{Diagnosis, Link};
+use crate::slot_table::{Member, Sickness, SlotTable};
+
+/// Shortest time for which a fault lasts before the leader records it.
+const OBSERVATION_MIN_MS: u64 = 4_000;
+/// Shortest time without progress after which a stream is stalled.
+const STALL_MIN_MS: u64 = 1_000;
+/// No round trip below the node timeout divided by this is slow: 25 ms by default.
+const SLOW_DIVISOR: u64 = 30;
+/// Time for which a sick member must be well before its first return.
+const FIRST_RETURN_MS: u64 = 10_000;
+/// That time grows by this factor with each relapse. Some faults show only under load.
+const RELAPSE_FACTOR: u64 = 10;
+/// Its bound. A member that has been well for this long starts anew.
+const RETURN_MAX_MS: u64 = 3_600_000;
+
+/// The limits that follow from `cluster-node-timeout`.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// A longer round trip is slow, unless the others are similar.
+    pub slow_ns: u64,
+    /// A stream without progress for this long is stalled.
+    pub stall_ns: u64,
+    /// Time for which a fault lasts before the leader records it. A crash looks like a broken link
+    /// at first, so this is longer than any failover.
+    pub observation_ms: u64,
+}
+
+impl Limits {
+    /// The limits for this node timeout.
+    pub fn of(timeout_ns: u64) -> Self {
+        Self {
+            slow_ns: timeout_ns / SLOW_DIVISOR,
+            stall_ns: (timeout_ns / 2).max(STALL_MIN_MS * 1_000_000),
+            observation_ms: (timeout_ns / 1_000_000 * 5 / 2).max(OBSERVATION_MIN_MS),
+        }
+    }
+
+    fn of_table(table: &SlotTable) -> Self {
+        Self::of(table.present().map(Member::lease_ns).max().unwrap_or(0))
+    }
+}
+
+/// The result of one round of probes to one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measurement {
+    pub to: NodeProcess,
+    /// Number of answered probes.
+    pub answers: u32,
+    /// Sum of their round trips.
+    pub total_ns: u64,
+    /// The round has ended with a probe that got no answer.
+    pub has_failed: bool,
+}
+
+/// The leader's answer to a report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The reporter has a link that is as good as any, so it is not the cause of a stalled stream.
+    pub is_well: bool,
+    /// The members that it should go on probing.
+    pub suspects: Vec<NodeId>,
+}
+
+/// What the leader knows of a member that has been a suspect.
+struct Case {
+    is_suspect: bool,
+    /// Time of the last change of `is_suspect`.
+    since_ms: u64,
+    /// Whether the table listed it as sick at the last diagnosis.
+    was_sick: bool,
+    return_ms: u64,
+}
+
+/// The state of the leader's judgement; see the module.
+#[derive(Default)]
+pub struct Judge {
+    links: MeasuredLinks,
+    cases: BTreeMap<NodeProcess, Case>,
+}
+
+impl Judge {
+    /// Records the measurements of a member.
+    pub fn report(
+        &mut self,
+        table: &SlotTable,
+        from: NodeProcess,
+        measurements: &[Measurement],
+        now_ms: u64,
+    ) -> Finding {
+        for measurement in measurements {
+            self.links.record(table, from, *measurement, now_ms);
+        }
+        self.links.expire(now_ms);
+
+        let slow_ns = Limits::of_table(table).slow_ns;
+        Finding {
+            is_well: self.links.has_good_link(from.id, slow_ns),
+            suspects: self.suspects(table),
+        }
+    }
+
+    /// Drops the measurements. Call it while this node cannot judge: without a quorum, it would
+    /// not learn that a silent member is dead.
+    pub fn adjourn(&mut self, now_ms: u64) {
+        self.links = MeasuredLinks::default();
+        for case in self.cases.values_mut() {
+            case.since_ms = now_ms;
+        }
+    }
+
+    /// The sick members and broken links that the table should list; `None` if it does.
+    pub fn diagnose(&mut self, table: &SlotTable, now_ms: u64) -> Option<Diagnosis> {
+        self.links.expire(now_ms);
+        self.update_cases(table, now_ms);
+
+        let observation_ms = Limits::of_table(table).observation_ms;
+        let broken = self.links.broken(table, observation_ms);
+        let mut sick = Vec::new();
+        for member in &table.members {
+            let Some(case) = self.cases.get(&member.process()) else {
+                continue;
+            };
+            let lasted_ms = now_ms.saturating_sub(case.since_ms);
+            let is_cut_off = broken.iter().any(|link| link.has_end(member.id));
+            let sickness = match member.sickness {
+                Some(_) if !case.is_suspect && lasted_ms >= case.return_ms => continue,
+                None if !member.is_active() || !case.is_suspect || lasted_ms < observation_ms => {
+                    continue;
+                }
+                Some(known) => known,
+                None if is_cut_off => Sickness::CutOff,
+                // The link is about to count as broken, or to answer again.
+                None if self.links.is_only_silent(table, member.id) => continue,
+                None => Sickness::Slow,
+            };
+            sick.push((case.is_suspect, member, sickness));
+        }
+
+        // At the bound, a member that is sick now comes before one that waits for its return.
+        sick.sort_by_key(|(is_suspect, member, _)| (!is_suspect, !member.is_sick()));
+        sick.truncate(sick_max(table));
+        let diagnosis = Diagnosis {
+            sick: sick
+                .into_iter()
+                .map(|(_, member, sickness)| (member.process(), sickness))
+                .collect(),
+            broken,
+        };
+        (diagnosis != table.diagnosis()).then_some(diagnosis)
+    }
+
+    fn update_cases(&mut self, table: &SlotTable, now_ms: u64) {
+        let suspects = self.suspects(table);
+        for member in &table.members {
+            let is_named = suspects.contains(&member.id);
+            if !is_named && !member.is_sick() && !self.cases.contains_key(&member.process()) {
+                continue;
+            }
+            let case = self.cases.entry(member.process()).or_insert(Case {
+                is_suspect: true,
+                since_ms: now_ms,
+                was_sick: false,
+                return_ms: FIRST_RETURN_MS,
+            });
+
+            if case.was_sick && !member.is_sick() && !case.is_suspect {
+                case.return_ms = (case.return_ms * RELAPSE_FACTOR).min(RETURN_MAX_MS);
+                case.since_ms = now_ms;
+            }
+            case.was_sick = member.is_sick();
+
+            // Only measurements end a sickness. An absence ends no suspicion either, because a
+            // member that loses packets may lose its lease again and again.
+            let is_suspect = is_named
+                || member.is_sick() && !self.links.has_measured(member.id)
+                || case.is_suspect && !member.is_present();
+            if is_suspect != case.is_suspect {
+                case.is_suspect = is_suspect;
+                case.since_ms = now_ms;
+            }
+        }
+
+        self.cases.retain(|process, case| {
+            let is_open = case.is_suspect || case.was_sick;
+            table.lists(*process) && (is_open || now_ms < case.since_ms + RETURN_MAX_MS)
+        });
+    }
+
+    /// The members without which no bad link is left. Among those with equally many, it takes one
+    /// that accepts no slots anyway, so that the choice stays; and then one that others cannot
+    /// reach.
+    fn suspects(&self, table: &SlotTable) -> Vec<NodeId> {
+        let mut bad = self.links.bad(table);
+        let mut suspects = Vec::new();
+        while !bad.is_empty() {
+            let rank = |member: &&Member| {
+                let all = bad.iter().filter(|link| link.has_end(member.id)).count();
+                let incoming = bad.iter().filter(|link| link.to == member.id).count();
+                (all, !member.accepts_slots(), incoming, member.id)
+            };
+            let worst = table.present().max_by_key(rank);
+            let Some(worst) = worst.filter(|_| suspects.len() < sick_max(table)) else {
+                return Vec::new();
+            };
+            bad.retain(|link: &Link| !link.has_end(worst.id));
+            suspects.push(worst.id);
+        }
+        suspects
+    }
+}
+
+/// The largest minority of the members with a weight. A failed one does not count, so a sick member
+/// returns when the cluster needs it.
+fn sick_max(table: &SlotTable) -> usize {
+    if !table.members.iter().any(Member::accepts_slots) {
+        return 0;
+    }
+    let counts = |member: &&Member| {
+        member.weight > 0 && (member.is_active() || member.is_restarting() || member.is_sick())
+    };
+    table
+        .members
+        .iter()
+        .filter(counts)
+        .count()
+        .saturating_sub(1)
+        / 2
+}

@@ -1,0 +1,241 @@
+//! Measures the links of this node for the leader, which [decides](larder_cluster::sickness) who is
+//! sick.
+//!
+//! A slow stream or a failed connection attempt makes a node probe that peer, and the voters for
+//! comparison. Its probes ask them to do the same. So a healthy cluster pays nothing. No task here
+//! locks a shard, so a long command makes no node sick.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use crate::node::Node;
+use crate::rpc::message::{LinkReport, RpcRequest, RpcResponse};
+use crate::tick;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::sickness::{Finding, Measurement};
+use larder_cluster::slot_table::{Member, SlotTable, TableChange};
+
+/// Length of a round of probes, unless the last one is slow.
+const ROUND_MS: u64 = 500;
+/// Pause between two probes. It does not divide the 100 ms in which Linux grants a CPU quota.
+const PAUSE_MS: u64 = 30;
+/// Time limit of a probe or a report.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Size of the one probe in each round between a sick member and another one. It has no load, so
+/// small probes would not show that its link is narrow.
+const LOAD_BYTES: usize = 40 * 1024;
+
+/// Probes and reports as long as the node runs.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut prober = Prober {
+        node: &node,
+        failing_since_ms: BTreeMap::new(),
+        named: Vec::new(),
+    };
+    loop {
+        if !prober.run_round().await {
+            tick::wait_for(ROUND_MS, node.suspicions().added()).await;
+        }
+    }
+}
+
+/// Proposes the diagnosis while this node leads.
+pub(crate) async fn diagnose(node: Arc<Node>) {
+    loop {
+        tick::within_ms(ROUND_MS).await;
+        let is_leader = node.consensus().status().borrow().is_leader;
+        if !is_leader || !node.is_leased() {
+            node.judge().lock().adjourn(node.now_ms());
+            continue;
+        }
+
+        let table = Arc::clone(&node.consensus().table().borrow());
+        let diagnosis = node.judge().lock().diagnose(&table, node.now_ms());
+        if let Some(diagnosis) = diagnosis {
+            // The next round repeats it if it fails.
+            let _ = node
+                .consensus()
+                .propose(TableChange::Diagnose(diagnosis))
+                .await;
+        }
+    }
+}
+
+/// Answers a report as the leader, or passes it on to the leader once (R11).
+pub(crate) async fn answer_report(node: &Node, sender: NodeId, report: LinkReport) -> RpcResponse {
+    let leader = node.consensus().status().borrow().leader;
+    let finding = match leader {
+        Some(leader) if leader == node.id() || sender == report.from.id => {
+            send_report(node, leader, report).await
+        }
+        _ => None,
+    };
+    finding.map_or(RpcResponse::NotLeader(leader), RpcResponse::Finding)
+}
+
+async fn send_report(node: &Node, to: NodeId, report: LinkReport) -> Option<Finding> {
+    if to == node.id() {
+        let table = Arc::clone(&node.consensus().table().borrow());
+        let mut judge = node.judge().lock();
+        return Some(judge.report(&table, report.from, &report.measurements, node.now_ms()));
+    }
+
+    let request = RpcRequest::ReportLinks(report);
+    let reply = node.rpc().call(to, &request, &[], RESPONSE_TIMEOUT).await;
+    match reply.ok()?.response {
+        RpcResponse::Finding(finding) => Some(finding),
+        _ => None,
+    }
+}
+
+struct Prober<'a> {
+    node: &'a Node,
+    /// The members whose last probes or connection attempts have failed, with the time of the
+    /// first.
+    failing_since_ms: BTreeMap<NodeProcess, u64>,
+    /// The suspects of the leader's last finding.
+    named: Vec<NodeId>,
+}
+
+impl Prober<'_> {
+    /// Returns false if there is nothing to measure.
+    async fn run_round(&mut self) -> bool {
+        let node = self.node;
+        let table = node.ownership().newest();
+        self.follow_failures(&table);
+
+        let mut suspects = node.suspicions().take();
+        suspects
+            .own
+            .extend(self.failing_since_ms.keys().map(|peer| peer.id));
+        let mut wanted = &suspects.own | &suspects.of_others;
+        wanted.extend(self.named.drain(..));
+        let diagnosis = table.diagnosis();
+        wanted.extend(diagnosis.sick.keys().map(|sick| sick.id));
+        wanted.extend(diagnosis.broken.iter().map(|link| link.to));
+        if !table.present().any(|member| wanted.contains(&member.id)) {
+            return false;
+        }
+        wanted.extend(node.tables().leader_hint().voters());
+        wanted.remove(&node.id());
+
+        // Only a suspicion of its own is passed on, or the nodes would keep each other probing.
+        if !suspects.own.is_empty() {
+            suspects.own.insert(node.id());
+        }
+        let began_ns = node.clock().boot_ns();
+        let peers = table.present().filter(|peer| wanted.contains(&peer.id));
+        let measuring = join_all(peers.map(|peer| self.measure(&table, peer, &suspects.own)));
+        let (measurements, ()) = tokio::join!(measuring, sleep(Duration::from_millis(ROUND_MS)));
+        for Measurement { to, has_failed, .. } in &measurements {
+            if *has_failed {
+                self.failing_since_ms.entry(*to).or_insert(node.now_ms());
+            } else {
+                self.failing_since_ms.remove(to);
+            }
+        }
+
+        let finding = self.report(measurements).await.unwrap_or_default();
+        node.suspicions()
+            .set_well_since(finding.is_well.then_some(began_ns));
+        self.named = finding.suspects;
+        true
+    }
+
+    /// Adds the failed connection attempts, and tells the gateway which members stay unreachable.
+    fn follow_failures(&mut self, table: &SlotTable) {
+        let node = self.node;
+        let now_ms = node.now_ms();
+        let failed = node.rpc().pool().take_failed_addresses();
+        let before = std::mem::take(&mut self.failing_since_ms);
+
+        let mut unreachable = Vec::new();
+        for peer in table.present().filter(|peer| peer.id != node.id()) {
+            let new = failed.contains(&peer.peer_address).then_some(now_ms);
+            if let Some(since_ms) = before.get(&peer.process()).copied().or(new) {
+                self.failing_since_ms.insert(peer.process(), since_ms);
+                if now_ms >= since_ms + node.limits().observation_ms {
+                    unreachable.push(peer.peer_address);
+                }
+            }
+        }
+        node.hub()
+            .cluster
+            .gateway_links
+            .set_unreachable(unreachable);
+    }
+
+    async fn measure(
+        &self,
+        table: &SlotTable,
+        peer: &Member,
+        suspects: &BTreeSet<NodeId>,
+    ) -> Measurement {
+        let rpc = self.node.rpc();
+        let clock = self.node.clock();
+        let request = RpcRequest::Probe {
+            suspects: suspects.iter().copied().collect(),
+        };
+        // A firewall may let the established connections pass, and refuse new ones.
+        let needs_connection = self.failing_since_ms.contains_key(&peer.process());
+        let needs_load =
+            peer.is_sick() || table.member(self.node.id()).is_some_and(Member::is_sick);
+
+        let end_ns = clock.boot_ns() + ROUND_MS * 1_000_000;
+        let mut measurement = Measurement {
+            to: peer.process(),
+            answers: 0,
+            total_ns: 0,
+            has_failed: false,
+        };
+        while clock.boot_ns() < end_ns {
+            let sent_ns = clock.boot_ns();
+            measurement.has_failed = if needs_connection {
+                timeout(RESPONSE_TIMEOUT, rpc.pool().probe(peer.peer_address)).await != Ok(true)
+            } else if needs_load {
+                let load = vec![0; LOAD_BYTES];
+                rpc.call_bulk(peer.id, &request, &load, RESPONSE_TIMEOUT)
+                    .await
+                    .is_err()
+            } else {
+                rpc.call(peer.id, &request, &[], RESPONSE_TIMEOUT)
+                    .await
+                    .is_err()
+            };
+            if measurement.has_failed {
+                break;
+            }
+
+            measurement.answers += 1;
+            measurement.total_ns += clock.boot_ns().saturating_sub(sent_ns);
+            if needs_connection || needs_load {
+                break;
+            }
+            sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+        measurement
+    }
+
+    /// Sends the measurements to the leader, or through a voter if the leader does not answer.
+    async fn report(&self, measurements: Vec<Measurement>) -> Option<Finding> {
+        let tables = self.node.tables();
+        let answers = |id: &NodeId| !self.failing_since_ms.keys().any(|peer| peer.id == *id);
+        let voters = tables.leader_hint().voters().into_iter();
+        let relays = voters.filter(|voter| *voter != self.node.id());
+        let to = tables
+            .probable_leader()
+            .into_iter()
+            .chain(relays)
+            .find(answers)?;
+
+        let report = LinkReport {
+            from: self.node.process(),
+            measurements,
+        };
+        send_report(self.node, to, report).await
+    }
+}
