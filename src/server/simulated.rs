@@ -40,7 +40,20 @@ pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream
     let links = hub.cluster.gateway_links.listen();
     spawn_local(Acceptor::new(Arc::clone(&hub), Arc::clone(&workers)).run_links(links));
     let acceptor = Acceptor::new(Arc::clone(&hub), workers);
-    while let Some(stream) = clients.recv().await {
+    let mut fence = hub.cluster.fences.own();
+    loop {
+        // The channel stands for the backlog of the gateway's listener (R21).
+        let accepted = tokio::select! {
+            biased;
+            () = fence.wait_until_closed() => {
+                fence = hub.cluster.fences.own();
+                while clients.try_recv().is_ok() {}
+                continue;
+            }
+            accepted = clients.recv() => accepted,
+        };
+        let Some(stream) = accepted else { return };
+
         let new = NewClient {
             now_ms: hub.clock.wall_ms(),
             ..NewClient::default()
@@ -52,7 +65,7 @@ pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream
             continue;
         };
         let socket = AcceptedSocket::Simulated(stream);
-        let origin = HandoffOrigin::Accepted(ListenerKind::Gateway);
+        let origin = HandoffOrigin::Accepted(ListenerKind::Gateway, Some(fence.clone()));
         acceptor
             .send_to_worker(
                 0,

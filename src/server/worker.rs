@@ -197,9 +197,9 @@ impl WorkerContext {
             .connections_moved_in
             .add(u64::from(has_changed_worker));
         let connection = match (ClientStream::register(socket), origin) {
-            (Ok(stream), HandoffOrigin::Accepted(listener_kind)) => {
+            (Ok(stream), HandoffOrigin::Accepted(listener_kind, fence)) => {
                 self.stats.borrow().connections_opened.add(1);
-                Connection::new(guard, stream, listener_kind)
+                Connection::new(guard, stream, listener_kind, fence)
             }
             (Ok(stream), HandoffOrigin::Link(fence)) => {
                 self.stats.borrow().connections_opened.add(1);

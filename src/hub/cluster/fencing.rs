@@ -2,9 +2,10 @@
 //!
 //! They have given up, and have gone on at another node. So the owners end the links of that node,
 //! with their blocked commands. When the node itself learns of its death, it ends the connections
-//! of its gateway and all its links.
+//! of its gateway, also those that it has not accepted yet, and all its links. The client port has
+//! no fence, because it neither forwards requests nor holds them until the node has a lease again.
 //!
-//! Each of them has a [`Fence`], which it checks before it acts. All of one process share it, so
+//! Each connection checks its [`Fence`] before it acts. All of one process share the fence, so
 //! the work of the control thread does not depend on their number.
 
 use std::sync::Arc;
@@ -18,13 +19,28 @@ use larder_cluster::id::NodeProcess;
 
 /// Tells a connection that it must end at once.
 #[derive(Clone, Debug, Default)]
-pub struct Fence(Arc<AtomicBool>);
+pub struct Fence(Arc<FenceState>);
+
+#[derive(Debug, Default)]
+struct FenceState {
+    is_closed: AtomicBool,
+    has_closed: Notify,
+}
 
 impl Fence {
     /// Whether its process has been declared dead since the fence was taken.
     #[inline]
     pub fn is_closed(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.is_closed.load(Ordering::Acquire)
+    }
+
+    /// Waits until the fence is closed. For listeners only, because the control thread wakes each
+    /// task that waits here.
+    pub async fn wait_until_closed(&self) {
+        let has_closed = self.0.has_closed.notified();
+        if !self.is_closed() {
+            has_closed.await;
+        }
     }
 }
 
@@ -38,7 +54,7 @@ pub struct Fences {
 }
 
 impl Fences {
-    /// The fence for a client or an upstream of this node's gateway.
+    /// The fence for a listener or an upstream of this node's gateway.
     pub fn own(&self) -> Fence {
         self.find_or_add(None)
     }
@@ -67,7 +83,8 @@ impl Fences {
             .lock()
             .extract_if(.., |(known, _)| dead == own || *known == Some(dead))
         {
-            fence.0.store(true, Ordering::Release);
+            fence.0.is_closed.store(true, Ordering::Release);
+            fence.0.has_closed.notify_waiters();
             self.has_closed.notify_one();
         }
     }

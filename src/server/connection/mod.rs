@@ -132,6 +132,7 @@ impl Connection {
         guard: ClientGuard,
         stream: ClientStream,
         listener_kind: ListenerKind,
+        fence: Option<Fence>,
     ) -> Self {
         let mut session = Session::new(Arc::clone(&guard.client), false);
         login::connect(&guard.context.hub, &mut session);
@@ -154,9 +155,6 @@ impl Connection {
             ClientNetwork::Internal
         };
 
-        let fence = session
-            .via_gateway()
-            .then(|| guard.context.hub.cluster.fences.own());
         Self::with_state(guard, stream, MovableState::new(session, fence))
     }
 

@@ -19,7 +19,7 @@ use anyhow::{Context, bail};
 use rustix::io::Errno;
 use rustls::ServerConfig;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
@@ -37,6 +37,10 @@ use larder_hub::security::admission::displace_stranger;
 use larder_hub::security::audit::AuditEvent;
 use larder_hub::security::entrance;
 use larder_resp::error::code_of;
+
+/// A listener's backlog holds at most this many times `tcp-backlog` connections. Linux allows one
+/// more than it was asked for, and macOS half as many more.
+const BACKLOG_OVERRUN_FACTOR: u64 = 2;
 
 /// Bound socket that does not accept yet.
 #[derive(Debug)]
@@ -293,7 +297,8 @@ pub struct Handoff {
 
 /// Where a connection comes from.
 pub enum HandoffOrigin {
-    Accepted(ListenerKind),
+    /// From a listener. That of the gateway passes on its fence.
+    Accepted(ListenerKind, Option<Fence>),
     /// From the gateway of a node, through the peer port.
     Link(Fence),
     /// From another thread, of the same worker or of another one.
@@ -359,19 +364,16 @@ impl Acceptor {
         self.uses_tls = bound.tls_address().is_some() || follows_cluster;
 
         match bound {
+            BoundListener::Gateway(listener, _) => self.run_gateway(listener).await,
             BoundListener::Tcp(listener, _)
             | BoundListener::Tls(listener, _)
-            | BoundListener::Gateway(listener, _)
             | BoundListener::Sentinel(listener)
             | BoundListener::External(listener, _)
             | BoundListener::Admin(listener) => {
                 let listener = TcpListener::from_std(listener)?;
                 loop {
-                    let accepted = listener
-                        .accept()
-                        .await
-                        .and_then(|(socket, peer)| IncomingConnection::tcp(socket, peer));
-                    self.handle_accepted(accepted).await;
+                    let accepted = IncomingConnection::accept_tcp(&listener).await;
+                    self.handle_accepted(accepted, None).await;
                 }
             }
             BoundListener::Unix(listener, file) => {
@@ -381,33 +383,78 @@ impl Acceptor {
                         .accept()
                         .await
                         .and_then(|(socket, _)| IncomingConnection::unix(socket, &file.path));
-                    self.handle_accepted(accepted).await;
+                    self.handle_accepted(accepted, None).await;
                 }
             }
         }
     }
 
-    /// Admits a connection. After a failure, for example without free descriptors, it waits before
-    /// the next attempt.
-    async fn handle_accepted(&mut self, accepted: io::Result<IncomingConnection>) {
-        match accepted {
-            Ok(connection) => {
-                self.backoff_ms = *ACCEPT_BACKOFF_MS.start();
-                self.admit(connection).await;
-            }
-            Err(error) if is_peer_error(&error) => {}
-            Err(error) => {
-                warn!(
-                    "cannot accept connections: {error}; retrying in {} ms",
-                    self.backoff_ms
-                );
-                sleep(Duration::from_millis(self.backoff_ms)).await;
-                self.backoff_ms = (self.backoff_ms * 2).min(*ACCEPT_BACKOFF_MS.end());
+    /// Accepts the clients of the gateway.
+    ///
+    /// The kernel completes connections and stores their requests even while the process is
+    /// suspended. So a connection gets a fence that was taken before it entered the backlog,
+    /// however late it reaches its worker (R21).
+    async fn run_gateway(&mut self, listener: std::net::TcpListener) -> io::Result<()> {
+        let listener = TcpListener::from_std(listener)?;
+        let mut fence = self.hub.cluster.fences.own();
+        loop {
+            tokio::select! {
+                biased;
+                () = fence.wait_until_closed() => {
+                    // The new fence comes first, so that another death in between closes it.
+                    fence = self.hub.cluster.fences.own();
+                    self.close_backlog(&listener).await;
+                }
+                accepted = IncomingConnection::accept_tcp(&listener) => {
+                    self.handle_accepted(accepted, Some(fence.clone())).await;
+                }
             }
         }
     }
 
-    async fn admit(&mut self, connection: IncomingConnection) {
+    /// Closes the connections that wait in the backlog of a listener.
+    async fn close_backlog(&mut self, listener: &TcpListener) {
+        // Without a bound, clients that connect again at once could keep this going.
+        let mut remaining = self.hub.config.load().tcp_backlog * BACKLOG_OVERRUN_FACTOR;
+        while remaining > 0 {
+            // This asks the kernel, because the runtime may not have seen the connections yet.
+            let accepted = SockRef::from(listener).accept();
+            match accepted {
+                Ok(_) => remaining -= 1,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) => self.back_off(error).await,
+            }
+        }
+    }
+
+    async fn handle_accepted(
+        &mut self,
+        accepted: io::Result<IncomingConnection>,
+        fence: Option<Fence>,
+    ) {
+        match accepted {
+            Ok(connection) => {
+                self.backoff_ms = *ACCEPT_BACKOFF_MS.start();
+                self.admit(connection, fence).await;
+            }
+            Err(error) => self.back_off(error).await,
+        }
+    }
+
+    /// Waits before the next attempt to accept, for example if no descriptor is free.
+    async fn back_off(&mut self, error: io::Error) {
+        if is_peer_error(&error) {
+            return;
+        }
+        warn!(
+            "cannot accept connections: {error}; retrying in {} ms",
+            self.backoff_ms
+        );
+        sleep(Duration::from_millis(self.backoff_ms)).await;
+        self.backoff_ms = (self.backoff_ms * 2).min(*ACCEPT_BACKOFF_MS.end());
+    }
+
+    async fn admit(&mut self, connection: IncomingConnection, fence: Option<Fence>) {
         let config = self.hub.config.load();
         let tls = self.tls_config();
 
@@ -466,7 +513,7 @@ impl Acceptor {
             Handoff {
                 socket,
                 client,
-                origin: HandoffOrigin::Accepted(self.listener_kind),
+                origin: HandoffOrigin::Accepted(self.listener_kind, fence),
             },
         )
         .await;
@@ -552,7 +599,8 @@ struct IncomingConnection {
 }
 
 impl IncomingConnection {
-    fn tcp(socket: TcpStream, peer: SocketAddr) -> io::Result<Self> {
+    async fn accept_tcp(listener: &TcpListener) -> io::Result<Self> {
+        let (socket, peer) = listener.accept().await?;
         let local = socket
             .local_addr()
             .map_or_else(|_| "?:0".to_owned(), |address| address.to_string());

@@ -8,6 +8,7 @@ mod cursors;
 mod databases;
 mod departed;
 mod failover;
+mod fencing;
 mod field_expiry;
 mod fills;
 mod full_cache;
