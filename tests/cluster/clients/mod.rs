@@ -2,6 +2,7 @@
 
 mod availability;
 pub mod callers;
+mod frozen_host;
 mod full_caches;
 pub mod load;
 mod other_languages;

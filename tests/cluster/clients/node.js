@@ -2,7 +2,7 @@
 //
 // CLIENT is "redis" or "ioredis". Mode "all" tests the usual operations, on keys in every slot of a cluster with this
 // number of nodes. Mode "load" reads and writes until standard input ends, then checks every key. No error may reach
-// the caller, and the script does not retry. sentinel.rs describes the mode "sentinel".
+// the caller, and the script does not retry. sentinel.rs describes the mode "sentinel", and frozen_host.rs the mode "frozen".
 "use strict";
 
 const assert = require("node:assert");
@@ -150,36 +150,76 @@ async function load(client) {
     console.log("rounds", rounds);
 }
 
-async function throughSentinel(addresses) {
+function throughSentinel(sentinels) {
     const Redis = require("ioredis");
-    const ports = addresses.split(",").map((address) => address.split(":"));
-    const sentinels = ports.map(([host, port]) => ({ host, port: Number(port) }));
-    const client = new Redis({ sentinels, name: "mymaster", password: "secret", sentinelPassword: "secret" });
+    return new Redis({ sentinels, name: "mymaster", password: "secret", sentinelPassword: "secret" });
+}
+
+function ioredisWithTimeouts(ports) {
+    const { Cluster } = require("ioredis");
+    return new Cluster(ports, { slotsRefreshInterval: 1000, redisOptions: { socketTimeout: 1000, connectTimeout: 1000 } });
+}
+
+// No setting makes node-redis give up a silent connection that is in use, because each request restarts its socketTimeout.
+// Its timeout for commands ends when they are sent. So this has a timer of its own, and replaces the client after a failure.
+function nodeRedisWithTimeouts(ports) {
+    const options = {
+        rootNodes: ports.map((socket) => ({ socket })),
+        defaults: { pingInterval: 500, socket: { socketTimeout: 1000, connectTimeout: 1000 } },
+    };
+    const connect = () => require("redis").createCluster(options).on("error", (error) => console.error("event:", error.message)).connect();
+    let current;
+    const call = async (command) => {
+        const used = (current ??= connect());
+        let client;
+        let timer;
+        try {
+            client = await used;
+            const timeout = new Promise((_, reject) => {
+                timer = setTimeout(() => reject(new Error("no reply")), 1000);
+            });
+            return await Promise.race([command(client), timeout]);
+        } catch (error) {
+            if (current === used) {
+                current = undefined;
+                client?.destroy();
+            }
+            throw error;
+        } finally {
+            clearTimeout(timer);
+        }
+    };
+    return {
+        get: (key) => call((client) => client.get(key)),
+        set: (key, value) => call((client) => client.set(key, value)),
+    };
+}
+
+// Uses some keys. After the end of standard input, it tries that again until it succeeds.
+async function recover(name, client) {
     const keys = Array.from({ length: 20 }, (_, number) => `k${number}`);
     const exchange = () => fill(client, keys).then(() => check(client, keys));
     await exchange();
     console.log("filled");
     await new Promise((resolve) => process.stdin.on("end", resolve).resume());
-    for (;;) {
-        try {
-            await exchange();
-            client.disconnect();
-            return console.log("ioredis: ok");
-        } catch (error) {
-            console.error(error.message);
-            await new Promise((resolve) => setTimeout(resolve, 100));
-        }
-    }
+    // Like the requests of an application, an attempt does not wait for the one before.
+    await new Promise((resolve) => setInterval(() => exchange().then(resolve, (error) => console.error(error.message)), 100));
+    console.log(`${name}: ok`);
+    process.exit(0);
 }
 
 async function main() {
-    const [name, address, protocol, mode, nodes] = process.argv.slice(2);
+    const [name, addresses, protocol, mode, nodes] = process.argv.slice(2);
+    const ports = addresses.split(",").map((address) => address.split(":")).map(([host, port]) => ({ host, port: Number(port) }));
     if (mode === "sentinel") {
-        return throughSentinel(address);
+        return recover(name, throughSentinel(ports));
     }
-    const [host, port] = address.split(":");
+    if (mode === "frozen") {
+        return recover(name, name === "ioredis" ? ioredisWithTimeouts(ports) : nodeRedisWithTimeouts(ports));
+    }
+    const [{ host, port }] = ports;
     const connect = name === "ioredis" ? ioredis : nodeRedis;
-    const client = await connect(host, Number(port), Number(protocol));
+    const client = await connect(host, port, Number(protocol));
     await (mode === "load" ? load(client) : everything(client, Number(nodes)));
     await client.close();
     console.log(`${name}: ok`, require(`${name}/package.json`).version, `RESP${protocol}`);

@@ -2,7 +2,8 @@
 
 KIND is "sync" or "asyncio". Mode "all" tests the usual operations, on keys in every slot of a cluster with this
 number of nodes. Mode "load" reads and writes until standard input ends, then checks every key. Uses only public
-methods. No error may reach the caller, and the script does not retry. sentinel.rs describes the mode "sentinel".
+methods. No error may reach the caller, and the script does not retry. sentinel.rs describes the mode "sentinel",
+and frozen_host.rs the mode "frozen".
 """
 
 import asyncio
@@ -208,10 +209,18 @@ async def run(kind, host, port, protocol, mode, nodes):
     print("redis-py: ok", redis.__version__, kind, "RESP%d" % protocol)
 
 
-def through_sentinel(addresses):
-    ports = [(host, int(port)) for host, port in (address.split(":") for address in addresses.split(","))]
+def through_sentinel(ports):
     sentinel = redis.Sentinel(ports, sentinel_kwargs={"password": "secret"})
-    r = sentinel.master_for("mymaster", password="secret", decode_responses=True)
+    return sentinel.master_for("mymaster", password="secret", decode_responses=True)
+
+
+def with_timeouts(ports):
+    nodes = [redis.cluster.ClusterNode(*port) for port in ports]
+    return redis.RedisCluster(startup_nodes=nodes, decode_responses=True, socket_timeout=1, socket_connect_timeout=1)
+
+
+def recover(r):
+    """Uses some keys. After the end of standard input, it tries that again until it succeeds."""
 
     def exchange():
         for key in (f"k{number}" for number in range(20)):
@@ -230,10 +239,12 @@ def through_sentinel(addresses):
 
 
 def main():
+    ports = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in sys.argv[2].split(","))]
     if sys.argv[4] == "sentinel":
-        return through_sentinel(sys.argv[2])
-    host, port = sys.argv[2].rsplit(":", 1)
-    asyncio.run(run(sys.argv[1], host, int(port), int(sys.argv[3]), sys.argv[4], int(sys.argv[5])))
+        return recover(through_sentinel(ports))
+    if sys.argv[4] == "frozen":
+        return recover(with_timeouts(ports))
+    asyncio.run(run(sys.argv[1], *ports[0], int(sys.argv[3]), sys.argv[4], int(sys.argv[5])))
 
 
 main()

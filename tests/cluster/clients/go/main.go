@@ -1,5 +1,6 @@
 // The clients go-redis, rueidis and redigo with redisc, all at once and with their defaults: clients CLUSTER SINGLE...,
 // each as HOST:PORT. availability.rs describes the phases, and sentinel.rs those of: clients [anonymous-]sentinel PORTS.
+// frozen_host.rs describes: clients frozen PORTS.
 package main
 
 import (
@@ -172,8 +173,8 @@ func connect(address string, cluster bool) []client {
 	return []client{goRedis(address, cluster), rueidisClient(option), redigo(address, cluster)}
 }
 
-func throughSentinel(addresses []string, sentinelPassword string) {
-	clients := []client{
+func throughSentinel(addresses []string, sentinelPassword string) []client {
+	return []client{
 		goRedisClient(goredis.NewFailoverClient(&goredis.FailoverOptions{
 			MasterName:       "mymaster",
 			SentinelAddrs:    addresses,
@@ -186,6 +187,19 @@ func throughSentinel(addresses []string, sentinelPassword string) {
 			Sentinel:    rueidis.SentinelOption{MasterSet: "mymaster", Password: sentinelPassword},
 		}),
 	}
+}
+
+func withTimeouts(addresses []string) client {
+	return goRedisClient(goredis.NewClusterClient(&goredis.ClusterOptions{
+		Addrs:                      addresses,
+		DialTimeout:                time.Second,
+		ReadTimeout:                time.Second,
+		ClusterStateReloadInterval: time.Second,
+	}))
+}
+
+// awaitRecovery writes some keys. After the end of standard input, it tries them until they work.
+func awaitRecovery(clients ...client) {
 	for _, c := range clients {
 		c.must(0, c.fill(sample))
 	}
@@ -202,7 +216,11 @@ func throughSentinel(addresses []string, sentinelPassword string) {
 
 func main() {
 	if password, ok := map[string]string{"sentinel": "secret", "anonymous-sentinel": ""}[os.Args[1]]; ok {
-		throughSentinel(strings.Split(os.Args[2], ","), password)
+		awaitRecovery(throughSentinel(strings.Split(os.Args[2], ","), password)...)
+		return
+	}
+	if os.Args[1] == "frozen" {
+		awaitRecovery(withTimeouts(strings.Split(os.Args[2], ",")))
 		return
 	}
 	for _, address := range os.Args[2:] {

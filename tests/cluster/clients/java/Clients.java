@@ -1,11 +1,15 @@
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.api.sync.RedisStringCommands;
+import io.lettuce.core.cluster.ClusterClientOptions;
+import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BiConsumer;
 import java.util.function.UnaryOperator;
+import java.util.stream.Collectors;
 import org.redisson.Redisson;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
@@ -13,12 +17,13 @@ import org.springframework.data.redis.connection.RedisClusterConfiguration;
 import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.data.redis.core.StringRedisTemplate;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 
 /**
  * Jedis, Lettuce, Redisson and Spring Data Redis, all at once and with their defaults:
  * Clients.java CLUSTER SINGLE..., each as HOST:PORT. availability.rs describes the phases,
- * and sentinel.rs those of: Clients.java sentinel PORTS.
+ * and sentinel.rs those of: Clients.java sentinel PORTS. frozen_host.rs describes: Clients.java frozen PORTS CLIENT.
  */
 public class Clients {
     static final int KEYS = 10_000;
@@ -132,20 +137,39 @@ public class Clients {
                 new Client("Spring Data Redis", spring::get, spring::set));
     }
 
-    static void throughSentinel(String addresses) throws Exception {
+    static Client throughSentinel(String addresses) {
         var uri = RedisURI.create("redis-sentinel://secret@" + addresses + "#mymaster");
         for (RedisURI sentinel : uri.getSentinels()) {
             sentinel.setCredentialsProvider(uri.getCredentialsProvider());
         }
         var lettuce = io.lettuce.core.RedisClient.create(uri).connect().sync();
-        var client = new Client("Lettuce", lettuce::get, lettuce::set);
+        return new Client("Lettuce", lettuce::get, lettuce::set);
+    }
+
+    static Client withTimeouts(String name, List<String> addresses) {
+        if (name.equals("Jedis")) {
+            var nodes = addresses.stream().map(HostAndPort::from).collect(Collectors.toSet());
+            var config = DefaultJedisClientConfig.builder().timeoutMillis(1000).build();
+            var jedis = redis.clients.jedis.RedisClusterClient.builder().nodes(nodes).clientConfig(config).build();
+            return new Client(name, jedis::get, jedis::set);
+        }
+        var uris = addresses.stream().map(address -> RedisURI.create("redis://" + address + "?timeout=1s"));
+        var cluster = RedisClusterClient.create(uris.toList());
+        var refresh = ClusterTopologyRefreshOptions.builder().enablePeriodicRefresh(Duration.ofSeconds(1));
+        cluster.setOptions(ClusterClientOptions.builder().topologyRefreshOptions(refresh.build()).build());
+        var lettuce = cluster.connect().sync();
+        return new Client(name, lettuce::get, lettuce::set);
+    }
+
+    /** Writes some keys. After the end of standard input, it tries them until they work. */
+    static void awaitRecovery(Client client) throws Exception {
         client.fill(SAMPLE);
         System.out.println("filled");
         System.in.readAllBytes();
         inputEnded = System.nanoTime();
         while (!client.recovers()) {
         }
-        System.out.println("Lettuce: ok");
+        System.out.println(client.name() + ": ok");
     }
 
     public static void main(String[] addresses) throws Exception {
@@ -155,7 +179,11 @@ public class Clients {
             Runtime.getRuntime().halt(1);
         });
         if (addresses[0].equals("sentinel")) {
-            throughSentinel(addresses[1]);
+            awaitRecovery(throughSentinel(addresses[1]));
+            System.exit(0);
+        }
+        if (addresses[0].equals("frozen")) {
+            awaitRecovery(withTimeouts(addresses[2], List.of(addresses[1].split(","))));
             System.exit(0);
         }
         for (int index = 1; index < addresses.length; index++) {
