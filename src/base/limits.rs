@@ -380,5 +380,3 @@ pub const GATEWAY_IDLE_MS: u64 = 60_000;
 pub const GATEWAY_TICK_MS: u64 = 100;
 /// Size of a read from an upstream link.
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;
-/// Memory of the abandoned invalidations of one worker.
-pub const GATEWAY_ABANDONED_BYTES: usize = 8 * 1024 * 1024;

@@ -25,7 +25,6 @@ use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
-use crate::dispatch::locks::write_order;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::flags::declares_no_writes;
@@ -162,7 +161,6 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         .queued_commands
         .store(-1, Ordering::Relaxed);
     let result = run_transaction(cx, transaction);
-    write_order::evict_late_fills(cx);
     locks::unlock(cx);
     if cx.must_retry {
         return result;
@@ -215,9 +213,6 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         .iter()
         .any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     locks::recheck_ownership(cx, changes_all_keys)?;
-    for (command, args) in &transaction.queue {
-        write_order::check_late(cx, command.spec, &args.as_args())?;
-    }
     run_commands(cx, transaction)
 }
 

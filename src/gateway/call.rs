@@ -19,8 +19,6 @@ pub(crate) struct ReplyNotifier {
     pub copies_replies: Cell<bool>,
     /// A request has failed or was refused.
     pub has_failures: Cell<bool>,
-    /// A request waits on an upstream that has been silent for long.
-    pub has_overdue: Cell<bool>,
     /// The client has closed its side, or the server shuts down.
     pub is_leaving: Cell<bool>,
     /// Size of the replies that the client has not taken yet.
@@ -39,7 +37,6 @@ impl ReplyNotifier {
             account,
             copies_replies: Cell::new(false),
             has_failures: Cell::new(false),
-            has_overdue: Cell::new(false),
             is_leaving: Cell::new(false),
             buffered_bytes: Cell::new(0),
             expected_reply_bytes: expected_bytes,
@@ -102,7 +99,6 @@ pub(crate) struct UpstreamCall {
     outcome: RefCell<CallOutcome>,
     /// The part of a long reply that has arrived.
     arrived: Cell<Charge>,
-    is_overdue: Cell<bool>,
 }
 
 impl Drop for UpstreamCall {
@@ -118,7 +114,6 @@ impl UpstreamCall {
             notifier: Rc::clone(notifier),
             outcome: RefCell::new(CallOutcome::Pending),
             arrived: Cell::default(),
-            is_overdue: Cell::new(false),
         })
     }
 
@@ -152,30 +147,14 @@ impl UpstreamCall {
         }
     }
 
+    /// Whether it has no result yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.outcome.borrow(), CallOutcome::Pending)
+    }
+
     /// Whether the upstream failed after the request was sent.
     pub(crate) fn is_lost(&self) -> bool {
         self.outcome.borrow().is_unknown()
-    }
-
-    /// Whether its upstream has failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        matches!(
-            *self.outcome.borrow(),
-            CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::TimedOut
-        )
-    }
-
-    /// Whether its upstream has been silent for long, and has not answered it since.
-    pub(crate) fn is_overdue(&self) -> bool {
-        self.is_overdue.get() && matches!(*self.outcome.borrow(), CallOutcome::Pending)
-    }
-
-    /// Tells the client that the upstream has been silent for long.
-    #[cold]
-    pub(crate) fn mark_overdue(&self) {
-        self.is_overdue.set(true);
-        self.notifier.has_overdue.set(true);
-        self.notifier.wake();
     }
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.

@@ -14,8 +14,6 @@ pub enum Failure {
     Busy,
     /// It has not run, because no node serves the slot now, or the owner is unreachable.
     NotServed,
-    /// It has not run, because it has waited in a socket, and could overtake a later write.
-    Late,
     /// It may have run, and will not run later.
     Lost,
     /// It may have run, or may still be waiting at a node that is alive.
@@ -50,8 +48,6 @@ pub enum Action {
     Redirect(NodeId),
     /// Sends it on a link for scripts, where it can wait for the slot.
     AwaitScript,
-    /// Sends it again if its client still waits.
-    CheckClient,
     /// Tries again until `gateway-hold-timeout` has passed.
     Hold,
     /// Leaves the slots to the next round, which asks the owners that they have by then.
@@ -64,7 +60,7 @@ pub enum Action {
 
 /// The table. `tests/cluster/model/retries.rs` explores it.
 pub fn action(failure: Failure, class: RequestClass) -> Action {
-    use Failure::{Busy, Late, Lost, Moved, NotServed, TimedOut};
+    use Failure::{Busy, Lost, Moved, NotServed, TimedOut};
     use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Unrepeatable, Watched};
     match (failure, class) {
         (Lost | TimedOut, Unrepeatable | Watched { writes: true }) => Action::Close,
@@ -72,7 +68,6 @@ pub fn action(failure: Failure, class: RequestClass) -> Action {
         (TimedOut, IdempotentWrite | BlockedWrite) => Action::Close,
         (_, Watched { .. }) => Action::AbortTransaction,
         (Moved(owner), _) => Action::Redirect(owner),
-        (Late, _) => Action::CheckClient,
         (Busy, _) => Action::AwaitScript,
         (NotServed | Lost | TimedOut, AllSlots) => Action::NextRound,
         (NotServed | Lost | TimedOut, _) => Action::Hold,

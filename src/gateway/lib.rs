@@ -5,9 +5,11 @@
 //! fast as on the client port. Other requests go to a [`Pipeline`], which keeps the order of the
 //! replies.
 //!
-//! Each worker has an [`UpstreamPool`] with one pipelined link per node, protocol version and
-//! database in use, an *upstream*. Its gateway clients share them, so many requests leave in one
-//! write. WATCH and blocking commands use dedicated upstreams, at most two for each client. A
+//! Each worker has an [`UpstreamPool`] with two pipelined links per node, protocol version and
+//! database in use, its *upstreams*: one for reads and one for writes. Its gateway clients share
+//! them, so many requests leave in one packet.
+//!
+//! WATCH and blocking commands use dedicated upstreams, at most two for each client. A
 //! bounded number of further upstreams serves scripts, which are mostly short.
 //!
 //! Links are authenticated and encrypted with the cluster's secret (`peer::transport::gateway`).
@@ -17,9 +19,7 @@
 //! - A write with an unknown result never gets an error. It is repeated if that is harmless, or
 //!   else its connection closes.
 //! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends
-//!   its wait.
-//! - A write that has waited never overtakes a later one, and an invalidation is not lost with its
-//!   client.
+//!   its wait or its client leaves.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!
@@ -29,8 +29,6 @@
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.
 //! - `failure`, `retry`: the table of what follows a failed attempt, and its application.
-//! - `abandoned`: the invalidations of clients that have left.
-//! - `stalls`: notices when input has waited for the worker.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
 //! - `link`, `upstream`, `pool`: connections to other nodes.
@@ -40,7 +38,6 @@
 //! - `transfer`: RENAME, COPY and MOVE between two slots.
 #![warn(unreachable_pub)]
 
-mod abandoned;
 mod account;
 mod call;
 mod context;
@@ -55,7 +52,6 @@ mod pool;
 mod remote_blocking;
 mod retry;
 mod script_sync;
-mod stalls;
 mod transfer;
 mod upstream;
 
@@ -80,10 +76,7 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
-    tokio::join!(biased; pool.stalls.run(&pool.hub.clock), check_upstreams(pool), abandoned::deliver(pool));
-}
 
-async fn check_upstreams(pool: &UpstreamPool) {
     loop {
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.
@@ -94,6 +87,5 @@ async fn check_upstreams(pool: &UpstreamPool) {
         };
         sleep(Duration::from_millis(pause_ms)).await;
         pool.close_stale();
-        pool.mark_overdue_calls();
     }
 }

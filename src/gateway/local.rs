@@ -9,7 +9,6 @@ use crate::pending::RequestPart;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::link::stamp::LocalStamp;
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 use larder_command::core::session::Session;
 use larder_command::dispatch::execute::{CommandOutcome, execute};
@@ -39,7 +38,6 @@ pub(crate) fn run_locally(
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
-    session.stamp = part.stamp.map(LocalStamp::own);
     if let Some(link) = session.link_mut() {
         link.client = part.client;
         link.user_id = context.session.user_id();
@@ -105,7 +103,6 @@ pub(crate) fn run_locally(
         }
         let refusal = Refusal::decode(&last);
         is_refused |= refusal.is_some();
-        part.is_late |= refusal == Some(Refusal::Late);
         part.has_met_outage |= refusal == Some(Refusal::ClusterDown);
     }
     (!is_refused).then(|| PartReply::new(&notifier.account, last))

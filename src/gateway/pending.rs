@@ -18,7 +18,6 @@ use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
@@ -32,7 +31,7 @@ use larder_resp::request::{RequestLimits, Scan, Scanner};
 /// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;
 /// Memory of a part beside its request and its reply, also in its upstream.
-pub(crate) const PART_BYTES: usize = 384;
+const PART_BYTES: usize = 384;
 
 /// State of a part.
 pub(crate) enum PartState {
@@ -70,8 +69,6 @@ pub(crate) struct RequestPart {
     pub client: Option<LinkClient>,
     /// Its client, if the part may take a fill lease. The other node needs only the user.
     pub user: Option<Rc<Caller>>,
-    /// It has been sent as a hedged read, so further attempts wait for the time of a retry.
-    pub is_hedged: bool,
     /// An attempt has failed for lack of a node or a lease, and not only because the slot was
     /// migrating.
     pub has_met_outage: bool,
@@ -79,12 +76,6 @@ pub(crate) struct RequestPart {
     pub may_have_written: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
-    /// The owner has refused it as [late](larder_command::core::link::Refusal::Late).
-    pub is_late: bool,
-    /// All earlier requests of its client were done when it arrived.
-    pub is_first: bool,
-    /// Present if it may write.
-    pub stamp: Option<Stamp>,
     /// Monotonic time of the last attempt to send or run it.
     pub tried_ms: Option<u64>,
     /// Monotonic time since which it waits for a node that executes it. Its deadline is
@@ -117,13 +108,9 @@ impl RequestPart {
             caller: None,
             client: None,
             user: None,
-            is_hedged: false,
             has_met_outage: false,
             may_have_written: false,
             redirects: 0,
-            is_late: false,
-            is_first: false,
-            stamp: None,
             tried_ms: None,
             held_since_ms: None,
         }
@@ -143,9 +130,6 @@ impl RequestPart {
             upstream.set_user(user);
         }
         upstream.set_client(self.client);
-        if let Some(stamp) = self.stamp {
-            upstream.set_stamp(stamp);
-        }
         let feed = if self.is_cached {
             hub.tracking.feeds.id_for_read(upstream.address())
         } else {
@@ -178,7 +162,19 @@ impl RequestPart {
         &self,
         mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
     ) -> Option<T> {
-        find_in_commands(&self.bytes, |command, args, _| find(command, args))
+        let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
+        let mut scanner = Scanner::new();
+        let mut rest = &self.bytes[..];
+        while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
+            let args = scanner.args(rest);
+            if let Ok(command) = registry::table().resolve(args)
+                && let Some(found) = find(command, args)
+            {
+                return Some(found);
+            }
+            rest = &rest[consumed_bytes..];
+        }
+        None
     }
 
     /// Reply of a completed part.
@@ -190,30 +186,14 @@ impl RequestPart {
     }
 }
 
-/// Passes the valid commands in some input to `find`, each with the number of bytes behind it,
-/// until that has a result.
-pub(crate) fn find_in_commands<T>(
-    mut rest: &[u8],
-    mut find: impl FnMut(&'static Command, Args<'_>, usize) -> Option<T>,
-) -> Option<T> {
-    let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
-    let mut scanner = Scanner::new();
-    while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
-        let args = scanner.args(rest);
-        if let Ok(command) = registry::table().resolve(args)
-            && let Some(found) = find(command, args, rest.len() - consumed_bytes)
-        {
-            return Some(found);
-        }
-        rest = &rest[consumed_bytes..];
-    }
-    None
-}
-
 /// Kind of a request, which decides about its upstream and its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
-    Ordinary,
+    /// On the shared upstream for reads.
+    Read,
+    /// On the shared upstream for writes, where replies wait for replicas. A read has this kind if
+    /// it follows a pending write of its client and slot.
+    Write,
     /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss
     /// of earlier keys.
     Watch,
@@ -224,6 +204,24 @@ pub(crate) enum RequestKind {
     Script,
     /// Blocking command on a dedicated upstream.
     Blocking,
+}
+
+impl RequestKind {
+    /// The kind of a request that needs no dedicated upstream.
+    pub(crate) fn of(is_script: bool, writes: bool) -> Self {
+        if is_script {
+            Self::Script
+        } else if writes {
+            Self::Write
+        } else {
+            Self::Read
+        }
+    }
+
+    /// Whether all clients of the worker share its upstream.
+    pub(crate) fn is_shared(self) -> bool {
+        matches!(self, Self::Read | Self::Write)
+    }
 }
 
 /// Forwarded request of one client.
@@ -278,12 +276,11 @@ impl PendingRequest {
             .filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
     }
 
-    /// Whether a part waits for its next attempt after an outage or a stall, in which its client
-    /// may have given up.
+    /// Whether a part waits for its next attempt after an outage, in which its client may have
+    /// given up.
     pub(crate) fn is_held(&self) -> bool {
         self.parts.iter().any(|part| {
-            (part.has_met_outage || part.is_late)
-                && matches!(part.state, PartState::Unsent | PartState::Deferred)
+            part.has_met_outage && matches!(part.state, PartState::Unsent | PartState::Deferred)
         })
     }
 

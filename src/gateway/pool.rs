@@ -6,13 +6,10 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::Duration;
 
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::abandoned::AbandonedWrites;
-use crate::stalls::StallWatch;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::limits::{
     GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES,
@@ -20,22 +17,21 @@ use larder_base::limits::{
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
 
-/// Part of `cluster-node-timeout` after which a read no longer waits for a silent upstream alone. A
-/// replica is asked after two such times.
-const PATIENCES_PER_NODE_TIMEOUT: u32 = 16;
-
-type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
+/// Upstreams that all clients of the worker share.
+#[derive(Default)]
+struct SharedUpstreams {
+    by_key: HashMap<UpstreamKey, Rc<Upstream>, RandomState>,
+    /// The last one that was asked for. A request asks twice: for room, and to be sent.
+    last: Weak<Upstream>,
+}
 
 /// The worker's links to other nodes.
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
-    shared: UpstreamMap,
-    /// The last result of [`Self::shared_upstream`]. A request asks twice: for room, and to be
-    /// sent.
-    last_shared: RefCell<Weak<Upstream>>,
-    /// Upstreams for hedged reads, to primaries and to replicas. No write delays them.
-    for_hedged_reads: UpstreamMap,
-    for_replicas: UpstreamMap,
+    /// A link answers in order, and the reply to a write may wait for a slow replica. So reads have
+    /// links of their own.
+    for_reads: RefCell<SharedUpstreams>,
+    for_writes: RefCell<SharedUpstreams>,
     /// Upstreams for scripts. A slow script delays only those that were sent after it before it was
     /// known to be slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
@@ -48,8 +44,6 @@ pub struct UpstreamPool {
     opened: Notify,
     /// One permit for each byte of the large values that this worker copies between slots.
     pub(super) transfer_bytes: Semaphore,
-    pub(super) abandoned: AbandonedWrites,
-    pub(super) stalls: StallWatch,
 }
 
 impl UpstreamPool {
@@ -57,18 +51,14 @@ impl UpstreamPool {
     pub fn new(hub: &Arc<Hub>) -> Self {
         Self {
             hub: Arc::clone(hub),
-            shared: RefCell::default(),
-            last_shared: RefCell::default(),
-            for_hedged_reads: RefCell::default(),
-            for_replicas: RefCell::default(),
+            for_reads: RefCell::default(),
+            for_writes: RefCell::default(),
             for_scripts: RefCell::default(),
             dedicated: RefCell::default(),
             spare: RefCell::default(),
             spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
             opened: Notify::new(),
             transfer_bytes: Semaphore::new(GATEWAY_TRANSFER_BYTES),
-            abandoned: AbandonedWrites::default(),
-            stalls: StallWatch::default(),
         }
     }
 
@@ -77,80 +67,39 @@ impl UpstreamPool {
         Upstream::open(&self.hub, key, purpose)
     }
 
-    /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure
-    /// it is closed.
-    pub(crate) fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        let mut last = self.last_shared.borrow_mut();
-        if let Some(upstream) = last
-            .upgrade()
-            .filter(|upstream| upstream.key() == key && !upstream.is_closed())
+    /// Returns the shared upstream for reads, and opens it if necessary. Right after a failure it
+    /// is closed.
+    pub(crate) fn read_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+        self.find_or_open(&mut self.for_reads.borrow_mut(), key)
+    }
+
+    /// As [`Self::read_upstream`], for writes.
+    pub(crate) fn write_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+        self.find_or_open(&mut self.for_writes.borrow_mut(), key)
+    }
+
+    fn shared(&self) -> [&RefCell<SharedUpstreams>; 2] {
+        [&self.for_reads, &self.for_writes]
+    }
+
+    fn find_or_open(&self, shared: &mut SharedUpstreams, key: UpstreamKey) -> Rc<Upstream> {
+        if let Some(last) = shared.last.upgrade()
+            && last.key() == key
+            && !last.is_closed()
         {
-            return upstream;
+            return last;
         }
-        let upstream = self.find_or_open(&self.shared, key, Purpose::Requests);
-        *last = Rc::downgrade(&upstream);
-        upstream
-    }
 
-    /// As [`Self::shared_upstream`], for a hedged read.
-    pub(crate) fn hedged_read_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        self.find_or_open(&self.for_hedged_reads, key, Purpose::Requests)
-    }
-
-    /// As [`Self::shared_upstream`], for a read from a replica.
-    pub(crate) fn replica_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        self.find_or_open(&self.for_replicas, key, Purpose::Copies)
-    }
-
-    /// The upstreams of which there is one for each key.
-    fn keyed(&self) -> [&UpstreamMap; 3] {
-        [&self.shared, &self.for_hedged_reads, &self.for_replicas]
-    }
-
-    /// The time for which a read waits for one node before it asks elsewhere, too.
-    pub fn patience(&self) -> Duration {
-        Duration::from_millis(self.hub.config.load().cluster_node_timeout)
-            / PATIENCES_PER_NODE_TIMEOUT
-    }
-
-    /// Whether the shared upstream with this key has had input within the
-    /// [patience](Self::patience).
-    pub(crate) fn has_answered_lately(&self, key: UpstreamKey) -> bool {
-        self.shared
-            .borrow()
-            .get(&key)
-            .is_some_and(|upstream| upstream.has_answered_within(self.patience()))
-    }
-
-    /// Marks the calls on silent shared upstreams, so that reads are hedged.
-    pub(crate) fn mark_overdue_calls(&self) {
-        let patience = self.patience();
-        for upstream in self
-            .shared
-            .borrow()
-            .values()
-            .filter(|upstream| upstream.is_silent_for(patience))
-        {
-            upstream.mark_overdue();
-        }
-    }
-
-    #[inline]
-    fn find_or_open(
-        &self,
-        upstreams: &UpstreamMap,
-        key: UpstreamKey,
-        purpose: Purpose,
-    ) -> Rc<Upstream> {
-        let mut upstreams = upstreams.borrow_mut();
-        match upstreams.get(&key) {
+        let upstream = match shared.by_key.get(&key) {
             Some(upstream) if !upstream.needs_successor() => Rc::clone(upstream),
             _ => {
-                let upstream = self.open(key, purpose);
-                upstreams.insert(key, Rc::clone(&upstream));
+                let upstream = self.open(key, Purpose::Requests);
+                shared.by_key.insert(key, Rc::clone(&upstream));
                 upstream
             }
-        }
+        };
+        shared.last = Rc::downgrade(&upstream);
+        upstream
     }
 
     /// Returns an upstream for scripts that responds quickly. If there can be no more, it is the
@@ -201,11 +150,11 @@ impl UpstreamPool {
     /// Closes the upstreams that several clients share, and the spare ones. Their pending requests
     /// fail.
     pub fn close_shared(&self) {
-        let keyed = self.keyed().map(RefCell::take);
+        let shared = self.shared().map(RefCell::take);
         let for_scripts = self.for_scripts.take();
-        for upstream in keyed
+        for upstream in shared
             .iter()
-            .flat_map(HashMap::values)
+            .flat_map(|shared| shared.by_key.values())
             .chain(for_scripts.values().flatten())
         {
             upstream.close();
@@ -219,9 +168,9 @@ impl UpstreamPool {
     /// Waits until the pool has an upstream.
     pub(crate) async fn wait_until_used(&self) {
         let is_empty = self
-            .keyed()
+            .shared()
             .iter()
-            .all(|upstreams| upstreams.borrow().is_empty())
+            .all(|upstreams| upstreams.borrow().by_key.is_empty())
             && self.for_scripts.borrow().is_empty()
             && self.dedicated.borrow().is_empty();
         if is_empty {
@@ -232,10 +181,13 @@ impl UpstreamPool {
     /// Whether a shared upstream is silent.
     pub(crate) fn has_silent_upstream(&self) -> bool {
         let now_ns = self.hub.clock.mono_ns();
-        self.shared
-            .borrow()
-            .values()
-            .any(|upstream| upstream.is_silent(now_ns))
+        self.shared().iter().any(|shared| {
+            shared
+                .borrow()
+                .by_key
+                .values()
+                .any(|upstream| upstream.is_silent(now_ns))
+        })
     }
 
     /// Closes upstreams that are unused, or whose node is silent, has restarted or has left the
@@ -265,9 +217,10 @@ impl UpstreamPool {
             }
             !upstream.is_closed()
         };
-        for upstreams in self.keyed() {
+        for upstreams in self.shared() {
             upstreams
                 .borrow_mut()
+                .by_key
                 .retain(|_, upstream| is_usable(upstream));
         }
         self.for_scripts.borrow_mut().retain(|_, upstreams| {

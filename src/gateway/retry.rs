@@ -19,12 +19,10 @@ use larder_command::cluster::gateway::Hold;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::keys::for_each_key;
 use larder_command::core::link::Refusal;
-use larder_command::core::registry::Command;
 use larder_command::core::spec::key_spec::ACCESS;
 use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
-use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
 
@@ -56,7 +54,6 @@ impl RetryPolicy<'_> {
                 Failure::Moved(owner)
             }
             CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
-            CallOutcome::Refused(Refusal::Late) => Failure::Late,
             CallOutcome::Lost => Failure::Lost,
             CallOutcome::TimedOut => Failure::TimedOut,
             _ => Failure::NotServed,
@@ -70,10 +67,6 @@ impl RetryPolicy<'_> {
                     b"*-1\r\n"
                 };
                 PartState::Done(PartReply::short(null))
-            }
-            Action::CheckClient => {
-                part.is_late = true;
-                PartState::Unsent
             }
             Action::AwaitScript => {
                 // This is no outage. The other node ends the wait with an error if it takes too
@@ -118,7 +111,7 @@ impl RetryPolicy<'_> {
         // outage.
         let waits_since_ms = part
             .tried_ms
-            .filter(|_| self.kind == RequestKind::Ordinary && has_link_failed);
+            .filter(|_| self.kind.is_shared() && has_link_failed);
         let since_ms = *part
             .held_since_ms
             .get_or_insert(waits_since_ms.unwrap_or(now_ms));
@@ -151,23 +144,11 @@ pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Op
     if acl::check::is_unrestricted(&context.worker.state, context.session) {
         return None;
     }
-    part.find_in_commands(|command, args| denial_of(context, command, args))
-}
-
-/// As [`denial`], for one request.
-pub(crate) fn denial_of(
-    context: &mut GatewayContext<'_>,
-    command: &'static Command,
-    args: Args<'_>,
-) -> Option<Error> {
     let WorkerLocal { hub, state, .. } = &*context.worker;
-    acl::check::check(
-        hub,
-        state,
-        context.session,
-        AclRequest::top_level(command, args),
-    )
-    .err()
+    part.find_in_commands(|command, args| {
+        let request = AclRequest::top_level(command, args);
+        acl::check::check(hub, state, context.session, request).err()
+    })
 }
 
 /// As [`Hold::check`], and counts the error.

@@ -26,7 +26,6 @@ use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Hold, PartTarget};
-use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::fencing::Fence;
@@ -62,7 +61,6 @@ pub(crate) fn start(
     pool: &Rc<UpstreamPool>,
     client: &Rc<ReplyNotifier>,
     transfer: KeyTransfer,
-    stamp: Stamp,
 ) -> Rc<UpstreamCall> {
     let pool = Rc::clone(pool);
     let call = UpstreamCall::new(client);
@@ -79,7 +77,6 @@ pub(crate) fn start(
             notifier,
             transfer,
             fence,
-            arrived_ms: stamp.arrived_ms,
             slot,
             source: None,
             turn: None,
@@ -99,8 +96,6 @@ struct TransferRun<'a> {
     notifier: Rc<ReplyNotifier>,
     transfer: KeyTransfer,
     fence: Fence,
-    /// See [`Stamp::arrived_ms`].
-    arrived_ms: u64,
     /// The slot of the last step.
     slot: Slot,
     /// Connection that watches the source.
@@ -171,13 +166,6 @@ impl TransferRun<'_> {
         let source = &*self
             .source
             .insert(known.unwrap_or_else(|| self.pool.watcher(key)));
-        // The steps depend on each other, so none of them may be skipped.
-        let stamp = Stamp {
-            arrived_ms: self.arrived_ms,
-            sent_ms: self.pool.hub.clock.mono_ms(),
-            ..Stamp::default()
-        };
-        source.set_stamp(stamp);
         if self.turn.is_none() {
             let size =
                 read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1))
@@ -233,7 +221,6 @@ impl TransferRun<'_> {
             .write_requests(&value, clocks, self.has_written);
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
-        destination.set_stamp(stamp);
         let write = destination.send(&self.notifier, &request.into(), 2);
         // The clock readings hold for this RESTORE only. Other clients share the upstream, and may
         // send RESTORE themselves.

@@ -16,6 +16,7 @@ use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
 use crate::pubsub::forwarding;
 use crate::replication::journals::differences;
+use crate::reports;
 use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
@@ -23,7 +24,6 @@ use crate::transport::net::BoxFuture;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
 use crate::transport::threads::run_on;
-use crate::{reports, witnesses};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{TableChange, TableVersion};
 use larder_hub::cluster::links::Link;
@@ -189,7 +189,6 @@ async fn handle_request(
         RpcRequest::GetVoters => {
             RpcResponse::Voters(node.consensus().status().borrow().voters.clone())
         }
-        RpcRequest::GetStatement => RpcResponse::Statement(witnesses::own_statement(node)),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
         | RpcRequest::PrepareHandOver { table, .. } => {

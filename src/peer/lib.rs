@@ -25,7 +25,6 @@
 //! - `table_client`: submits slot table changes to the leader, and installs new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `reports`: fetches the reports of other nodes for the overview
-//! - `witnesses`: asks the members whether the answer of a replica may go to a client
 //! - `links`: finds the members that this node cannot reach, and reports them
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
@@ -53,4 +52,3 @@ mod table_client;
 mod task_yield;
 pub mod tick;
 pub mod transport;
-mod witnesses;

@@ -38,7 +38,6 @@ use crate::transport::net::{Net, PeerListener};
 use crate::transport::noise::Secrets;
 use crate::transport::pool::{ConnectionPool, Identity};
 use crate::transport::threads::NodeThreads;
-use crate::witnesses;
 use larder_base::format::FormatLevels;
 use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
 use larder_base::rng::Rng;
@@ -408,7 +407,6 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(status::publish_status(Arc::clone(node), queues));
     tokio::spawn(event_demand::announce(Arc::clone(node)));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
-    tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));
     tokio::spawn(publish_vote_failure(

@@ -44,7 +44,6 @@ use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
 use larder_cluster::generation::{Generation, Term};
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::witnesses::LogEnd;
 use larder_cluster::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
 
 use crate::leader_contacts::LeaderContacts;
@@ -265,17 +264,6 @@ impl Consensus {
     /// Leader, voters and this node's role.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.subscribe()
-    }
-
-    /// The table and the voters after the last entry in this node's log; `None` while it has not
-    /// applied that entry, or the voters are being replaced. No entry that this node has
-    /// acknowledged before the call is missing.
-    pub fn log_end(&self) -> Option<LogEnd> {
-        let voters = status::settled_voters(&self.raft(), &self.shared.storage)?;
-        Some(LogEnd {
-            table: self.shared.table.borrow().full_version(),
-            voters,
-        })
     }
 
     /// Whether this node was ever a voter or learner in the current generation.

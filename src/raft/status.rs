@@ -119,26 +119,6 @@ pub(super) fn watch_metrics(
     tokio::spawn(task).abort_handle()
 }
 
-/// The voters, ascending, if this node has applied its whole log and they are not being replaced.
-pub(super) fn settled_voters(raft: &Raft, storage: &RaftStorage) -> Option<Vec<NodeId>> {
-    let metrics = raft.metrics().borrow_watched().clone();
-    // The metrics may lag behind an acknowledgement, but the storage does not.
-    let stored = storage.read(|state| {
-        state.last_log_id().max(
-            state
-                .snapshot
-                .as_ref()
-                .and_then(|snapshot| snapshot.meta.last_log_id),
-        )
-    });
-    let membership = &metrics.membership_config;
-    let is_settled = metrics.running_state.is_ok()
-        && stored.max(*membership.log_id()) <= metrics.last_applied
-        && membership.get_joint_config().len() == 1;
-    let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-    is_settled.then(|| voters.into_iter().collect())
-}
-
 /// Logs the changes of the leader, and a failure.
 fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
     match (before.leader, now.leader) {

@@ -143,7 +143,6 @@ errors! {
     SlotNotServed => "CLUSTERDOWN Hash slot not served",
     DatabaseNotPlaced => "CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status",
     SlotBusy => "CLUSTERDOWN Slot is locked by a running script",
-    LateWrite => "CLUSTERDOWN The write has waited for too long",
     ClusterDisabled => "ERR This instance has cluster support disabled",
 
     NoSuchClient => "ERR No such client",

@@ -26,7 +26,6 @@
 //! stored_string the forms of a string
 //! maintenance   a worker's background cycle
 //! recovery      clears a shard after a panic
-//! write_order   the latest writes of a shard, and the fate of a write that has waited
 //! cpu           prefetching and SIMD
 //!
 //! keyspace/     all shards behind their locks, the memory limit, and the shard to evict from
@@ -70,4 +69,3 @@ pub mod table;
 mod tests;
 pub mod transfer;
 pub mod value;
-pub mod write_order;

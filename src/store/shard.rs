@@ -12,7 +12,6 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
-use crate::write_order::{REMEMBERED_WRITES, WriteHistory};
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
@@ -67,8 +66,6 @@ pub struct Shard {
     pub(super) unpublished_usage: MemoryUsage,
     pub(super) deletion_burst: DeletionBurst,
     pub(super) compression: ShardCompression,
-    /// Empty outside a cluster.
-    pub history: WriteHistory,
 }
 
 const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
@@ -87,7 +84,6 @@ impl Shard {
             dbs: Default::default(),
             first_db,
             index_mask: if first_db == 0 { usize::MAX } else { 0 },
-            history: WriteHistory::new(REMEMBERED_WRITES, shard_map.slots_per_shard()),
             shard_map,
             expiry_origin_ms,
             policy,

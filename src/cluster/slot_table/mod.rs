@@ -29,7 +29,6 @@ pub(crate) mod replica_plan;
 pub mod settings;
 mod stopped;
 pub(crate) mod validate;
-pub mod witnesses;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

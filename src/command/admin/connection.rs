@@ -301,9 +301,6 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Err(Error::ClusterDown);
     }
-    if let Some(gateway) = cx.session.gateway_mut() {
-        gateway.pinged_ms = Some(cx.worker.mono_ms());
-    }
     // Health checks wait for PONG before they start the services that need the keys.
     if cx.hub.persistence.has(Restriction::Loading) && !cx.session.is_internal() {
         return Err(Error::Loading);

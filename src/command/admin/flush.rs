@@ -11,7 +11,6 @@ use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::rules::{CoverMerge, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::dispatch::locks;
-use crate::dispatch::locks::write_order;
 use larder_base::limits::FLUSHED_IN_PLACE_MAX;
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
@@ -124,7 +123,6 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         if database_slot.is_some_and(|slot| !is_flushed_here(cx, cover.as_ref(), slot)) {
             continue;
         }
-        write_order::record_purge(cx, number);
         revoke_fill_leases(cx, number);
         cx.hub.keyspace.curve.flush(number);
         let is_done = number == 0

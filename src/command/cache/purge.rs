@@ -19,7 +19,6 @@ use crate::core::spec::rules::{AuditRule, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::data::elements::checked_pattern;
 use crate::data::string::set_options::check_tags;
-use crate::dispatch::locks::write_order;
 use crate::dispatch::{acks, route};
 use larder_hub::cache::purge::{PURGES_MAX, Purge, PurgeProgress};
 use larder_hub::events::Removal;
@@ -140,7 +139,6 @@ fn start(
         (None, Some(database_slot)) => [database_slot].into_iter().collect(),
         (None, None) => cx.hub.cluster.router.served(),
     };
-    write_order::record_purge(cx, cx.session.db);
     let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
     Ok(Box::new(RunningPurge {
         purge: Arc::new(purge),

@@ -4,7 +4,7 @@
 //! `write_value(cx.reply, cx.data.db(&key), found)`. Handlers never lock, wait or access sockets.
 
 use std::any::Any;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,7 +29,6 @@ use larder_hub::stats::workers::WorkerStats;
 use larder_hub::tracking::PendingInvalidations;
 use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
-use larder_store::key::Key;
 use larder_store::observe::invalidation::ModifiedKeys;
 use larder_store::shard_set::ShardSet;
 
@@ -115,11 +114,6 @@ pub struct WorkerState {
     pub invalidations: PendingInvalidations,
     /// Reused buffer for collecting changed keys; empty between uses.
     pub modified_keys_buffer: ModifiedKeys,
-    /// The sorted hashes of the keys that the running write must leave alone, because a later one
-    /// has overtaken it.
-    pub(crate) overtaken_keys: Vec<u64>,
-    /// Keys that the running request has filled too late. They are evicted at its end.
-    pub(crate) late_fills: BTreeSet<Box<[u8]>>,
     /// The buffer of the running requests, if it has a long one.
     pub long_input: Option<LongInput>,
     /// Monotonic ns at which the last command ended, or the batch began.
@@ -182,8 +176,6 @@ impl WorkerLocal {
             serving_key: None,
             invalidations: PendingInvalidations::default(),
             modified_keys_buffer: ModifiedKeys::default(),
-            overtaken_keys: Vec::new(),
-            late_fills: BTreeSet::new(),
             long_input: None,
             last_end_ns: clock.mono_ns(),
             script_cache: None,
@@ -306,16 +298,6 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// Returns whether the running write counts as done before a later one, and must leave this key
-    /// alone.
-    #[inline(always)]
-    pub(crate) fn is_overtaken(&self, key: &Key<'_>) -> bool {
-        self.worker
-            .overtaken_keys
-            .binary_search(&key.hashed.hash)
-            .is_ok()
-    }
-
     /// Returns whether this connection sees a cluster. Clients of the gateway see a single server,
     /// also when another node runs their transaction or script.
     pub(crate) fn shows_cluster(&self) -> bool {

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use crate::core::link::LinkSession;
-use crate::core::link::stamp::LocalStamp;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
@@ -227,8 +226,6 @@ pub struct GatewaySession {
     /// Slot whose keys the gateway watches on another node.
     pub remote_watched_slot: Option<Slot>,
     pub forwarded_writes: Option<ForwardedWrites>,
-    /// Monotonic time of the last PING.
-    pub pinged_ms: Option<u64>,
 }
 
 /// How the current request of a session is run.
@@ -269,8 +266,6 @@ pub struct Session {
     pub awaits_store: bool,
     pub reply_memory: ReplyMemory,
     pub origin: Origin,
-    /// The arrival of the next writes, if they come through a gateway.
-    pub stamp: Option<LocalStamp>,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
     /// A script runs the current command.
@@ -325,7 +320,6 @@ impl Session {
             awaits_store: false,
             reply_memory: ReplyMemory::Unasked,
             origin: Origin::Client,
-            stamp: None,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
@@ -407,13 +401,17 @@ impl Session {
     /// The connection of the client that has sent the current request. On a link, it is one of the
     /// gateway's.
     pub(crate) fn connection_id(&self) -> ConnectionId {
-        let local = self.client.id;
+        if let Some(link) = self.link()
+            && let Some(client) = link.client
+        {
+            return ConnectionId {
+                node: link.gateway_node,
+                client: client.id,
+            };
+        }
         ConnectionId {
-            local,
-            client: self
-                .link()
-                .and_then(|link| link.client)
-                .map_or(local, |client| client.id),
+            node: 0,
+            client: self.client.id,
         }
     }
 

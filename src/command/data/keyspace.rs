@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE)
         .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .deletes()
+        .idempotent()
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .deletes()
+        .idempotent()
         .group(CommandGroup::Generic)
         .since("4.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
@@ -174,9 +174,6 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut removed = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        if cx.is_overtaken(&key) {
-            continue;
-        }
         cx.record_deletion(&key);
         if let Some(found) = cx.data.find_for_update(&key) {
             cx.data.db(&key).remove(key.hashed, found);

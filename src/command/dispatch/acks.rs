@@ -34,7 +34,6 @@ use larder_hub::mailboxes::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
-use larder_store::write_order::WriteKind;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this
 /// one.
@@ -64,7 +63,7 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
                 || cx.session.db != 0
                 || spec.acks.waits(args)
                 || cx.hub.replication.is_lagging()
-                || spec.kind == WriteKind::Overwrite && has_old_copy(cx)
+                || spec.overwrites && has_old_copy(cx)
         }
         WriteAcks::All => true,
         WriteAcks::None => false,

@@ -177,7 +177,7 @@ pub(crate) fn reads_replica(hub: &Hub, session: &Session, command: &Command, slo
 /// Returns whether a replica can answer a command. Scripts need the primary. So do commands that
 /// wait for changes, PFCOUNT, which caches its result in the value, and commands without keys,
 /// which do not see a copy.
-pub fn may_read_copy(spec: &Spec) -> bool {
+fn may_read_copy(spec: &Spec) -> bool {
     spec.has(READONLY)
         && spec.has_keys()
         && !spec.has(BLOCKING)
@@ -295,7 +295,6 @@ pub(crate) fn is_redirect(error: &Error) -> bool {
             | Error::DatabaseNotPlaced
             | Error::HoldEnded(_)
             | Error::SlotBusy
-            | Error::LateWrite
             | Error::Moved { .. }
     )
 }

@@ -12,7 +12,6 @@ use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
-use crate::dispatch::locks::write_order;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
 use larder_config::Config;
@@ -97,7 +96,6 @@ pub fn run(
     } else {
         let changes_all = locks::changes_all_keys(&cx);
         locks::recheck_ownership(&mut cx, changes_all)
-            .and_then(|()| write_order::check_late(&mut cx, command.spec, args))
     };
 
     let start = cx.reply.mark();
@@ -117,7 +115,6 @@ pub fn run(
         cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
 
-    write_order::evict_late_fills(&mut cx);
     locks::unlock(&mut cx);
     growth::settle(&mut cx);
     if cx.worker.released_shards.is_some() {
@@ -240,27 +237,16 @@ fn call_sampled(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
 
 #[inline(always)]
 fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    let result = if !command.spec.has(WRITE) {
-        (command.handler)(cx, *args)
-    } else if cx.worker.is_cluster_member {
-        write_order::call_in_order(cx, command.spec, *args, |cx| call_write(cx, command, args))
+    let result = if command.spec.has(WRITE) && cx.data.rules.is_some() {
+        rule_effects::call_handler(cx, command, *args)
     } else {
-        call_write(cx, command, args)
+        (command.handler)(cx, *args)
     };
     if command.spec.has(WRITE) && result.is_ok() {
         sample::simulate_write(cx, command.spec, args);
     }
     locks::record_effects(cx, command, args);
     result
-}
-
-#[inline(always)]
-fn call_write(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    if cx.data.rules.is_some() {
-        rule_effects::call_handler(cx, command, *args)
-    } else {
-        (command.handler)(cx, *args)
-    }
 }
 
 /// Sends a command to MONITOR clients although its flags exclude it. Scripts use it, so that they

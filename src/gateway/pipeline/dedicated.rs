@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{Pipeline, WatchUpstream, encode, request_kind};
+use super::{Pipeline, WatchUpstream, encode};
 use crate::account::Charge;
 use crate::context::GatewayContext;
 use crate::link::Caller;
@@ -30,18 +30,17 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         self.view = None;
-        self.arrivals
-            .begin_batch(context.worker.state.mono_ms(), false);
         let spec = command.command().spec;
         if spec.blocking.is_none() {
             // Like any forwarded request, it may need its script, its user and the tracking of its
             // keys at the other node.
             self.caches_keys = record_reads(&context.worker.hub, context.session, command.args());
             let part = RequestPart::new(PartTarget::Slot(slot), encode(command.args()), 1);
+            let kind = RequestKind::of(spec.script.is_some(), command.writes());
             self.send_request(
                 context,
                 reply,
-                PendingRequest::single(request_kind(spec.script.is_some()), part, command.writes()),
+                PendingRequest::single(kind, part, command.writes()),
             );
             self.barrier = true;
         } else {
@@ -162,7 +161,6 @@ impl Pipeline {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.user = Some(Caller::of(context.session, &mut self.caller));
-            self.stamp_part(part);
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }

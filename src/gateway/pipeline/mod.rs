@@ -18,26 +18,21 @@
 //! - A request whose upstream was lost is not repeated if it could see or undo a later write (see
 //!   `retry`).
 //!
-//! A read whose upstream has failed or is silent may be answered by a replica (see `hedged_reads`).
-//!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`).
 //! Later requests of the client wait. A read that waits under GUARD is repeated instead (see
 //! `fills`).
 //!
-//! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait
-//! for the end of a script. A request waits while another one of its slot is pending on the other
-//! kind of upstream.
+//! Reads, writes and scripts use different upstreams (see `UpstreamPool`). A request waits while
+//! another one of its slot is pending on another kind of upstream (see `order`).
 //!
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
 //! buffered and expected replies are at most `client-output-high-watermark`, except for the first
 //! `GATEWAY_PENDING_MIN` requests. The size of a reply is estimated until it arrives. With the
 //! requests, they are at most `Config::backlog_bytes`, except for the first request.
 
-mod abandonment;
-mod arrivals;
 mod dedicated;
 mod fills;
-mod hedged_reads;
+mod order;
 mod retries;
 mod room;
 mod send;
@@ -61,7 +56,6 @@ use crate::call::ReplyNotifier;
 use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::pipeline::arrivals::Arrivals;
 use crate::pipeline::fills::FillPoll;
 use crate::plan::{
     GatewayPlan, MergeRule, PlannedPart, RemoteBlockingCommand, plan, record_reads,
@@ -98,9 +92,8 @@ struct WatchUpstream {
 pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     pending: VecDeque<PendingRequest>,
-    /// The requests after those, which get no reply because the connection closes.
-    dropped: Vec<PendingRequest>,
-    arrivals: Arrivals,
+    /// The kind of all pending requests; `None` if they may differ.
+    common_kind: Option<RequestKind>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
     /// Routing view of this batch.
@@ -152,8 +145,7 @@ impl Pipeline {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
-            dropped: Vec::new(),
-            arrivals: Arrivals::new(hub.clock.mono_ms()),
+            common_kind: None,
             mark: None,
             view: None,
             deferred_bytes: 0,
@@ -219,8 +211,6 @@ impl Pipeline {
     /// is `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
-        self.arrivals
-            .begin_batch(worker.state.mono_ms(), self.notifier.is_leaving.get());
         self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
         self.high_watermark_bytes = if pause_bytes == 0 {
@@ -238,14 +228,11 @@ impl Pipeline {
     }
 
     /// Whether the next request must wait to preserve the order, or because too many are pending.
-    /// Call it for each request, with the bytes of input behind it. It also stamps the request.
+    /// Call it for each request.
     #[inline]
-    pub fn must_wait(&mut self, session: &mut Session, later_bytes: usize) -> bool {
+    pub fn must_wait(&mut self) -> bool {
         self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
-        if !self.stalled {
-            self.arrivals.begin_request(session, later_bytes);
-        }
         self.stalled
     }
 
@@ -296,14 +283,15 @@ impl Pipeline {
             args,
             slot,
         );
+        let kind = self.kind_in_order(&plan);
         // Each protocol version has upstreams of its own, and there is no order between two
         // upstreams.
         let must_be_first =
-            plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
+            plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan, kind);
         if must_be_first && self.wait_until_drained() {
             return false;
         }
-        if !self.has_room(context, &view, reply.proto(), &plan) {
+        if !self.has_room(context, &view, reply.proto(), &plan, kind) {
             self.stall_until_retry();
             return false;
         }
@@ -317,7 +305,7 @@ impl Pipeline {
         if context.worker.hub.clients.has_monitors() && context.session.via_gateway() {
             feed_monitors_forwarded(context.worker, context.session, args);
         }
-        self.start(context, reply, plan, args, raw);
+        self.start(context, reply, plan, kind, args, raw);
         // CLIENT CACHING holds for the next command, or for the whole of a transaction.
         if context.session.transaction.is_none() {
             context.session.caching.has_override = false;
@@ -340,6 +328,7 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
         plan: GatewayPlan,
+        kind: RequestKind,
         args: Args<'_>,
         raw: Option<&[u8]>,
     ) {
@@ -352,8 +341,8 @@ impl Pipeline {
             GatewayPlan::Forward {
                 slot,
                 writes,
-                is_script,
                 asks_to_wait,
+                ..
             } => {
                 let mut part = RequestPart::new(
                     PartTarget::Slot(slot),
@@ -364,7 +353,7 @@ impl Pipeline {
                 if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
                 }
-                let request = PendingRequest::single(request_kind(is_script), part, writes);
+                let request = PendingRequest::single(kind, part, writes);
                 self.send_request(
                     context,
                     reply,
@@ -387,8 +376,6 @@ impl Pipeline {
                 merge_rule,
                 writes,
             } => {
-                // WAIT must not delay the other clients of a shared upstream.
-                let kind = request_kind(merge_rule == MergeRule::FewestReplicas);
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 self.send_request(
                     context,
@@ -401,12 +388,12 @@ impl Pipeline {
                 mut coverage,
                 merge_rule,
                 writes,
-                is_long,
+                ..
             } => {
                 coverage.began_ms = Some(context.worker.state.now_ms);
                 let parts = coverage.begin_round(&self.current_view(context.worker));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
-                let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
+                let request = PendingRequest::new(kind, parts, merge_rule, writes);
                 self.send_request(
                     context,
                     reply,
@@ -427,59 +414,28 @@ impl Pipeline {
             GatewayPlan::Watch { slot } => {
                 self.submit_watch(context, reply, slot, args);
             }
-            GatewayPlan::Exec {
-                part,
-                writes,
-                is_script,
-            } => {
+            GatewayPlan::Exec { part, writes, .. } => {
                 self.submit_exec(
                     context,
                     reply,
-                    PendingRequest::single(request_kind(is_script), part.into(), writes),
+                    PendingRequest::single(kind, part.into(), writes),
                 );
             }
             GatewayPlan::SplitExec(split) => {
-                self.submit_split_transaction(context, reply, *split);
+                self.submit_split_transaction(context, reply, *split, kind);
             }
             GatewayPlan::Transfer(command) => {
                 let mut part =
                     RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
-                part.state = PartState::Sent(transfer::start(
-                    context.upstreams,
-                    &self.notifier,
-                    command,
-                    self.arrivals.stamp(),
-                ));
-                self.enqueue(
-                    context,
-                    reply,
-                    PendingRequest::single(RequestKind::Ordinary, part, true),
-                );
+                part.state =
+                    PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
+                self.enqueue(context, reply, PendingRequest::single(kind, part, true));
                 self.barrier = true;
             }
             GatewayPlan::Refused(error) => {
                 reply.error(&error);
             }
         }
-    }
-
-    /// Whether a request of the same slot is pending on another kind of upstream.
-    fn would_overtake(&self, plan: &GatewayPlan) -> bool {
-        let (slot, is_script) = match plan {
-            GatewayPlan::Forward {
-                slot, is_script, ..
-            } => (*slot, *is_script),
-            GatewayPlan::Split { .. } => return !self.script_upstreams.is_empty(),
-            _ => return false,
-        };
-        if !is_script && self.script_upstreams.is_empty() {
-            return false;
-        }
-        let concerns =
-            |other: &PendingRequest| other.parts.iter().any(|part| part.slot() == Some(slot));
-        self.pending
-            .iter()
-            .any(|other| (other.kind == RequestKind::Script) != is_script && concerns(other))
     }
 
     /// Sends the parts of a request and adds it to the pending ones.
@@ -520,6 +476,8 @@ impl Pipeline {
                 gateway.pending_remote_view = self.view_version;
             }
         }
+        let is_common = self.pending.is_empty() || self.common_kind == Some(request.kind);
+        self.common_kind = is_common.then_some(request.kind);
         self.pending.push_back(request);
         self.has_later_request = false;
         self.mark = Some(reply.mark());
@@ -573,11 +531,6 @@ impl Pipeline {
         }
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
-        }
-        // This comes before the retries, which would hold or fail the reads that a replica can
-        // answer.
-        if self.notifier.has_overdue.take() || self.notifier.has_failures.get() {
-            self.withdraw_reads(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
@@ -682,14 +635,6 @@ impl Pipeline {
 /// Number of refusals by other nodes. It changes when a pending request may have been refused.
 fn refusal_acks(hub: &Hub) -> u64 {
     hub.cluster.gateway_refusal_acks.load(Ordering::Relaxed)
-}
-
-fn request_kind(is_script: bool) -> RequestKind {
-    if is_script {
-        RequestKind::Script
-    } else {
-        RequestKind::Ordinary
-    }
 }
 
 fn encode(args: Args<'_>) -> Bytes {

@@ -24,6 +24,15 @@ use larder_resp::reply::{Proto, Reply};
 /// A blocking command that fails this long after it was sent has been blocked at its node.
 const BLOCKED_MIN_MS: u64 = 500;
 
+/// What the earlier parts mean for the next one, in one pass over the pending requests.
+#[derive(Default)]
+struct EarlierParts {
+    /// The slots that have a part without a reply.
+    unfinished: SlotSet,
+    /// Those of them with a part that no other may follow yet.
+    blocked: SlotSet,
+}
+
 impl Pipeline {
     /// Whether the connection must execute nothing more, and close when it has sent the replies
     /// that it has.
@@ -63,8 +72,7 @@ impl Pipeline {
             .iter()
             .take(at)
             .position(|request| request.parts.iter().any(is_repeated));
-        self.dropped
-            .splice(..0, pending.drain(repeated.unwrap_or(at)..));
+        pending.truncate(repeated.unwrap_or(at));
         self.is_closing = true;
     }
 
@@ -127,8 +135,6 @@ impl Pipeline {
                         }
                         self.record_failure(request.kind, part, &outcome, &context.worker.state);
                         let Ok(state) = policy.decide(context.worker, part, &outcome) else {
-                            part.state = PartState::Unsent;
-                            part.may_have_written = true;
                             self.close_at(&context.worker.hub, &mut pending, at);
                             break 'requests;
                         };
@@ -198,7 +204,8 @@ impl Pipeline {
         }
     }
 
-    /// Sends parts again, those of each slot one after another.
+    /// Sends parts again. The first one of a slot goes alone, and the others follow together when
+    /// it is done.
     fn resend(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -206,17 +213,11 @@ impl Pipeline {
         proto: Proto,
         pending: &mut VecDeque<PendingRequest>,
     ) {
-        let mut unfinished_slots = SlotSet::default();
+        let mut earlier = EarlierParts::default();
         self.has_deferred = false;
         for at in 0..pending.len() {
             if self
-                .resend_parts(
-                    context,
-                    view,
-                    proto,
-                    &mut pending[at],
-                    &mut unfinished_slots,
-                )
+                .resend_parts(context, view, proto, &mut pending[at], &mut earlier)
                 .is_err()
             {
                 return self.close_at(&context.worker.hub, pending, at);
@@ -224,22 +225,35 @@ impl Pipeline {
         }
     }
 
-    /// Sends the unsent parts of a request, except for those of `unfinished_slots`, to which it
-    /// adds its own.
+    /// Sends the unsent parts of a request, as far as the `earlier` ones allow, and adds them to
+    /// those.
     fn resend_parts(
         &mut self,
         context: &mut GatewayContext<'_>,
         view: &RoutingView,
         proto: Proto,
         request: &mut PendingRequest,
-        unfinished_slots: &mut SlotSet,
+        earlier: &mut EarlierParts,
     ) -> Result<(), MustClose> {
         for part in &mut request.parts {
             let slot = part.slot();
+            // Such parts of a slot all take the same upstream in this pass, which keeps their
+            // order.
+            let goes_with_others = matches!(part.state, PartState::Deferred)
+                && part.moved_to.is_none()
+                && request.kind.is_shared();
+            let awaited = if goes_with_others {
+                &earlier.blocked
+            } else {
+                &earlier.unfinished
+            };
             if matches!(part.state, PartState::Unsent | PartState::Deferred) {
                 // The earlier part may be refused again, or be on its way to another node. This one
                 // would then run before it.
-                if slot.is_some_and(|slot| unfinished_slots.contains(slot)) {
+                if let Some(slot) = slot
+                    && awaited.contains(slot)
+                {
+                    earlier.blocked.insert(slot);
                     part.state = PartState::Deferred;
                     self.has_deferred = true;
                     continue;
@@ -252,16 +266,14 @@ impl Pipeline {
                 }
                 part.state = PartState::Unsent;
                 increment(&context.worker.hub.cluster.gateway.retries);
-                if !self.begin_hedged_read(context, view, proto, request.kind, part)
-                    && !self.send_part(
-                        context,
-                        view,
-                        proto,
-                        &mut request.kind,
-                        request.writes,
-                        part,
-                    )
-                {
+                if !self.send_part(
+                    context,
+                    view,
+                    proto,
+                    &mut request.kind,
+                    request.writes,
+                    part,
+                ) {
                     self.schedule_retry();
                 } else if request.writes {
                     record_part(context.session, part, view.table.version);
@@ -270,7 +282,12 @@ impl Pipeline {
             if let Some(slot) = slot
                 && !matches!(part.state, PartState::Done(_))
             {
-                unfinished_slots.insert(slot);
+                earlier.unfinished.insert(slot);
+                let is_on_its_way =
+                    matches!(&part.state, PartState::Sent(call) if call.is_pending());
+                if !goes_with_others || !is_on_its_way {
+                    earlier.blocked.insert(slot);
+                }
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Backpressure: a request waits while its client or its upstreams have too much in flight.
 
-use super::{Pipeline, request_kind};
+use super::Pipeline;
 use crate::context::GatewayContext;
 use crate::pending::RequestKind;
 use crate::plan::GatewayPlan;
@@ -27,20 +27,16 @@ impl Pipeline {
                 && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }
 
-    /// Whether the necessary upstreams accept more requests. A read does not wait for a jammed one:
-    /// it stays unsent, and its retry can be hedged.
+    /// Whether the necessary upstreams accept more requests.
     pub(super) fn has_room(
         &mut self,
         context: &GatewayContext<'_>,
         view: &RoutingView,
         proto: Proto,
         plan: &GatewayPlan,
+        kind: RequestKind,
     ) -> bool {
-        let is_read = matches!(
-            plan,
-            GatewayPlan::Forward { writes: false, .. } | GatewayPlan::Split { writes: false, .. }
-        );
-        let mut takes_more = |target: PartTarget, kind: RequestKind| {
+        let mut takes_more = |target: PartTarget| {
             let member = target
                 .member(view)
                 .filter(|member| member.id != view.node_id && member.is_present());
@@ -52,21 +48,16 @@ impl Pipeline {
                 };
                 let upstream = self.upstream_for(context.upstreams, key, kind);
                 upstream.is_full(self.backlog_bytes)
-                    && !(is_read && upstream.is_jammed(self.backlog_bytes))
             })
         };
         match plan {
-            GatewayPlan::Forward {
-                slot, is_script, ..
-            } => takes_more(PartTarget::Slot(*slot), request_kind(*is_script)),
-            GatewayPlan::Split { parts, .. } => parts
-                .iter()
-                .all(|part| takes_more(part.target, RequestKind::Ordinary)),
+            GatewayPlan::Forward { slot, .. } => takes_more(PartTarget::Slot(*slot)),
+            GatewayPlan::Split { parts, .. } => parts.iter().all(|part| takes_more(part.target)),
             GatewayPlan::SplitExec(split) => split
                 .waves
                 .iter()
                 .flatten()
-                .all(|part| takes_more(part.target, RequestKind::Ordinary)),
+                .all(|part| takes_more(part.target)),
             _ => true,
         }
     }

@@ -72,8 +72,7 @@ impl Pipeline {
     }
 
     /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot
-    /// has no usable owner, if the upstream is jammed, or if it `writes` and this node has no
-    /// lease.
+    /// has no usable owner, or if it `writes` and this node has no lease.
     pub(super) fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -83,15 +82,7 @@ impl Pipeline {
         writes: bool,
         part: &mut RequestPart,
     ) -> bool {
-        let is_retry = part
-            .tried_ms
-            .replace(context.worker.state.mono_ms())
-            .is_some();
-        if is_retry {
-            self.stamp_retry(context, part);
-        } else if writes {
-            self.stamp_part(part);
-        }
+        part.tried_ms = Some(context.worker.state.mono_ms());
         let member = part
             .target
             .member(view)
@@ -111,7 +102,7 @@ impl Pipeline {
         // this node.
         let is_local =
             member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        if is_local && *kind == RequestKind::Ordinary {
+        if is_local && kind.is_shared() {
             if let Some(done) = run_locally(context, proto, part, &self.notifier) {
                 part.state = PartState::Done(done);
                 return true;
@@ -150,12 +141,8 @@ impl Pipeline {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
-            // The upstream may never have room again. An unsent part can still go to the next
-            // owner, or be hedged. A held write waits for a handshake here, where it is dropped if
-            // its client leaves.
-            let awaits_handshake = writes && part.has_met_outage && !upstream.is_connected();
-            if awaits_handshake || upstream.is_jammed(self.backlog_bytes) {
-                part.has_met_outage = true;
+            // A held write waits for a handshake here, where it is dropped if its client leaves.
+            if writes && part.has_met_outage && !upstream.is_connected() {
                 part.state = PartState::Unsent;
                 return false;
             }
@@ -168,15 +155,17 @@ impl Pipeline {
         true
     }
 
-    /// Returns the shared upstream, or one for scripts.
+    /// Returns a shared upstream, or one for scripts.
     pub(super) fn upstream_for(
         &mut self,
         pool: &UpstreamPool,
         key: UpstreamKey,
         kind: RequestKind,
     ) -> Rc<Upstream> {
-        if kind != RequestKind::Script {
-            return pool.shared_upstream(key);
+        match kind {
+            RequestKind::Read => return pool.read_upstream(key),
+            RequestKind::Write => return pool.write_upstream(key),
+            _ => {}
         }
         // The pending scripts of a client for one node share an upstream, which keeps their order.
         self.script_upstreams

@@ -1,9 +1,9 @@
 //! Transactions over several slots: sends their parts in *waves*, each of which has the parts that
 //! may run at the same time. No other request of the client is pending then.
 
-use super::{Pipeline, request_kind};
+use super::Pipeline;
 use crate::context::GatewayContext;
-use crate::pending::{PendingRequest, RequestPart};
+use crate::pending::{PendingRequest, RequestKind, RequestPart};
 use crate::plan::{SplitTransaction, has_part_run};
 use larder_command::transaction;
 use larder_hub::cluster::counters::increment;
@@ -16,12 +16,13 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
         split: SplitTransaction,
+        kind: RequestKind,
     ) {
         let SplitTransaction {
             mut waves,
             merge_rule,
             writes,
-            has_script,
+            ..
         } = split;
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
@@ -39,7 +40,7 @@ impl Pipeline {
         self.send_request(
             context,
             reply,
-            PendingRequest::new(request_kind(has_script), parts, merge_rule, writes),
+            PendingRequest::new(kind, parts, merge_rule, writes),
         );
         self.barrier = true;
     }
@@ -108,8 +109,6 @@ impl Pipeline {
         // The batch that began the transaction has ended, so its time, lease and view are outdated.
         context.worker.refresh_now();
         self.view = None;
-        self.arrivals
-            .begin_batch(context.worker.state.mono_ms(), false);
         request
             .parts
             .extend(wave.into_iter().map(RequestPart::from));

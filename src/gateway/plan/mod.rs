@@ -245,7 +245,7 @@ pub(super) struct SplitRequest {
 }
 
 /// Splits a request by slot. Each part keeps the order of its keys.
-pub(super) fn split(
+fn split(
     command: &'static Command,
     merge: SlotMerge,
     args: Args<'_>,

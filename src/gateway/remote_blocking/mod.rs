@@ -303,7 +303,7 @@ impl RemoteBlock {
         if let Some(id) = dedicated.client_id() {
             // On the dedicated upstream, the request would wait behind the command that it should
             // end.
-            let upstream = pool.shared_upstream(dedicated.upstream.key());
+            let upstream = pool.read_upstream(dedicated.upstream.key());
             self.unblock_request =
                 Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
         }

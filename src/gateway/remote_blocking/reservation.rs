@@ -150,7 +150,7 @@ async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
     let request = Bytes::from(reservation.undo);
     while !reservation.fence.is_closed() {
         if let Ok(key) = upstream_key(pool, &reservation.fence, reservation.slot) {
-            // A shared upstream has the stamp and the permissions of some client.
+            // A shared upstream has the permissions of some client.
             let upstream = pool.dedicated_upstream(key, Purpose::Scripts);
             let outcome = upstream.send(&notifier, &request, 1).outcome().await;
             upstream.close();

@@ -36,7 +36,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -56,7 +55,6 @@ use larder_base::limits::{
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::Member;
-use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
@@ -110,8 +108,6 @@ pub(crate) enum Purpose {
     /// Requests that are answered at once.
     #[default]
     Requests,
-    /// Reads that the other node may answer as a replica.
-    Copies,
     /// Blocking commands of one client.
     Blocking,
     /// Scripts, which may run for any time, and requests that wait for their end.
@@ -144,17 +140,12 @@ struct UpstreamState {
     /// use.
     last_used_ns: u64,
     last_heard_ns: u64,
-    /// Time of the last input; `None` before the first.
-    last_input_ns: Option<u64>,
     wait: Option<UpstreamWait>,
     /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
     /// The client that the other node knows.
     caller: Option<Rc<Caller>>,
     client: Option<LinkClient>,
-    stamp: Option<Stamp>,
-    /// Its calls are marked as overdue until the next input.
-    is_overdue: bool,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
@@ -181,7 +172,6 @@ impl Upstream {
             purpose,
             last_used_ns: now_ns,
             last_heard_ns: now_ns,
-            last_input_ns: None,
             ..UpstreamState::default()
         };
         if key.proto == Proto::Resp3 {
@@ -194,11 +184,8 @@ impl Upstream {
                 .encode_into(&mut select);
             state.push(None, &select.into(), 1);
         }
-        if matches!(purpose, Purpose::Requests | Purpose::Copies) {
+        if purpose == Purpose::Requests {
             state.push_message(LinkMessage::Share);
-        }
-        if purpose == Purpose::Copies {
-            state.push_message(LinkMessage::ReadCopies);
         }
         let upstream = Rc::new(Self {
             hub: Arc::clone(hub),
@@ -262,11 +249,6 @@ impl Upstream {
         state.in_flight_bytes > max_bytes || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
     }
 
-    /// Whether it is full, and has been silent for so long that it may never have room again.
-    pub(crate) fn is_jammed(&self, max_bytes: usize) -> bool {
-        self.state.borrow().is_overdue && self.is_full(max_bytes)
-    }
-
     /// Whether another client may send a script behind the pending ones: they are few, and the last
     /// reply, or the first of them, is recent.
     pub(crate) fn is_responsive(&self, now_ns: u64) -> bool {
@@ -305,11 +287,6 @@ impl Upstream {
                 call.complete(CallOutcome::Unsent);
             }
             return;
-        }
-        if state.is_overdue
-            && let Some(call) = &call
-        {
-            call.mark_overdue();
         }
         let was_idle = state.output.is_empty();
         state.push(call, bytes, replies);
@@ -370,51 +347,11 @@ impl Upstream {
         }
     }
 
-    /// Sets the stamp of the writes that follow. Each write needs that, because clients share the
-    /// upstream.
-    #[inline]
-    pub(crate) fn set_stamp(&self, stamp: Stamp) {
-        let stamp = stamp.rounded();
-        if self.state.borrow_mut().stamp.replace(stamp) != Some(stamp) {
-            self.send_message(LinkMessage::Stamp(stamp));
-        }
-    }
-
     #[inline(never)]
     fn send_message(&self, message: LinkMessage<'_>) {
         let mut bytes = Vec::new();
         message.encode_into(&mut bytes);
         self.push(None, &bytes.into(), 1);
-    }
-
-    /// Whether requests have been waiting for this long without any input.
-    pub(crate) fn is_silent_for(&self, time: Duration) -> bool {
-        let state = self.state.borrow();
-        let silent_ns = self.hub.clock.mono_ns().saturating_sub(state.last_heard_ns);
-        !state.in_flight.is_empty() && Duration::from_nanos(silent_ns) >= time
-    }
-
-    /// Whether input has arrived within this time.
-    pub(crate) fn has_answered_within(&self, time: Duration) -> bool {
-        let since_ns = |input_ns| self.hub.clock.mono_ns().saturating_sub(input_ns);
-        self.state
-            .borrow()
-            .last_input_ns
-            .is_some_and(|input_ns| Duration::from_nanos(since_ns(input_ns)) < time)
-    }
-
-    /// Marks the pending calls as overdue, and also those that follow before the next input.
-    pub(crate) fn mark_overdue(&self) {
-        let mut state = self.state.borrow_mut();
-        if !std::mem::replace(&mut state.is_overdue, true) {
-            for call in state
-                .in_flight
-                .iter()
-                .filter_map(|request| request.call.as_ref())
-            {
-                call.mark_overdue();
-            }
-        }
     }
 
     /// Ends the watch of all keys. From then on the upstream is closed when it is idle.
@@ -576,8 +513,6 @@ impl Upstream {
                 Poll::Ready(_) => {}
             }
             state.last_heard_ns = self.hub.clock.mono_ns();
-            state.last_input_ns = Some(state.last_heard_ns);
-            state.is_overdue = false;
             let acks_before = state.refusal_acks;
             state.receive(input)?;
             // The count changes before the acknowledgement is written, so clients with pending

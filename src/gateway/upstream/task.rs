@@ -13,7 +13,6 @@ use crate::link::connect;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
 use larder_command::core::link::LinkMessage;
-use larder_store::write_order::PRECISION_MS;
 
 const OK: [u8; 5] = *b"+OK\r\n";
 
@@ -46,32 +45,22 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }
 
-/// Opens the link, and shows the other node this one's clock. It can then tell how long a write was
-/// on its way.
+/// Opens the link, and waits until a worker of the other node serves it. Until then the requests
+/// stay unsent, so they can still go to another node.
 async fn open(upstream: &Upstream) -> io::Result<Box<LinkSocket>> {
-    let hub = &upstream.hub;
-    let mut stream = connect(hub, upstream.address()).await?;
+    let mut stream = connect(&upstream.hub, upstream.address()).await?;
     upstream.state.borrow_mut().peer = Some(stream.peer);
-    // A reading that has waited for a busy worker would hide the same wait of the requests behind
-    // it.
-    for _ in 0..2 {
-        let now_ms = hub.clock.mono_ms();
-        let mut message = Vec::new();
-        LinkMessage::Open {
-            node: hub.cluster.router.view().node_id,
-            now_ms,
-        }
-        .encode_into(&mut message);
-        stream.write_all(&message).await?;
-        stream.flush().await?;
-        let mut reply = OK;
-        stream.read_exact(&mut reply).await?;
-        if reply != OK {
-            return Err(io::Error::other("the node has refused the link"));
-        }
-        if hub.clock.mono_ms() - now_ms <= PRECISION_MS.unsigned_abs() {
-            break;
-        }
+
+    let node = upstream.hub.cluster.router.view().node_id;
+    let mut message = Vec::new();
+    LinkMessage::Open { node }.encode_into(&mut message);
+    stream.write_all(&message).await?;
+    stream.flush().await?;
+
+    let mut reply = OK;
+    stream.read_exact(&mut reply).await?;
+    if reply != OK {
+        return Err(io::Error::other("the node has refused the link"));
     }
     Ok(stream)
 }

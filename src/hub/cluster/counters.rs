@@ -67,17 +67,10 @@ cluster_counters! {
 pub struct GatewayCounters {
     /// Requests, or parts of one, retried because their slot had moved or a node was unreachable.
     pub retries: AtomicU64,
-    /// Reads, or parts of one, that replicas have answered.
-    pub replica_reads: AtomicU64,
     /// Transactions that ran as one transaction for each slot.
     pub split_transactions: AtomicU64,
     /// Requests, or parts of one, that failed.
     pub errors: AtomicU64,
-    /// Invalidations that this gateway has delivered after their clients had left.
-    pub abandoned_writes: AtomicU64,
-    /// Keys that this node has evicted, because a late write could not take its place in their
-    /// order.
-    pub late_evictions: AtomicU64,
 }
 
 /// Adds one to a counter.

@@ -11,7 +11,6 @@
 //! - `links`: the gateway's links, on their way to the workers
 //! - `fencing`: ends the links and the gateway's connections of a node that was declared dead
 //! - `outages`: the nodes for which the gateway has just waited without an answer
-//! - `witnesses`: the gateway's questions to witnesses, and their statements
 
 pub mod counters;
 pub mod fencing;
@@ -20,7 +19,6 @@ pub mod links;
 pub(crate) mod outages;
 pub mod sentinel;
 pub mod settings;
-pub mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -36,7 +34,6 @@ use crate::cluster::fencing::Fences;
 use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
 use crate::cluster::settings::Submissions;
-use crate::cluster::witnesses::Witnesses;
 use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
@@ -267,7 +264,6 @@ pub struct ClusterHandle {
     pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
     pub fences: Fences,
-    pub witnesses: Witnesses,
     pub gateway_outages: Outages,
     /// Durations of the final pauses of migrations.
     pause_times: Mutex<Histogram>,
@@ -296,7 +292,6 @@ impl ClusterHandle {
             gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
             fences: Fences::default(),
-            witnesses: Witnesses::default(),
             gateway_outages: Outages::default(),
             pause_times: Mutex::default(),
             status: RwLock::default(),

@@ -548,15 +548,6 @@ catalog! {
             "Gateway requests, or parts of one, that were retried because their slot had moved or a node was \
              unreachable."
             |now| &now.hub.cluster.gateway.retries;
-        Counter "larder_gateway_replica_reads_total" []
-            "Gateway reads, or parts of one, that replicas answered because their primary did not."
-            |now| &now.hub.cluster.gateway.replica_reads;
-        Counter "larder_gateway_abandoned_writes_total" []
-            "Deletions and overwrites that the gateway delivered after their clients had left."
-            |now| &now.hub.cluster.gateway.abandoned_writes;
-        Counter "larder_gateway_late_evictions_total" []
-            "Keys evicted because a write that had waited could not take its place among their other writes."
-            |now| &now.hub.cluster.gateway.late_evictions;
         Counter "larder_gateway_split_transactions_total" []
             "Transactions with keys of several slots that the gateway ran as one transaction for each slot."
             |now| &now.hub.cluster.gateway.split_transactions;

@@ -98,10 +98,6 @@ impl IncomingCopy {
             }
             yield_to_others().await;
         }
-        wait_for_shards(&self.hub.keyspace, self.shards).await;
-        self.hub
-            .keyspace
-            .record_replicated(self.slots.iter(), self.hub.clock.mono_ms());
         self.messages += 1;
         Ok(())
     }

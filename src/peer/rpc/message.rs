@@ -12,7 +12,6 @@ use larder_base::clock::Clock;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::witnesses::Statement;
 use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
 use larder_store::transfer::incoming::LostKey;
@@ -97,8 +96,6 @@ pub enum RpcRequest {
     Propose(TableChange),
     /// Request for the current voters.
     GetVoters,
-    /// Request for the node's statement as a [witness](larder_cluster::slot_table::witnesses).
-    GetStatement,
     /// Request for a newer slot table.
     FetchTable { newer_than: TableVersion },
     /// A slot table, in the payload. As a notification it was just committed; as a request it comes
@@ -250,7 +247,6 @@ pub enum RpcResponse {
     /// Result of a slot table change.
     Proposed(ChangeResult),
     Voters(Vec<NodeId>),
-    Statement(Statement),
     /// A newer slot table, in the payload.
     Table,
     /// The request failed, for this reason.

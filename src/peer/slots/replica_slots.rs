@@ -339,11 +339,6 @@ impl SlotOwnership {
         state.copies.revision
     }
 
-    /// The slots of which this node has a copy, complete or not.
-    pub(crate) fn replica_slots(&self) -> SlotSet {
-        self.state.lock().copies.states.slots(LocalCopy::is_current)
-    }
-
     /// The copies of the slots that a node owns by the current table.
     pub fn copies_of(&self, primary: NodeId) -> CopiesOf {
         self.present_copies(&mut self.state.lock(), primary)

@@ -178,7 +178,7 @@ impl Connection {
                 },
             };
 
-            if !self.execute_one(&rest[..length], rest.len() - length, args, worker, reply) {
+            if !self.execute_one(&rest[..length], args, worker, reply) {
                 if mem::take(&mut self.movable.session.must_yield) {
                     budget.requests = 0;
                 }
@@ -301,13 +301,12 @@ impl Connection {
         }
     }
 
-    /// Executes the request that `input` consists of, and that has `later_bytes` behind it. Without
-    /// `args`, the scanner has them. Returns false if the request must wait.
+    /// Executes the request that `input` consists of. Without `args`, the scanner has them. Returns
+    /// false if the request must wait.
     #[inline]
     fn execute_one(
         &mut self,
         input: &[u8],
-        later_bytes: usize,
         args: Option<Args<'_>>,
         worker: &mut WorkerLocal,
         reply: &mut Reply,
@@ -335,7 +334,7 @@ impl Connection {
         if self
             .pipeline
             .as_mut()
-            .is_some_and(|pipeline| pipeline.must_wait(&mut self.movable.session, later_bytes))
+            .is_some_and(|pipeline| pipeline.must_wait())
         {
             return false;
         }
@@ -406,9 +405,6 @@ impl Connection {
                     .is_some_and(|pipeline| pipeline.wait_until_drained())
                 {
                     return false;
-                }
-                if let Some(pipeline) = pipeline {
-                    pipeline.record_delay(later_bytes);
                 }
                 self.pause = Some(Box::pin(sleep(Duration::from_millis(
                     MIGRATION_PAUSE_RETRY_MS,

@@ -5,15 +5,11 @@ use std::task::{Context, Waker};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::held::hold;
-use crate::connection::movable::MovableState;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 use larder_base::slot::Slot;
-use larder_command::core::context::WorkerLocal;
 use larder_gateway::RemoteBlockingCommand;
 use larder_gateway::{GatewayContext, Pipeline};
 use larder_hub::clients::flag;
-use larder_hub::cluster::fencing::Fence;
-use larder_hub::mailboxes::persistence::Restriction;
 use larder_resp::reply::Reply;
 
 /// Creates the pipeline of a connection. The connection has its waker from the first poll on.
@@ -58,7 +54,6 @@ impl Connection {
         }
         if !pipeline.has_pending() && !self.guard.client.has(flag::GATEWAY) {
             self.pipeline = None;
-            self.movable.session.stamp = None;
         }
         if self.movable.unsent.is_none()
             && self.movable.state != ConnectionState::Aborted
@@ -69,46 +64,6 @@ impl Connection {
         if self.guard.client.outbox_bytes() != 0 {
             self.write_outbox(cx, scratch);
         }
-    }
-
-    /// Leaves the unanswered invalidations of a closed connection to the gateway.
-    pub(super) fn keep_invalidations(&mut self, worker: &mut WorkerLocal) {
-        let Some(pipeline) = &mut self.pipeline else {
-            return;
-        };
-        let MovableState {
-            session,
-            fence,
-            input,
-            consumed,
-            ..
-        } = &mut self.movable;
-        // The operator wants no more writes of a killed client, and none at all during CLIENT
-        // PAUSE.
-        let is_stopped = self.guard.client.is_killed()
-            || worker.hub.clients.paused(worker.state.now_ms).is_some();
-        // A node that has not joined yet may not know the present permissions.
-        let is_unchecked =
-            worker.hub.persistence.has(Restriction::Joining) || session.lacks_database;
-        if is_stopped
-            || is_unchecked
-            || fence.as_ref().is_none_or(Fence::is_closed)
-            || !pipeline.has_unanswered() && self.pause.is_none()
-        {
-            return;
-        }
-        // Nothing behind QUIT or the start of an HTTP request is a request.
-        let input = if session.closing.is_some() {
-            &[]
-        } else {
-            &input[*consumed..]
-        };
-        let mut context = GatewayContext {
-            upstreams: &self.guard.context.upstreams,
-            worker,
-            session,
-        };
-        pipeline.keep_invalidations(&mut context, input);
     }
 
     /// Puts back the elements that the gateway of a closed link has not taken.

@@ -208,7 +208,6 @@ impl Connection {
                     return Poll::Pending;
                 }
                 NextStep::Close => {
-                    self.keep_invalidations(&mut scratch.worker);
                     self.return_reserved();
                     return Poll::Ready(());
                 }

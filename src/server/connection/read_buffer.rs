@@ -431,18 +431,11 @@ impl Connection {
             .store(spare_bytes, Ordering::Relaxed);
     }
 
-    /// Adds a read of `length` bytes to the statistics, and tells the gateway of its time.
+    /// Adds a read of `length` bytes to the statistics.
     #[inline]
-    fn count_read(&mut self, worker: &WorkerLocal, length: usize) {
+    fn count_read(&self, worker: &WorkerLocal, length: usize) {
         self.guard.client.net_input_bytes.add(length as u64);
         worker.state.stats.reads_processed.add(1);
         worker.state.stats.net_input_bytes.add(length as u64);
-        if let Some(pipeline) = &mut self.pipeline {
-            pipeline.record_input(
-                &self.guard.context.upstreams,
-                length,
-                !self.movable.input.is_empty(),
-            );
-        }
     }
 }

@@ -35,8 +35,9 @@ const FORGOTTEN_PER_SLICE: usize = 64;
 /// The connection of a client, also if it ends at the gateway of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionId {
-    /// Id of the connection to this node: that of the client, or a gateway's link.
-    pub local: u64,
+    /// Identifies the node to which the client is connected; 0 for this one. A link would not do,
+    /// because the requests of one client take several.
+    pub node: u64,
     /// Id of the client at the node to which it is connected.
     pub client: u64,
 }

@@ -17,7 +17,6 @@ use crate::shard::Shard;
 use crate::transfer::changeset::Changeset;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::log::{ReplicationLog, SealCost};
-use larder_base::slot::Slot;
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
 const BACKLOG_SHARE: u64 = 8;
@@ -26,15 +25,6 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
 
 impl Keyspace {
-    /// Calls
-    /// [`WriteHistory::record_replicated`](crate::write_order::WriteHistory::record_replicated) for
-    /// these slots. `now_ms` is on the monotonic clock. No lock may be held.
-    pub fn record_replicated(&self, slots: impl Iterator<Item = Slot>, now_ms: u64) {
-        self.with_shards_of(slots, |_, shard, local| {
-            shard.history.record_replicated(local, now_ms.cast_signed());
-        });
-    }
-
     /// Bound of the backlog: the sealed changesets of all shards that some replica has not applied.
     pub fn backlog_bytes_max(&self) -> usize {
         let limit_bytes = Some(self.limit_bytes())

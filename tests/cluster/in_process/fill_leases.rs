@@ -27,10 +27,7 @@ fn a_slot_that_moves_away_and_back_has_no_fill_leases() {
     ownership.install(Arc::new(table.clone()));
     let keys: [&[u8]; 2] = [b"moving", b"staying"];
     for key in keys {
-        let holder = ConnectionId {
-            local: 1,
-            client: 1,
-        };
+        let holder = ConnectionId { node: 0, client: 1 };
         let period = Period {
             start_ms: hub.clock.wall_ms(),
             length_ms: 600_000,

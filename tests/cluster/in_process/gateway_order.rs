@@ -440,7 +440,9 @@ fn reads_are_not_retried_after_a_later_write() {
     });
     let stage = TestGateway::new([owner, owner]);
     let mut client = stage.connect();
-    send(&mut client, &stage.key, &["GET #", "SET # 2"]);
+    // Behind a write, the read and the next write are in flight together.
+    send(&mut client, &stage.key, &["INCR #", "GET #", "SET # 2"]);
+    client.expect("1");
     assert_eq!(client.reply_or_close(), None);
     assert_eq!(
         log.times(&format!("GET {}", stage.key)),

@@ -13,11 +13,9 @@ mod absences;
 mod bootstrap;
 mod copies;
 mod journals;
-mod late_writes;
 mod lease_times;
 mod leases;
 mod local_copies;
-mod replica_reads;
 mod replicas;
 mod retries;
 mod succession;
@@ -31,13 +29,10 @@ use bootstrap::ColdStart;
 use copies::{Copies, Scenario};
 use journals::Journals;
 use larder_cluster::copies::CopyState;
-use larder_config::choices::WriteAcks;
 use larder_gateway::failure::{Failure, RequestClass};
-use late_writes::LateWrites;
 use lease_times::LeaseTimes;
 use leases::Leases;
 use local_copies::LocalCopies;
-use replica_reads::ReplicaReads;
 use replicas::Replicas;
 use retries::Retries;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
@@ -305,72 +300,6 @@ fn each_replication_rule_is_necessary() {
     }
 }
 
-/// One replica in sync, and one member that may become another.
-const ONE_REPLICA: ReplicaReads = ReplicaReads {
-    without: None,
-    acks: WriteAcks::Auto,
-    in_sync: 0b010,
-    drops_copies: false,
-};
-
-#[test]
-fn no_read_from_a_replica_is_outdated_with_all_rules() {
-    for acks in [WriteAcks::Auto, WriteAcks::All, WriteAcks::None] {
-        for in_sync in [0b010, 0b110] {
-            let name = format!("reads from replicas {in_sync:03b}, {acks:?}");
-            holds_within(
-                &name,
-                ReplicaReads {
-                    acks,
-                    in_sync,
-                    ..ONE_REPLICA
-                },
-                None,
-            );
-        }
-    }
-    for acks in [WriteAcks::Auto, WriteAcks::All] {
-        let model = ReplicaReads {
-            acks,
-            drops_copies: true,
-            ..ONE_REPLICA
-        };
-        holds_within(
-            &format!("reads from a replica that loses its copy, {acks:?}"),
-            model,
-            depth().is_none().then_some(STATES_MAX / 5),
-        );
-    }
-}
-
-#[test]
-fn each_rule_for_reads_from_replicas_is_necessary() {
-    use replica_reads::Rule;
-    let without = |rule, acks, in_sync| {
-        breaks(
-            &format!("{rule:?}, {acks:?}"),
-            ReplicaReads {
-                without: Some(rule),
-                acks,
-                in_sync,
-                drops_copies: rule == Rule::CompleteCopy,
-            },
-        );
-    };
-    without(Rule::WritesWait, WriteAcks::None, 0b010);
-    for rule in [
-        Rule::InSyncOnly,
-        Rule::CompleteCopy,
-        Rule::Quorum,
-        Rule::SettledLog,
-    ] {
-        without(rule, WriteAcks::Auto, 0b010);
-    }
-    without(Rule::SameAnswers, WriteAcks::All, 0b110);
-    without(Rule::NoOtherCopy, WriteAcks::All, 0b010);
-    without(Rule::WitnessesLast, WriteAcks::All, 0b010);
-}
-
 const TWO_FAULTS: Absences = Absences {
     without: None,
     replicas: 0,
@@ -494,30 +423,6 @@ fn each_bootstrap_rule_is_necessary() {
     without(Rule::LastingMajority, NO_DISKS, 3, 1, 1, false);
     without(Rule::AskTheDisk, DISKS, 3, 1, 1, false);
     without(Rule::Doubt, ONE_WITHOUT_DISK, 1, 1, 1, true);
-}
-
-#[test]
-fn late_writes_are_safe_with_all_rules() {
-    holds_within("late writes", LateWrites { without: None }, None);
-}
-
-#[test]
-fn each_rule_for_late_writes_is_necessary() {
-    use late_writes::Rule;
-    for rule in [
-        Rule::Refusal,
-        Rule::Delivery,
-        Rule::History,
-        Rule::MissIfForgotten,
-        Rule::InheritedDoubt,
-    ] {
-        breaks(
-            &format!("{rule:?}"),
-            LateWrites {
-                without: Some(rule),
-            },
-        );
-    }
 }
 
 #[test]

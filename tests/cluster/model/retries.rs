@@ -1,8 +1,7 @@
 //! One request at the gateway, whose attempts fail in any order. The table of failures and actions
 //! is the production code.
 //!
-//! The model knows what each failure has really done. The model of the
-//! [late writes](super::late_writes) has the other clients.
+//! The model knows what each failure has really done.
 
 use larder_cluster::id::NodeId;
 use larder_gateway::failure::{Action, Failure, RequestClass, action};
@@ -52,13 +51,13 @@ impl Model for Retries {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        use Failure::{Busy, Late, Lost, Moved, NotServed, TimedOut};
+        use Failure::{Busy, Lost, Moved, NotServed, TimedOut};
         if state.waiting > 0 {
             steps.push(Step::RunWaiting);
         }
         if state.outcome.is_none() && state.failures < ATTEMPTS_MAX {
             steps.push(Step::Succeed);
-            let all = [Moved(NodeId([1; _])), Busy, NotServed, Late, Lost, TimedOut];
+            let all = [Moved(NodeId([1; _])), Busy, NotServed, Lost, TimedOut];
             steps.extend(all.map(|failure| Step::Fail {
                 failure,
                 has_run: false,
@@ -88,7 +87,6 @@ impl Model for Retries {
                     Action::AbortTransaction => Some(Outcome::Aborted),
                     Action::Redirect(_)
                     | Action::AwaitScript
-                    | Action::CheckClient
                     | Action::Hold
                     | Action::NextRound => None,
                 };

@@ -1,5 +1,5 @@
-//! Reads through the gateways stay linearizable while replicas answer them: during failovers, and
-//! while a primary is alive behind a cut link.
+//! Reads through the gateways stay linearizable during failovers, and while a primary is alive
+//! behind a cut link.
 //!
 //! Each key has a reader and a writer at each gateway, so that a request which is held stops no
 //! other.
@@ -11,11 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::partitions::history::{self, NEVER, Observation};
-use crate::partitions::probe::{Request, key};
-use crate::partitions::{assert_linearizable, flags, say};
+use crate::partitions::probe::Request;
+use crate::partitions::{assert_linearizable, flags};
 use support::client::Client;
 use support::cluster::Cluster;
-use support::frame::Frame;
 use support::namespaces::{self, Network};
 use support::server::SetOnDrop;
 
@@ -24,9 +23,6 @@ const NODES: usize = 3;
 const KEYS: usize = 12;
 const READ_PAUSE: Duration = Duration::from_millis(50);
 const WRITE_PAUSE: Duration = Duration::from_millis(150);
-/// Rounds of all faults, until replicas have answered in one of them. A busy machine may miss the
-/// short time before a failover.
-const ROUNDS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -117,24 +113,16 @@ fn gateway(cluster: &Cluster, node: usize) -> SocketAddr {
     SocketAddr::new(cluster.address(node).ip(), GATEWAY_PORT)
 }
 
-/// Injects a fault until the cluster has gone on without the `victim`, and mends it. Returns the
-/// number of reads that replicas have answered for the other nodes. A victim that stays alive is
-/// the node after the leader.
+/// Injects a fault until the cluster has gone on without the `victim`, and mends it. A victim that
+/// stays alive is the node after the leader.
 fn inject(
     network: &Network,
     cluster: &mut Cluster,
     clients: &Clients,
     fault: Fault,
     victim: usize,
-) -> f64 {
+) {
     let others: Vec<usize> = (1..NODES).map(|step| (victim + step) % NODES).collect();
-    let replica_reads = |cluster: &Cluster| -> f64 {
-        others
-            .iter()
-            .map(|node| cluster.metric(*node, "larder_gateway_replica_reads_total", ""))
-            .sum()
-    };
-    let before = replica_reads(cluster);
     match fault {
         Fault::OneWayCut => network.drop_frames(&[victim], &others[..1]),
         // The links are cut one after the other, and the leader's comes first. A node that still
@@ -146,13 +134,11 @@ fn inject(
     // Only a failover, or the removal of a replica, lets these writes succeed.
     clients.wait_for_writes(cluster);
     clients.wait_for_writes(cluster);
-    let answered = replica_reads(cluster) - before;
     match fault {
         Fault::OneWayCut | Fault::Deaf => network.heal(),
         Fault::Kill => cluster.run(victim, NODES),
     }
     cluster.wait_ok();
-    answered
 }
 
 fn check_histories(replicas: &str) {
@@ -184,23 +170,15 @@ fn check_histories(replicas: &str) {
             }));
         }
         clients.wait_for_writes(&cluster);
-        let has_answers = (0..ROUNDS_MAX).any(|_| {
-            let answered = [Fault::OneWayCut, Fault::Deaf, Fault::Kill].map(|fault| {
-                let leader = cluster.leader();
-                let victim = if matches!(fault, Fault::Kill) {
-                    leader
-                } else {
-                    (leader + 1) % NODES
-                };
-                let answered = inject(&network, &mut cluster, &clients, fault, victim);
-                say(&format!(
-                    "{fault:?}: replicas have answered {answered} reads"
-                ));
-                answered
-            });
-            answered.iter().sum::<f64>() > 0.0
-        });
-        assert!(has_answers, "no replica has answered\n{}", cluster.output());
+        for fault in [Fault::OneWayCut, Fault::Deaf, Fault::Kill] {
+            let leader = cluster.leader();
+            let victim = if matches!(fault, Fault::Kill) {
+                leader
+            } else {
+                (leader + 1) % NODES
+            };
+            inject(&network, &mut cluster, &clients, fault, victim);
+        }
         drop(end);
         threads
             .into_iter()
@@ -218,72 +196,12 @@ fn check_histories(replicas: &str) {
 
 #[test]
 #[ignore = "nightly"]
-fn reads_from_a_replica_are_linearizable() {
+fn reads_are_linearizable_with_one_replica() {
     check_histories("1");
 }
 
 #[test]
 #[ignore = "nightly: slow; the test with one replica has the same faults"]
-fn reads_from_two_replicas_are_linearizable() {
+fn reads_are_linearizable_with_two_replicas() {
     check_histories("2");
-}
-
-/// The replica is the gateway's own node. It has a lease, and its table lists it as in sync.
-#[test]
-#[ignore = "nightly"]
-fn a_replica_that_does_not_know_of_its_removal_returns_no_deleted_value() {
-    if !namespaces::are_possible() {
-        return;
-    }
-    let network = Arc::new(Network::new(NODES));
-    let cluster = start(
-        &network,
-        &[
-            "--cluster-write-acks",
-            "auto",
-            "--cluster-node-timeout",
-            "4000",
-        ],
-    );
-    let primary = cluster.leader();
-    let replica = (primary + 1) % NODES;
-    let mut at_primary = cluster.connect(primary);
-    let mut at_replica = cluster.connect(replica);
-    at_replica.check("READONLY", "OK");
-    let is_suitable = |name: &String| {
-        !at_replica.cmd(&["GET", name]).is_error()
-            && !at_primary.cmd(&["SET", name, "old", "NX"]).is_error()
-    };
-    let name = (0..)
-        .map(key)
-        .find(is_suitable)
-        .expect("each node has replicas at each other one");
-    let connect = || {
-        network
-            .at(replica, || Client::connect(gateway(&cluster, replica)))
-            .expect("a gateway")
-    };
-
-    network.partition(&[replica], &[primary, (primary + 2) % NODES]);
-    // After this read, the gateway knows that the primary is silent.
-    let mut early = connect();
-    early.send(&["GET", &name]);
-    // On a busy machine, the primary may be without a lease for a moment.
-    cluster.wait("a deletion is acknowledged", || {
-        let mut client = cluster.connect(primary);
-        client.send(&["DEL", &name]);
-        client.try_receive().is_ok_and(|reply| !reply.is_error())
-    });
-    let mut late = connect();
-    late.send(&["GET", &name]);
-    cluster.wait("the lease of the replica ends", || {
-        cluster.info(replica, "cluster_state") == "fail"
-    });
-    network.heal();
-    // The node closes the connection if it has been declared dead.
-    let reply = late.reply_or_close();
-    assert!(
-        matches!(reply, None | Some(Frame::Null | Frame::Error(_))),
-        "{reply:?}"
-    );
 }

@@ -126,10 +126,6 @@ pub const SCRIPTS: &[Script] = &[
     ),
     script!(gateway::a_held_request_needs_the_present_permissions, 4),
     script!(
-        gateway::a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one,
-        4
-    ),
-    script!(
         gateway::no_write_runs_twice_or_despite_an_error_under_random_faults,
         4
     ),
@@ -145,33 +141,17 @@ pub const SCRIPTS: &[Script] = &[
         gateway::elements_that_a_suspended_gateway_has_not_taken_return,
         4
     ),
-    script!(gateway::an_abandoned_invalidation_removes_the_old_value, 8),
-    script!(gateway::an_abandoned_invalidation_waits_for_the_lease, 8),
-    script!(gateway::a_held_write_does_not_undo_a_later_one, 8),
-    script!(gateway::a_write_in_a_socket_does_not_undo_a_later_one, 8),
-    script!(
-        gateway::no_write_is_skipped_for_the_old_input_of_a_stalled_gateway,
-        4
-    ),
-    script!(
-        gateway::a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one,
-        4
-    ),
-    script!(
-        gateway::too_many_abandoned_invalidations_cost_no_other_key,
-        2
-    ),
     script!(gateway::requests_wait_until_their_node_has_a_lease_again, 4),
     script!(
         gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold,
         2
     ),
-    script!(
-        gateway::no_replica_answers_a_client_that_has_just_sent_ping,
-        4
-    ),
+    script!(gateway::a_read_passes_the_write_of_another_client, 2),
+    script!(gateway::reads_and_writes_of_a_client_keep_their_order, 2),
+    script!(gateway::a_short_stall_of_the_owner_does_not_grow, 2),
+    script!(gateway::a_held_pipeline_goes_on_right_after_the_failover, 8),
+    script!(gateway::a_held_write_is_dropped_when_its_client_leaves, 4),
     script!(gateway::a_slow_link_changes_no_reply, 4),
-    script!(gateway::no_late_write_evicts_a_queue_of_another_database, 2),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),

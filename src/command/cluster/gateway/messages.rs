@@ -3,7 +3,6 @@
 use crate::admin::tracking;
 use crate::core::cover::parse_ranges;
 use crate::core::link::LinkMessage;
-use crate::core::link::stamp::GatewayClock;
 use crate::core::session::{Origin, Session};
 use larder_hub::Hub;
 use larder_hub::security::user::user_id;
@@ -20,6 +19,13 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
         return false;
     };
     match message {
+        LinkMessage::Open { node } => {
+            if node != hub.cluster.router.view().node_id
+                && let Some(prefix) = node.0.first_chunk()
+            {
+                link.gateway_node = u64::from_le_bytes(*prefix);
+            }
+        }
         LinkMessage::Share => link.is_shared = true,
         LinkMessage::AcknowledgeRefusals => link.clear_refusals(),
         LinkMessage::Caller {
@@ -40,22 +46,6 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
         }
         LinkMessage::Client(client) => link.client = Some(client),
         LinkMessage::Clocks(clocks) => link.clocks = clocks,
-        LinkMessage::Open { node, now_ms } => {
-            let [a, b, c, d, ..] = node.0;
-            let is_own = node == hub.cluster.router.view().node_id;
-            let gateway = if is_own {
-                0
-            } else {
-                u32::from_le_bytes([a, b, c, d]).max(1)
-            };
-            link.gateway_clock = Some(GatewayClock::new(gateway, now_ms, hub.clock.mono_ms()));
-        }
-        LinkMessage::Stamp(stamp) => {
-            session.stamp = link
-                .gateway_clock
-                .as_mut()
-                .map(|clock| clock.convert(stamp, hub.clock.mono_ms()));
-        }
         LinkMessage::Take => {
             match link.reservation.take() {
                 Some(reservation) => reply.relay_owned(reservation.reply),
@@ -63,7 +53,6 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
             }
             return true;
         }
-        LinkMessage::ReadCopies => session.reads_replicas = true,
         LinkMessage::TrackFor(id) => tracking::track_next_for(hub, session, id),
         LinkMessage::Cover(ranges) => {
             // A command with invalid ranges covers no slot, which the gateway reports.

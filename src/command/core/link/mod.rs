@@ -9,11 +9,8 @@
 //! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no
 //!   script replies.
 
-pub mod stamp;
-
 use serde::{Deserialize, Serialize};
 
-use crate::core::link::stamp::{GatewayClock, Stamp};
 use crate::core::replicated_writes::ReplicatedWrites;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
@@ -98,12 +95,8 @@ pub enum LinkMessage<'a> {
     Client(LinkClient),
     /// The times in the next RESTORE are those of another node; `None` ends that.
     Clocks(Option<ClockReadings>),
-    /// The reads of this link may use the copies of other nodes' slots.
-    ReadCopies,
-    /// The first message: names the gateway's node, and has the time of its monotonic clock.
-    Open { node: NodeId, now_ms: u64 },
-    /// Holds for the next writes.
-    Stamp(Stamp),
+    /// The first message: names the gateway's node. Its reply shows that a worker serves the link.
+    Open { node: NodeId },
     /// Asks for the reply of the link's [`Reservation`].
     Take,
 }
@@ -139,9 +132,6 @@ pub enum Refusal {
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
-    /// The write has been on its way for so long that its client may have left, and its key has had
-    /// a later write.
-    Late,
 }
 
 impl Refusal {
@@ -158,7 +148,6 @@ impl Refusal {
             Error::SlotNotServed | Error::DatabaseNotPlaced => Self::SlotNotServed,
             Error::SlotBusy => Self::SlotBusy,
             Error::NoScript => Self::NoScript,
-            Error::LateWrite => Self::Late,
             _ => return None,
         })
     }
@@ -170,7 +159,6 @@ impl Refusal {
             Self::ClusterDown => Error::ClusterDown,
             Self::SlotBusy => Error::SlotBusy,
             Self::NoScript => Error::NoScript,
-            Self::Late => Error::LateWrite,
         };
         format!("-{error}\r\n").into_bytes()
     }
@@ -232,8 +220,8 @@ pub struct LinkSession {
     pub client: Option<LinkClient>,
     /// See [`LinkMessage::Clocks`].
     pub clocks: Option<ClockReadings>,
-    /// See [`LinkMessage::Open`].
-    pub gateway_clock: Option<GatewayClock>,
+    /// The first bytes of the id in [`LinkMessage::Open`]; 0 if that names this node.
+    pub gateway_node: u64,
     pub reservation: Option<Box<Reservation>>,
     /// The writes for which the present WAIT waits.
     pub awaited_writes: Option<Box<ReplicatedWrites>>,

@@ -16,7 +16,6 @@ use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::reply_schema::Schema;
-use larder_store::write_order::WriteKind;
 
 /// Builder of a [`Spec`]; see [`finish`](Self::finish).
 #[derive(Clone, Copy)]
@@ -62,7 +61,7 @@ impl SpecBuilder {
                 gateway: GatewayRule::ThisNode,
                 acks: AckRule::Held,
                 is_idempotent: |_| false,
-                kind: WriteKind::Other,
+                overwrites: false,
                 pops: None,
                 blocking: None,
                 script: None,
@@ -225,17 +224,10 @@ impl SpecBuilder {
         self
     }
 
-    /// Marks a command that stores whole strings. Its handler must leave
-    /// [overtaken](crate::core::context::Cx::is_overtaken) keys alone.
+    /// Marks a command that stores whole strings.
     pub(crate) const fn overwrites(mut self) -> Self {
-        self.spec.kind = WriteKind::Overwrite;
+        self.spec.overwrites = true;
         self
-    }
-
-    /// As [`Self::overwrites`], for a command that only deletes its keys.
-    pub(crate) const fn deletes(mut self) -> Self {
-        self.spec.kind = WriteKind::Deletion;
-        self.idempotent()
     }
 
     /// Marks all requests of a write as [idempotent](Spec::is_idempotent).

@@ -65,7 +65,6 @@ use crate::core::spec::rules::{
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::write_order::WriteKind;
 
 /// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its
 /// name.
@@ -224,8 +223,8 @@ pub struct Spec {
     /// Whether a request of this write leaves the same data if it runs twice, and has no condition
     /// whose outcome the client needs. The gateway repeats such a request after a failover.
     pub is_idempotent: fn(Args<'_>) -> bool,
-    /// The kind of its idempotent requests; see [`Spec::write_kind`].
-    pub kind: WriteKind,
+    /// Whether it stores whole strings, as SET does.
+    pub overwrites: bool,
     /// Present exactly if the command can block.
     pub blocking: Option<BlockingRule>,
     /// Present if the command can block, and then removes elements.
@@ -266,17 +265,6 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// The kind of a request. Overwrites and deletions are *invalidations*: they end the old values
-    /// of their keys, whatever these were.
-    #[inline]
-    pub fn write_kind(&self, args: Args<'_>) -> WriteKind {
-        if self.kind != WriteKind::Other && (self.is_idempotent)(args) {
-            self.kind
-        } else {
-            WriteKind::Other
-        }
-    }
-
     /// Starts the spec of a command.
     #[expect(
         clippy::new_ret_no_self,

@@ -176,7 +176,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let expires_at_ms = parse_expires_at_ms(ExpiryUnit::Seconds, &args[4], cx.now_ms, "set")?;
         return set_until(cx, &args[1], &args[2], expires_at_ms);
     }
-    if args.len() > 3 || cx.data.rules.is_some() || !cx.worker.overtaken_keys.is_empty() {
+    if args.len() > 3 || cx.data.rules.is_some() {
         return set_with_options(cx, args);
     }
     let key = cx.data.key(&args[1]);
@@ -191,22 +191,6 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
     let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
-
-    if cx.is_overtaken(&key)
-        && !options.get
-        && matches!(
-            options.condition,
-            SetCondition::Always | SetCondition::IfAbsent
-        )
-    {
-        // NX would have found the key, and the later write has revoked any fill lease.
-        if options.is_unconditional() && options.token.is_none() {
-            cx.reply.ok()
-        } else {
-            cx.reply.null()
-        }
-        return Ok(());
-    }
 
     let fill = match options.token {
         None => Fill::without_token(cx, &key, options.is_unconditional()),
@@ -325,7 +309,7 @@ fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     Fill::without_token(cx, &key, false);
     let found = cx.data.find_and_use(&key);
-    let is_absent = !cx.is_overtaken(&key) && (found.is_none() || refresh::hides(cx, &key));
+    let is_absent = found.is_none() || refresh::hides(cx, &key);
     if is_absent {
         store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     }
@@ -373,9 +357,6 @@ pub(super) fn set_key(
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
 ) -> Result<(), Error> {
-    if cx.is_overtaken(key) && options.is_unconditional() {
-        return Ok(());
-    }
     let fill = Fill::without_token(cx, key, options.is_unconditional());
     let found = cx.data.find_for_update(key);
     store_by_rule(cx, key, found, value, expiry, options, fill)

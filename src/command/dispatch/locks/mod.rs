@@ -4,11 +4,9 @@
 //! once more that this node still serves its slot. Before it unlocks them, it queues events and
 //! collects the keys that it has changed.
 //!
-//! The locks are exclusive, except for [`hot_reads`]. Under them, [`write_order`] keeps a write
-//! that has waited from overtaking a later one.
+//! The locks are exclusive, except for [`hot_reads`].
 
 pub(crate) mod hot_reads;
-pub(crate) mod write_order;
 
 use crate::core::context::Cx;
 use crate::core::data::Data;

@@ -160,7 +160,6 @@ impl Applier {
         wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
         let changed = changed_slots(&batch);
-        keyspace.record_replicated(changed.iter(), self.hub.clock.mono_ms());
 
         let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;

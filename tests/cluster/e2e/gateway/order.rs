@@ -140,8 +140,7 @@ fn messages_do_not_arrive_between_a_request_and_its_reply() {
     let cluster = start(ONE_WORKER);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
-    // On a busy machine, the replica may answer the read, so it must have the key.
-    client.check(&format!("SET {key} value NX"), "OK");
+    client.check(&format!("SET {key} value"), "OK");
     let mut control = cluster.connect(0);
     cluster.signal(1, "STOP");
     client.send_raw(&[encode(&["GET", &key]), encode(&["SUBSCRIBE", "news"])].concat());

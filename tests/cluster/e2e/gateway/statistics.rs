@@ -116,12 +116,11 @@ fn a_failover_shows_the_errors_that_clients_have_got() {
     client.check("CONFIG SET gateway-hold-timeout 1", "OK");
     let redirects = metric(&cluster, "larder_cluster_redirects_total");
     reset(&cluster);
-    // The owner dies with a read in its socket that no replica answers. So its hold ends, however
-    // quick the failover is.
+    // The owner dies with a read in its socket. So its hold ends, however quick the failover is.
     let forwarded = r#"larder_gateway_requests_total{where="remote"}"#;
     let before = metric(&cluster, forwarded);
     cluster.signal(2, "STOP");
-    client.send_line(&format!("PFCOUNT {{{key}}}none"));
+    client.send_line(&format!("GET {key}"));
     cluster.wait("the read is sent", || metric(&cluster, forwarded) > before);
     cluster.kill(2);
     let mut received = ErrorStats::new();

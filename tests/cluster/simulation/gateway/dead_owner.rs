@@ -1,7 +1,6 @@
 //! The failure of an owner reaches the clients of other gateways as a pause or a closed connection,
 //! never as an error.
 
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
@@ -59,7 +58,8 @@ pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
 fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {
     let far = scenario.tag_of(scenario.victim);
     let near = scenario.tag_of(scenario.survivors[0]);
-    // This also opens the link.
+    // This also opens both links.
+    scenario.check_at_survivor(&format!("GET {far}a"), &["nil"]);
     scenario.check_at_survivor(&format!("MSETNX {far}a 1 {far}b 1 {far}c 1"), &["1"]);
     scenario.world.hosts[scenario.victim].is_busy = true;
     let mut clients = Vec::new();
@@ -86,7 +86,7 @@ pub fn idempotent_writes_are_repeated_in_order(seed: u64) {
                 "SET @x 1\nDEL @x\nSET @x 2 EX 100\nGET @x",
                 &["OK", "1", "OK", r#""2""#],
             ),
-            ("GET @a\nUNLINK @b", &[r#""1""#, "1"]),
+            ("DEL @w\nGET @a\nUNLINK @b", &["0", r#""1""#, "1"]),
             ("MSET @y 1 %y 2\nMGET @y %y", &["OK", r#"["1", "2"]"#]),
             (
                 "EXPIRE @c 100\nPERSIST @c\nGETEX @c EX 100",
@@ -107,7 +107,7 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
             ("EXPIRE @a 100 NX", &[CLOSED]),
             ("MULTI\nSET @x 1\nEXEC", &["OK", "QUEUED", CLOSED]),
             // A repeated read could see the write behind it, and a repeated SET could undo it.
-            ("GET @b\nSET @b 2", &[CLOSED]),
+            ("DEL @w\nGET @b\nSET @b 2", &[CLOSED]),
             ("GETEX @c\nDEL @c", &[CLOSED]),
             ("SET @y 1\nINCR @y", &[CLOSED]),
             // The DEL may have run, but is dropped with the connection.
@@ -116,9 +116,8 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
     );
     scenario.wait_for_failover();
     scenario.wait_for_return();
-    // Only the transaction is an invalidation that depends on no dropped write.
-    let lines = format!("EXISTS {tag}n {tag}lock {tag}later {tag}y {tag}z\nGET {tag}x");
-    scenario.check_at_survivor(&lines, &["0", r#""1""#]);
+    let lines = format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y {tag}z");
+    scenario.check_at_survivor(&lines, &["0"]);
 }
 
 pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {
@@ -280,46 +279,41 @@ pub fn a_held_request_needs_the_present_permissions(seed: u64) {
     scenario.check_at_survivor(&format!("GET {key}"), &["nil"]);
 }
 
-/// A replica may lack the last SET of the reader, so it must not answer while the primary's node
-/// responds.
-pub fn a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one(seed: u64) {
+pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
     let mut scenario = Scenario::new(seed);
-    let key = scenario.tag_of(scenario.victim);
-    let gateway = scenario.world.hosts[scenario.survivors[0]]
-        .node()
-        .expect("the process runs");
-    let replica_reads = || {
-        gateway
-            .hub()
-            .cluster
-            .gateway
-            .replica_reads
-            .load(Ordering::Relaxed)
-    };
-    let mut client = scenario.connect(scenario.survivors[0]);
-    scenario.check(&mut client, &format!("SADD {key} member"), &["1"]);
-    scenario.world.hosts[scenario.victim].is_busy = true;
-    client.send(&format!("SCARD {key}"));
-    scenario.world.pass(NODE_TIMEOUT_MS);
-    scenario.world.hosts[scenario.victim].is_busy = false;
-    assert_eq!(scenario.reply(&mut client), "1");
-    assert_eq!(replica_reads(), 0);
+    let tag = scenario.tag_of(scenario.victim);
+    scenario.check_at_survivor(&format!("MSETNX {tag}a 1 {tag}b 1 {tag}c 1"), &["1"]);
     scenario.fail();
-    scenario.check(&mut client, &format!("SMEMBERS {key}"), &[r#"["member"]"#]);
-    assert_eq!(replica_reads(), 1);
+
+    let clients = ["DEL @a", "SET @b 2", "INCR @c"].map(|line| {
+        let mut client = scenario.connect(scenario.survivors[0]);
+        client.send(&line.replace('@', &tag));
+        client
+    });
+    scenario.world.pass(DELIVERY_MS);
+    drop(clients);
+
+    scenario.wait_for_failover();
+    scenario.wait_for_return();
+    scenario.check_at_survivor(
+        &format!("MGET {tag}a {tag}b {tag}c"),
+        &[r#"["1", "1", "1"]"#],
+    );
 }
 
-pub fn no_replica_answers_a_client_that_has_just_sent_ping(seed: u64) {
+/// The held requests of a slot do not take a round trip each.
+pub fn a_held_pipeline_goes_on_right_after_the_failover(seed: u64) {
+    const REQUESTS: usize = 200;
     let mut scenario = Scenario::new(seed);
     let key = scenario.tag_of(scenario.victim);
-    let mut pooled = scenario.connect(scenario.survivors[0]);
-    scenario.check(&mut pooled, &format!("PING\nSETNX {key} 1"), &["PONG", "1"]);
-    scenario.world.pass(NODE_TIMEOUT_MS);
+    let mut client = scenario.connect(case_of(seed / 4, &scenario.survivors));
     scenario.fail();
-    let mut page = scenario.connect(scenario.survivors[0]);
-    scenario.check(&mut page, &format!("PING\nGET {key}"), &["PONG"]);
-    pooled.send(&format!("GET {key}"));
-    scenario.world.pass(NODE_TIMEOUT_MS / 2);
-    assert!(pooled.poll_reply().is_ready() && page.poll_reply().is_pending());
-    assert_eq!(scenario.reply(&mut page), r#""1""#);
+    client.send(&vec![format!("INCR {key}"); REQUESTS].join("\n"));
+    scenario.wait_for_failover();
+
+    let began_ms = scenario.world.now_ms();
+    let counts: Vec<String> = (1..=REQUESTS).map(|count| count.to_string()).collect();
+    assert_eq!(scenario.replies(&mut client, REQUESTS), counts);
+    let took_ms = scenario.world.now_ms() - began_ms;
+    assert!(took_ms <= 2 * DELIVERY_MS, "the replies took {took_ms} ms");
 }

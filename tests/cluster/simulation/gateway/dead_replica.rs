@@ -54,6 +54,32 @@ pub fn only_a_write_that_creates_its_key_is_acknowledged_without_the_replica(see
     }
 }
 
+pub fn a_read_passes_the_write_of_another_client(seed: u64) {
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(seed)
+    };
+    let [tag] = scenario.replicated_tags(scenario.survivors[0]);
+    let [mut writer, mut reader] = [(); 2].map(|()| scenario.connect(scenario.survivors[1]));
+    scenario.check(&mut reader, &format!("MSETNX {tag}a 1 {tag}b 1"), &["1"]);
+    scenario.check(&mut reader, &format!("EXISTS {tag}b"), &["1"]);
+
+    scenario.fail();
+    writer.send(&format!("DEL {tag}a"));
+    scenario.world.pass(10);
+    reader.send(&format!("GET {tag}b"));
+    scenario.world.pass(DELIVERY_MS / 2);
+
+    let read = reader
+        .poll_reply()
+        .map(|reply| reply.expect("an open connection").to_string());
+    assert_eq!(read, Poll::Ready(r#""1""#.to_owned()));
+    assert!(
+        writer.poll_reply().is_pending(),
+        "the deletion waits for the replica"
+    );
+}
+
 /// Like redis-py, each client repeats its request on a new connection after a timeout.
 pub fn a_client_that_retries_counts_once_when_a_replica_dies(seed: u64) {
     let mut scenario = Scenario {

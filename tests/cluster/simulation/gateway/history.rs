@@ -4,12 +4,12 @@
 //! timeout or a closed connection, it goes on at another one. Its values count upwards. One node
 //! after the other is killed, loses power or is frozen.
 //!
-//! - G1: no read returns a value from before an acknowledged overwrite or deletion. So no crash
-//!   undoes such a write, and no write of a dead gateway or of a client that has left overtakes it.
-//! - G2: after the failover, no read returns a value from before a write that was abandoned at a
-//!   surviving gateway.
+//! - G1: a failover loses no acknowledged overwrite or deletion. Only a write that its client has
+//!   given up may follow it. A write that has only created its key may be lost.
+//! - G2: a write that was left at a gateway which is declared dead follows no later one (R21).
 //! - G3: no request gets an error.
 
+use std::collections::BTreeSet;
 use std::task::Poll;
 
 use larder::base::rng::Rng;
@@ -26,10 +26,17 @@ const FAULTS: usize = 2;
 /// with its power.
 const UNSENT_MS: u64 = 30;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Command {
+    Get,
+    Set,
+    Del,
+}
+
 /// A request without a reply.
 #[derive(Clone, Copy)]
 struct InFlight {
-    writes: bool,
+    command: Command,
     deadline_ms: u64,
 }
 
@@ -50,11 +57,14 @@ struct CacheClient {
     leaves_silently: bool,
     left_open: Vec<Connection>,
     request: Option<InFlight>,
-    /// The numbers of its last write, of the last acknowledged one, and of the last one that a
-    /// surviving gateway has read.
+    /// The numbers of its last write, and of the last acknowledged one.
     sent: u64,
     acknowledged: u64,
-    abandoned: u64,
+    /// Acknowledged SETs since the last DEL. From the second on, they are overwrites.
+    sets_in_a_row: u64,
+    /// The SETs that it has given up and that may run at any time, and whether there is such a DEL.
+    unanswered_sets: BTreeSet<u64>,
+    has_unanswered_del: bool,
 }
 
 impl CacheClient {
@@ -66,17 +76,23 @@ impl CacheClient {
             return;
         };
         let Some(request) = self.request else {
-            let choice = self.rng.below(8);
-            let line = match choice {
-                0 => format!("GET {}", self.key),
-                1 if !self.has_quit => format!("DEL {}", self.key),
-                2..5 if !self.has_quit => format!("SET {} {}", self.key, self.sent + 1),
+            let command = match self.rng.below(8) {
+                0 => Command::Get,
+                1 if !self.has_quit => Command::Del,
+                2..5 if !self.has_quit => Command::Set,
                 _ => return,
             };
-            self.sent += u64::from(choice != 0);
-            connection.send(&line);
+            self.sent += u64::from(command != Command::Get);
+            match command {
+                Command::Get => connection.send(&format!("GET {}", self.key)),
+                Command::Set => connection.send(&format!("SET {} {}", self.key, self.sent)),
+                Command::Del => {
+                    connection.send(&format!("DEL {}", self.key));
+                    self.sets_in_a_row = 0;
+                }
+            }
             self.request = Some(InFlight {
-                writes: choice != 0,
+                command,
                 deadline_ms: world.now_ms() + self.timeout_ms,
             });
             return;
@@ -89,38 +105,46 @@ impl CacheClient {
                 self.left_open
                     .extend(self.connection.take().filter(|_| stays_open));
                 self.has_quit |= self.quits && self.left_open.is_empty();
-                if request.writes && self.gateway != victim {
-                    self.abandoned = self.sent;
+                // A write at a gateway that is declared dead has run by now, or never will.
+                if !stays_open {
+                    self.has_unanswered_del |= request.command == Command::Del;
+                    if request.command == Command::Set {
+                        self.unanswered_sets.insert(self.sent);
+                    }
                 }
             }
-            Poll::Ready(Some(reply)) => self.check_reply(&reply, request.writes),
+            Poll::Ready(Some(reply)) => self.check_reply(&reply, request.command),
         }
         self.request = None;
     }
 
-    fn check_reply(&mut self, reply: &Frame, writes: bool) {
+    fn check_reply(&mut self, reply: &Frame, command: Command) {
         let reply = reply.to_string();
         self.has_reply = true;
         assert!(!reply.starts_with('-'), "G3, {}: {reply}", self.key);
-        if writes {
+        if command == Command::Get {
+            self.check_value(&reply);
+        } else {
             self.acknowledged = self.sent;
+            self.sets_in_a_row += u64::from(command == Command::Set);
             // The request at the frozen gateway now has a write to undo. Further ones would hide
             // that.
             self.has_quit |= !self.left_open.is_empty();
-        } else {
-            self.check_value(&reply, self.acknowledged, "G1");
         }
     }
 
-    fn check_value(&self, reply: &str, oldest: u64, rule: &str) {
-        if reply != "nil" {
+    fn check_value(&self, reply: &str) {
+        let is_allowed = if reply == "nil" {
+            self.sets_in_a_row < 2 || self.has_unanswered_del
+        } else {
             let value: u64 = reply.trim_matches('"').parse().expect("a number");
-            assert!(
-                value >= oldest,
-                "{rule}, {}: the value {value} is read after write {oldest}",
-                self.key
-            );
-        }
+            value >= self.acknowledged || self.unanswered_sets.contains(&value)
+        };
+        assert!(
+            is_allowed,
+            "G1 or G2, {}: {reply} is read after write {}",
+            self.key, self.acknowledged
+        );
     }
 }
 
@@ -173,7 +197,9 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
             request: None,
             sent: 0,
             acknowledged: 0,
-            abandoned: 0,
+            sets_in_a_row: 0,
+            unanswered_sets: BTreeSet::new(),
+            has_unanswered_del: false,
         };
         let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
         run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS / 4);
@@ -203,8 +229,7 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
             let mut reader = scenario.connect(scenario.survivors[0]);
             reader.send(&format!("GET {}", client.key));
             let reply = scenario.reply(&mut reader);
-            client.check_value(&reply, client.acknowledged, "G1");
-            client.check_value(&reply, client.abandoned, "G2");
+            client.check_value(&reply);
         }
         scenario.victim = scenario.world.rng.below(3) as usize;
         scenario.survivors = scenario.world.all_except(&[scenario.victim]);

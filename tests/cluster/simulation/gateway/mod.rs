@@ -3,10 +3,10 @@
 //!
 //! - `connection`: runs the production worker of each node, and connects clients to it.
 //! - `dead_gateway`: the node of the clients' gateway fails.
-//! - `dead_owner`: the owner of their keys fails, or is only busy.
+//! - `dead_owner`: the owner of their keys fails.
 //! - `dead_replica`: the replica of their keys fails.
 //! - `no_lease`: the node of their gateway lacks its lease.
-//! - `late_writes`: the order of writes that have waited, and abandoned invalidations.
+//! - `delays`: a link is slow, or the owner is busy.
 //! - `history`: the history checker for cache clients.
 //! - `keyspace_events`: a subscriber gets the events of all nodes.
 //! - `random`: impatient clients under random faults.
@@ -15,9 +15,9 @@ pub mod connection;
 mod dead_gateway;
 mod dead_owner;
 mod dead_replica;
+mod delays;
 mod history;
 mod keyspace_events;
-mod late_writes;
 mod no_lease;
 mod random;
 
@@ -32,9 +32,9 @@ use connection::Connection;
 pub use dead_gateway::*;
 pub use dead_owner::*;
 pub use dead_replica::*;
+pub use delays::*;
 pub use history::*;
 pub use keyspace_events::*;
-pub use late_writes::*;
 pub use no_lease::*;
 pub use random::*;
 
@@ -59,9 +59,6 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut world = World::empty(seed, false);
         world.has_gateways = true;
-        // Writes from different gateways are ordered by their ages, which are only as exact as the
-        // rates of the clocks.
-        world.has_exact_clocks = true;
         world.sim.set_max_message_latency(Duration::from_millis(1));
         let mut world = world.with_hosts(&[true; 3], 1);
         world.settle(FORM_MS);
@@ -104,15 +101,23 @@ impl Scenario {
     /// Waits for the next reply, and returns its printed form, or [`CLOSED`].
     #[track_caller]
     fn reply(&mut self, client: &mut Connection) -> String {
-        let mut printed = String::new();
-        self.world.wait(SETTLE_MS, "a client gets its reply", |_| {
-            let Poll::Ready(reply) = client.poll_reply() else {
-                return false;
-            };
-            printed = reply.map_or(CLOSED.to_owned(), |reply| reply.to_string());
-            true
-        });
-        printed
+        self.replies(client, 1).remove(0)
+    }
+
+    /// As [`Self::reply`], for several replies.
+    #[track_caller]
+    fn replies(&mut self, client: &mut Connection, count: usize) -> Vec<String> {
+        let mut replies = Vec::new();
+        self.world
+            .wait(SETTLE_MS, "a client gets its replies", |_| {
+                while replies.len() < count
+                    && let Poll::Ready(reply) = client.poll_reply()
+                {
+                    replies.push(reply.map_or(CLOSED.to_owned(), |reply| reply.to_string()));
+                }
+                replies.len() == count
+            });
+        replies
     }
 
     /// Sends the lines as a pipeline, and compares the replies.

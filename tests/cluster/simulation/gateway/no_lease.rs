@@ -9,7 +9,7 @@ use crate::host::NODE_TIMEOUT_MS;
 
 impl Scenario {
     /// Freezes the other nodes, and waits until the lease of the first survivor has ended.
-    pub(super) fn end_lease(&mut self, for_ms: u64) {
+    fn end_lease(&mut self, for_ms: u64) {
         let gateway = self.survivors[0];
         for other in self.world.all_except(&[gateway]) {
             self.world.freeze(other, for_ms);
