@@ -17,6 +17,7 @@ use crate::control::{duplicate_nodes, recovery};
 use crate::probes;
 use crate::pubsub::forwarding;
 use crate::replication::journals::differences;
+use crate::reports;
 use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
@@ -24,7 +25,6 @@ use crate::transport::net::BoxFuture;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
 use crate::transport::threads::run_on;
-use crate::{reports, witnesses};
 use larder_base::limits::{PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{TableChange, TableVersion};
@@ -239,7 +239,6 @@ async fn handle_request(
         RpcRequest::GetVoters => {
             RpcResponse::Voters(node.consensus().status().borrow().voters.clone())
         }
-        RpcRequest::GetStatement => RpcResponse::Statement(witnesses::own_statement(node)),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
         | RpcRequest::PrepareHandOver { table, .. } => {

@@ -26,7 +26,6 @@
 //! - `table_client`: submits slot table changes to the leader, and receives new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `reports`: fetches the reports of other nodes for the overview
-//! - `witnesses`: asks the members whether the answer of a replica may go to a client
 //! - `probes`, `suspicions`: measure the links to slow or unreachable members for the leader
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
@@ -55,4 +54,3 @@ mod table_client;
 mod task_yield;
 pub mod tick;
 pub mod transport;
-mod witnesses;
