@@ -59,6 +59,7 @@ impl fmt::Display for Proposal {
             TableChange::Place(_) => "place",
             TableChange::SetSettings(_) => "set settings",
             TableChange::RaiseLevel(_) => "raise level",
+            TableChange::Diagnose(_) => "diagnose",
             TableChange::PlaceDatabase(_) => "place database",
             TableChange::MoveDatabase { .. } => "move database",
             TableChange::Resume { .. } => "resume",
