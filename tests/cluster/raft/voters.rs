@@ -303,9 +303,10 @@ fn an_isolated_leader_changes_no_voters() {
         }
         let alone = leader.reconfigure_voters(&[leader.id()]).await;
         assert!(alone.is_err(), "{alone:?}");
-        // One voter returns before the other, so that the two cannot elect another leader.
+        // One voter returns before the other and only answers, so that no other leader is elected.
         net.heal();
         net.partition(&others[1..]);
+        net.mute(others[0]);
         // Commits everything in the leader's log first.
         net.propose(&TableChange::Join(member(7)))
             .await
