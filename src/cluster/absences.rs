@@ -12,9 +12,9 @@ use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 
-/// Leases after the end of an outage within which a leader finds the members that have not returned
-/// from it.
-const OUTAGE_LEASES: u64 = 3;
+/// Time after the end of an outage within which a leader finds the members that have not returned
+/// from it, in multiples of the shortest outage.
+const AFTERMATH_FACTOR: u64 = 3;
 
 /// The times for which slots without another copy wait for their member, in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ struct Wait {
 /// The begins of the absences and the last outage, as this node has seen them.
 #[derive(Debug)]
 pub struct Absences {
-    lease_ms: u64,
+    outage_min_ms: u64,
     /// `None` without a cluster.
     generation: Option<Generation>,
     /// Whether this node has had no lease since the last recovery.
@@ -63,7 +63,7 @@ pub struct Absences {
     /// Last time with a lease, or without a cluster; `None` for a restarted process before its
     /// first lease.
     leased_ms: Option<u64>,
-    /// Last time at which this node had been without a lease for longer than a lease lasts.
+    /// Last time at which this node had been without a lease for longer than `outage_min_ms`.
     outage_ms: Option<u64>,
     waits: BTreeMap<NodeId, Wait>,
     /// The furthest progress that each listed process has reported.
@@ -71,10 +71,11 @@ pub struct Absences {
 }
 
 impl Absences {
-    /// The state of a process with leases of this length that has just started.
-    pub fn new(lease_ms: u64) -> Self {
+    /// The state of a process that has just started. A longer time than `outage_min_ms` without a
+    /// lease is an outage. It must be at least as long as a lease.
+    pub fn new(outage_min_ms: u64) -> Self {
         Self {
-            lease_ms,
+            outage_min_ms,
             generation: None,
             is_recovering: false,
             recovery_ms: None,
@@ -102,7 +103,7 @@ impl Absences {
         }
         if self
             .leased_ms
-            .is_none_or(|leased_ms| now_ms > leased_ms + self.lease_ms)
+            .is_none_or(|leased_ms| now_ms > leased_ms + self.outage_min_ms)
         {
             self.outage_ms = Some(now_ms);
             self.waits.clear();
@@ -129,7 +130,7 @@ impl Absences {
     /// Whether the members that are found missing now have been missing since an outage or a
     /// recovery.
     fn follows(&self, event_ms: Option<u64>, now_ms: u64) -> bool {
-        event_ms.is_some_and(|event_ms| now_ms < event_ms + OUTAGE_LEASES * self.lease_ms)
+        event_ms.is_some_and(|event_ms| now_ms < event_ms + AFTERMATH_FACTOR * self.outage_min_ms)
     }
 
     /// Begins the wait for a process again if its snapshot has made progress, and those for the

@@ -34,7 +34,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut table = node.consensus().table();
     let mut voters_at_ns = 0;
     let mut was_leader = false;
-    let mut absences = Absences::new(node.local().lease_ns() / 1_000_000);
+    let mut absences = Absences::new(node.local().patience_ms());
     loop {
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
