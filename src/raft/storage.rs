@@ -48,10 +48,9 @@ pub struct RaftStorage {
 pub enum WriteMode {
     /// A thread for blocking work, because a disk is slow.
     Background,
-    /// The calling thread: in a simulation no other thread may affect the timing.
-    Blocking,
-    /// As `Blocking`, after a pause of so many ms, with which a simulation makes the disk slow.
-    Delayed(Arc<AtomicU64>),
+    /// The calling thread: in a simulation no other thread may affect the timing. Each write
+    /// first waits for so many ms, with which the simulation makes the disk slow.
+    Blocking(Arc<AtomicU64>),
 }
 
 struct Shared {
@@ -201,8 +200,7 @@ impl RaftStorage {
             let write = move || file.write(&encode(&state)?);
             let result = match writing {
                 WriteMode::Background => run_blocking(write).await,
-                WriteMode::Blocking => write(),
-                WriteMode::Delayed(pause_ms) => {
+                WriteMode::Blocking(pause_ms) => {
                     let pause = Duration::from_millis(pause_ms.load(Ordering::Relaxed));
                     if !pause.is_zero() {
                         tokio::time::sleep(pause).await;

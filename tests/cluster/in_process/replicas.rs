@@ -124,7 +124,7 @@ impl Pair {
             zone: String::new(),
             weight: 1,
             dir: None,
-            write_mode: WriteMode::Blocking,
+            write_mode: WriteMode::Blocking(Arc::default()),
         };
         let threads = NodeThreads::new(vec![Handle::current(); 2]);
         start(hub, settings, Arc::new(TcpNet), threads, rng)

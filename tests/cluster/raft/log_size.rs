@@ -1,6 +1,7 @@
 //! The log and the state file stay short, however large the entries are.
 
 use std::fs;
+use std::sync::Arc;
 
 use larder::base::format::FormatLevels;
 use larder::base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
@@ -36,7 +37,7 @@ async fn open(net: &Net, dirs: &[TempDir]) -> Vec<RaftStorage> {
         let known = FormatLevels::default();
         let storage = node_identity::open(
             Some(dir.path()),
-            WriteMode::Blocking,
+            WriteMode::Blocking(Arc::default()),
             known,
             0,
             &mut Rng::seeded(seed),

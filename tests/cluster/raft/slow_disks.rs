@@ -33,9 +33,9 @@ impl Voters {
         let mut storages = Vec::new();
         for number in 0..count {
             let mode = if number < fast {
-                WriteMode::Blocking
+                WriteMode::Blocking(Arc::default())
             } else {
-                WriteMode::Delayed(Arc::clone(&write_ms))
+                WriteMode::Blocking(Arc::clone(&write_ms))
             };
             let path = dir.path().join(number.to_string());
             let storage =

@@ -188,7 +188,7 @@ impl Host {
                 .unwrap_or_default(),
             weight: 1,
             dir: dir.as_ref().map(|dir| dir.path().to_owned()),
-            write_mode: WriteMode::Delayed(ailments.disk_write_ms(ip)),
+            write_mode: WriteMode::Blocking(ailments.disk_write_ms(ip)),
         };
         let net = SimNet {
             ip,
