@@ -41,6 +41,27 @@ pub enum Ailment {
     },
 }
 
+impl Ailment {
+    /// Any ailment, from a slight to a grave one.
+    pub fn random(rng: &mut Rng) -> Self {
+        match rng.below(5) {
+            0 => Self::Delay {
+                round_trip_ms: 20 + rng.below(600),
+            },
+            1 => Self::Loss {
+                percent: 5 + rng.below(26),
+            },
+            2 => Self::NarrowLink {
+                mbit_per_s: 1 + rng.below(10),
+            },
+            3 => Self::CpuQuota,
+            _ => Self::SlowDisk {
+                fsync_ms: 20 + rng.below(481),
+            },
+        }
+    }
+}
+
 #[derive(Default)]
 struct Machine {
     ailment: Option<Ailment>,

@@ -207,21 +207,7 @@ impl Faults {
 
     /// Makes a machine sick until the network is healed.
     fn sicken(&mut self, world: &World) {
-        let ailment = match self.rng.below(5) {
-            0 => Ailment::Delay {
-                round_trip_ms: 20 + self.rng.below(600),
-            },
-            1 => Ailment::Loss {
-                percent: 5 + self.rng.below(26),
-            },
-            2 => Ailment::NarrowLink {
-                mbit_per_s: 1 + self.rng.below(10),
-            },
-            3 => Ailment::CpuQuota,
-            _ => Ailment::SlowDisk {
-                fsync_ms: 20 + self.rng.below(481),
-            },
-        };
+        let ailment = Ailment::random(&mut self.rng);
         world.sicken(&[self.any(world)], ailment);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each client has a key of its own, and sends one request at a time to any gateway. After a
 //! timeout or a closed connection, it goes on at another one. Its values count upwards. One node
-//! after the other is killed, loses power or is frozen.
+//! after the other is killed, loses power or is frozen. Every other one has been sick before.
 //!
 //! - G1: a failover loses no acknowledged overwrite or deletion. Only a write that its client has
 //!   given up may follow it. A write that has only created its key may be lost.
@@ -16,12 +16,15 @@ use larder::base::rng::Rng;
 
 use super::connection::Connection;
 use super::{DELIVERY_MS, FREEZE_MS, Scenario};
+use crate::ailments::Ailment;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{SETTLE_MS, World, case_of};
 use support::frame::Frame;
 
 const CLIENTS: u64 = 48;
 const FAULTS: usize = 2;
+/// Longest time for which a machine is sick before it fails. Some have stepped aside by then.
+const SICK_MAX_MS: u64 = 7_000;
 /// Time before a crash from which the messages of the victim wait until its restart, or are lost
 /// with its power.
 const UNSENT_MS: u64 = 30;
@@ -207,6 +210,13 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
             clients.iter().all(|client| client.acknowledged > 0),
             "a healthy cluster answers every client"
         );
+        if scenario.world.rng.below(2) == 0 {
+            let ailment = Ailment::random(&mut scenario.world.rng);
+            let sick_ms = scenario.world.rng.below(SICK_MAX_MS);
+            scenario.world.sicken(&[scenario.victim], ailment);
+            run_clients(&mut scenario, &mut clients, sick_ms);
+        }
+
         // A short freeze causes no failover.
         let outage_ms = scenario.world.rng.below(FREEZE_MS);
         if scenario.kills {
@@ -220,6 +230,7 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
             scenario.world.freeze(scenario.victim, outage_ms);
         }
         run_clients(&mut scenario, &mut clients, outage_ms);
+        scenario.world.cure();
         if scenario.kills {
             scenario.restart();
         }
