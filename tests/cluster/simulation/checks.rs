@@ -211,6 +211,11 @@ impl Seen {
         &self.newest
     }
 
+    /// Whether the newest table lists a present member as sick.
+    pub fn has_sick_member(&self) -> bool {
+        self.newest.present().any(|member| member.is_sick())
+    }
+
     /// The first condition that a healthy cluster would meet and this one does not.
     pub fn missing(&self, hosts: &[Host]) -> Option<String> {
         let nodes: Vec<_> = hosts

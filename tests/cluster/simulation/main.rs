@@ -17,7 +17,8 @@
 //! - S7: No slot starts empty while a node with its keys may still return (R13).
 //! - S8: There is one cluster.
 //! - S9: After all faults have ended, each slot is served by the node that the placement chose, and
-//!   has all its replicas. There is one leader, and published messages reach all nodes.
+//!   has all its replicas. There is one leader and no sick node, and published messages reach all
+//!   nodes.
 //! - S10: Published messages arrive at most once, in the order of their publisher.
 //! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has
 //!   invalidated. A [script](caching) checks this.
@@ -117,6 +118,8 @@ const FILLERS: usize = 1_200;
 const TROUBLE_MS: u64 = 25_000;
 /// Longest time until the cluster is healthy after the last fault, in virtual time.
 const SETTLE_MS: u64 = 30_000;
+/// Longest time until a node that has stepped aside returns, after one relapse.
+const RETURN_MS: u64 = 120_000;
 /// Longest time until the first slot table without faults, in virtual time.
 const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
@@ -570,6 +573,9 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     let settled_ms = world.settle(refusal_ms + SETTLE_MS);
     world.clients.read_all(&world.hosts, &world.seen);
     world.wait_for_delivery();
+    world.wait(RETURN_MS, "S9: all sick nodes return", |world| {
+        !world.seen.has_sick_member()
+    });
     world.log(&format!("settled after {settled_ms} ms"));
     let World {
         clients,

@@ -5,6 +5,7 @@ use larder::base::limits::{PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK
 
 use crate::failover::{NEW_LEADER_MS, PROMISED_MS, PROMISED_SILENCE_MS};
 use crate::faults::heal;
+use crate::host::Host;
 use crate::{Roles, SETTLE_MS, World};
 
 /// Shortest duration of a fault.
@@ -114,26 +115,33 @@ pub fn a_leader_that_cannot_send_is_replaced(seed: u64) {
     cut_off(world, &[roles.leader], Dropped::Outgoing, NEW_LEADER_MS);
 }
 
-/// The node renews its lease through another voter (R11). No slot changes its owner.
+/// The node renews its lease through another voter (R11). No slot changes its owner until one
+/// end of the link steps aside.
 pub fn a_node_cut_off_only_from_the_leader_keeps_serving(seed: u64) {
     let (mut world, roles) = start(seed, 4);
     let node = roles.non_voters[0];
     let owners = world.seen.newest().owners();
     world.partition(&[roles.leader], &[node]);
     let all = world.all_except(&[]);
-    world.watch(FAULT_MS, "all slots are served", |world| {
-        world.serve_all(&all)
+    world.wait(SETTLE_MS, "a node is found sick", |world| {
+        assert!(world.serve_all(&all), "some slots are not served");
+        world.seen.has_sick_member()
     });
     assert!(
         world.seen.newest().owners() == owners,
         "slots have changed their owner"
     );
-    assert_eq!(world.seen.deaths, 0);
     assert_eq!(world.leader(), Some(roles.leader));
     assert!(
         world.seen.newest().under_replicated() > 0,
         "the two nodes still replicate each other"
     );
+
+    world.watch(FAULT_MS, "all nodes have their leases", |world| {
+        world.hosts.iter().all(Host::is_leased)
+    });
+    world.settle(SETTLE_MS);
+    assert_eq!(world.seen.deaths, 0);
     world.clients.read_all(&world.hosts, &world.seen);
 }
 
@@ -146,7 +154,7 @@ pub fn a_node_that_reaches_only_one_voter_does_not_flap(seed: u64) {
         world.seen.deaths <= 1
     });
     assert!(
-        world.seen.missing(&world.hosts).is_some(),
+        world.seen.has_sick_member() || world.seen.missing(&world.hosts).is_some(),
         "the partition had no effect"
     );
     let deaths = world.seen.deaths;
