@@ -315,7 +315,7 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
     // Opens the links to the owner. A suspended node would answer no handshake, and so receive no
     // command.
-    clients[0].check_all(&format!("EXISTS {key} => 0\nBLPOP {key} 0.001 => nil"));
+    clients[0].check_all(&format!("DEL {key} => 0\nBLPOP {key} 0.001 => nil"));
     cluster.signal(2, "STOP");
     let began = Instant::now();
     for (client, line) in clients.iter_mut().zip([

@@ -59,6 +59,8 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut world = World::empty(seed, false);
         world.has_gateways = true;
+        // The scripts measure the gateway's deadlines by the time of the world.
+        world.has_exact_clocks = true;
         world.sim.set_max_message_latency(Duration::from_millis(1));
         let mut world = world.with_hosts(&[true; 3], 1);
         world.settle(FORM_MS);

@@ -56,6 +56,7 @@ pub fn requests_wait_until_their_node_has_a_lease_again(seed: u64) {
 }
 
 pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
+    const PAUSE_MS: u64 = 2_000;
     let mut scenario = Scenario::new(seed);
     let gateway = scenario.survivors[0];
     let tag = scenario.tag_of(gateway);
@@ -97,7 +98,7 @@ pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
             (hold_ms..hold_ms + DELIVERY_MS).contains(&waited_ms),
             "{waited_ms} ms"
         );
-        scenario.world.pass(NODE_TIMEOUT_MS);
+        scenario.world.pass(PAUSE_MS);
     }
     let not_placed = "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status";
     assert_eq!(scenario.reply(&mut unplaced), not_placed);
