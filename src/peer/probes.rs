@@ -48,7 +48,10 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
     loop {
         tick::within_ms(ROUND_MS).await;
         let is_leader = node.consensus().status().borrow().is_leader;
-        if !is_leader || !node.is_leased() {
+        // A slow leader has short gaps between its leases, and must still find itself sick.
+        let lease_end_ns = node.hub().cluster.router.lease_until_ns();
+        let has_quorum = node.clock().boot_ns() < lease_end_ns + node.local().lease_ns();
+        if !is_leader || !has_quorum {
             node.judge().lock().adjourn(node.now_ms());
             continue;
         }
@@ -195,7 +198,8 @@ impl Prober<'_> {
         while clock.boot_ns() < end_ns {
             let sent_ns = clock.boot_ns();
             measurement.has_failed = if needs_connection {
-                timeout(RESPONSE_TIMEOUT, rpc.pool().probe(peer.peer_address)).await != Ok(true)
+                // A connection takes two round trips.
+                timeout(2 * RESPONSE_TIMEOUT, rpc.pool().probe(peer.peer_address)).await != Ok(true)
             } else if needs_load {
                 let load = vec![0; LOAD_BYTES];
                 rpc.call_bulk(peer.id, &request, &load, RESPONSE_TIMEOUT)

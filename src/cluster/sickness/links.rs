@@ -106,7 +106,7 @@ impl MeasuredLinks {
 
     /// The links that are much slower than the typical one, in both directions. That is the median
     /// of each member's fastest link, which a sick minority does not change.
-    fn slow(&self, table: &SlotTable) -> BTreeSet<Link> {
+    pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<Link> {
         let mut times_ns = BTreeMap::new();
         let mut fastest_ns = BTreeMap::new();
         for (&link, _) in self.between_present(table) {
@@ -135,11 +135,6 @@ impl MeasuredLinks {
         let mut bad = self.slow(table);
         bad.extend(self.broken(table, 0));
         bad
-    }
-
-    /// Whether none of the bad links of a member is merely slow.
-    pub(super) fn is_only_silent(&self, table: &SlotTable, id: NodeId) -> bool {
-        !self.slow(table).iter().any(|link| link.has_end(id))
     }
 
     /// The links that have had no answer for this long, or since the table has listed them.

@@ -135,23 +135,23 @@ impl Judge {
 
         let observation_ms = Limits::of_table(table).observation_ms;
         let broken = self.links.broken(table, observation_ms);
+        let slow = self.links.slow(table);
         let mut sick = Vec::new();
         for member in &table.members {
             let Some(case) = self.cases.get(&member.process()) else {
                 continue;
             };
             let lasted_ms = now_ms.saturating_sub(case.since_ms);
-            let is_cut_off = broken.iter().any(|link| link.has_end(member.id));
             let sickness = match member.sickness {
                 Some(_) if !case.is_suspect && lasted_ms >= case.return_ms => continue,
                 None if !member.is_active() || !case.is_suspect || lasted_ms < observation_ms => {
                     continue;
                 }
                 Some(known) => known,
-                None if is_cut_off => Sickness::CutOff,
-                // The link is about to count as broken, or to answer again.
-                None if self.links.is_only_silent(table, member.id) => continue,
-                None => Sickness::Slow,
+                None if slow.iter().any(|link| link.has_end(member.id)) => Sickness::Slow,
+                None if broken.iter().any(|link| link.has_end(member.id)) => Sickness::CutOff,
+                // A silent link is about to count as broken, or to answer again.
+                None => continue,
             };
             sick.push((case.is_suspect, member, sickness));
         }

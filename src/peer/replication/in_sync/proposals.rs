@@ -10,7 +10,7 @@ use larder_cluster::copies::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
-use larder_cluster::slot_table::{Member, TableChange};
+use larder_cluster::slot_table::{Sickness, TableChange};
 
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
 /// second.
@@ -128,12 +128,13 @@ impl InSyncSets {
     fn may_remove(&self, replica: &Replica) -> bool {
         let node = &self.node;
         let id = replica.process.id;
-        let is_sick = |id| self.table.member(id).is_some_and(Member::is_sick);
-        if node.streams().is_gone(replica.process)
-            || is_sick(id)
-            || self.table.is_link_broken(node.id(), id)
-        {
+        let sickness = |id| self.table.member(id)?.sickness;
+        if node.streams().is_gone(replica.process) || sickness(id).is_some() {
             return true;
+        }
+        if let Some(own) = sickness(node.id()) {
+            // Its slots can go around a broken link only without that replica.
+            return own == Sickness::CutOff && self.table.is_link_broken(node.id(), id);
         }
 
         let limits = node.limits();
@@ -143,7 +144,7 @@ impl InSyncSets {
         // nodes. Replies must not wait for ever then.
         let is_overdue =
             node.clock().boot_ns() > replica.responsive_ns + 2 * limits.observation_ms * 1_000_000;
-        !is_sick(node.id()) && (is_well || is_overdue)
+        is_well || is_overdue
     }
 
     fn log_lost_replicas(&self) {
