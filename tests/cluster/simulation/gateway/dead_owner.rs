@@ -270,7 +270,18 @@ pub fn a_held_request_needs_the_present_permissions(seed: u64) {
         &format!("AUTH shop any\nMULTI\nINCR {key}\nEXEC"),
         &["OK", "OK", "QUEUED"],
     );
-    scenario.check_at_survivor("ACL SETUSER shop resetkeys", &["OK"]);
+
+    // If the victim was the leader, the change waits for the same election as the failover. The
+    // held requests could rightly run before it.
+    let [gateway, other] = [0, 1].map(|at| scenario.survivors[at]);
+    scenario.world.hosts[gateway].is_busy = true;
+    scenario.check(
+        &mut scenario.connect(other),
+        "ACL SETUSER shop resetkeys",
+        &["OK"],
+    );
+    scenario.world.hosts[gateway].is_busy = false;
+
     for client in [&mut single, &mut transaction] {
         let reply = scenario.reply(client);
         assert!(reply.starts_with("-NOPERM "), "{reply}");
