@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use support::client::Client;
-use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::Cluster;
 
 /// Time between two reads at the healthy node.
 const READ_PERIOD: Duration = Duration::from_millis(20);
@@ -13,7 +13,13 @@ const READ_PERIOD: Duration = Duration::from_millis(20);
 /// Runs the slow command on the leader, and causes `event` with the number of a follower. The other
 /// follower must serve throughout, and the leader must declare only `deaths` nodes dead.
 fn check_slow_command_during(deaths: usize, event: impl FnOnce(&mut Cluster, usize)) {
-    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
+    // A busy machine must not cost a node its lease.
+    let flags = [
+        "--cluster-node-timeout",
+        "4000",
+        "--enable-debug-command",
+        "yes",
+    ];
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
     let busy = cluster.leader();
@@ -25,7 +31,7 @@ fn check_slow_command_during(deaths: usize, event: impl FnOnce(&mut Cluster, usi
     sleeper.check("MULTI", "OK");
     // With DBSIZE, the transaction locks all shards.
     sleeper.check("DBSIZE", "QUEUED");
-    sleeper.check("DEBUG SLEEP 8", "QUEUED");
+    sleeper.check("DEBUG SLEEP 12", "QUEUED");
     sleeper.send_line("EXEC");
     let command = thread::spawn(move || sleeper.try_receive());
 
