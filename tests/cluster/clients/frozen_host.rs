@@ -1,9 +1,9 @@
 //! With the settings of docs/guides/clients.md, cluster clients notice a host that answers nothing.
 //!
-//! In the mode `frozen`, a program writes keys on all nodes and prints `filled`. The test suspends a
-//! node, and ends standard input. The program then starts an exchange of its keys again and again,
-//! and prints `: ok` when one has succeeded. Each client has a cluster of its own, so that the time
-//! is its own, too.
+//! In the mode `frozen`, a program writes keys on all nodes and prints `filled`. The test suspends
+//! a node, and ends standard input. The program then starts an exchange of its keys again and
+//! again, and prints `: ok` when one has succeeded. Each client has a cluster of its own, so that
+//! the time is its own, too.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
