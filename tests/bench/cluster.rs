@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use support::client::Client;
-use support::cluster::{Cluster, ClusterClient, LINGER, SHORT_TIMEOUT};
+use support::cluster::{Cluster, ClusterClient, DEFAULT_TIMEOUT_MS, LINGER};
 use support::frame::Frame;
 
 use hold::hold;
@@ -53,7 +53,7 @@ fn start(nodes: usize, flags: &[&str]) -> Cluster {
     Cluster::start(
         nodes,
         &[
-            SHORT_TIMEOUT,
+            &["--cluster-node-timeout", DEFAULT_TIMEOUT_MS][..],
             LINGER,
             &["--cluster-replicas", &replicas],
             flags,

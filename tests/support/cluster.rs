@@ -46,10 +46,22 @@ pub const SECRET: &str = "3f9c1e7a5b2d8064c7e1a9f3b5d70286e4c0a8f1d3b597624e8c0a
 const METRICS_PORT: &str = "9121";
 /// The `cluster-node-timeout` of a test that does not ask for another.
 pub const PATIENT_TIMEOUT_MS: &str = "30000";
-/// Flags for the product's node timeout, for a test that waits until a failure is detected.
-pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "750"];
+/// The product's `cluster-node-timeout`.
+pub const DEFAULT_TIMEOUT_MS: &str = "750";
+/// Flags for a test that waits until a failure is detected. At night that is the product's node
+/// timeout. In the other runs, dozens of unoptimized nodes share the cores, so it is 2 s.
+pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "{short}"];
 /// Flags for the product's linger, for a test whose clients must stay served while a node leaves.
 pub const LINGER: &[&str] = &["--cluster-linger", "5"];
+
+/// The node timeout of [`SHORT_TIMEOUT`].
+fn short_timeout_ms() -> &'static str {
+    if crate::nightly::is_nightly() {
+        DEFAULT_TIMEOUT_MS
+    } else {
+        "2000"
+    }
+}
 
 /// Server processes that form a cluster. Flags may contain `{dir}` for the node's directory, `{ip}`
 /// for its address and `{first}` for the address of the first node.
@@ -293,7 +305,12 @@ impl Cluster {
             "--save",
             "",
         ]);
-        command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "750"]);
+        command.args([
+            "--cluster-enabled",
+            "yes",
+            "--cluster-node-timeout",
+            short_timeout_ms(),
+        ]);
         command.args(["--repl-diskless-sync-delay", "0"]);
         command
     }
@@ -348,6 +365,7 @@ impl Cluster {
             .args(self.flags.iter().map(|flag| {
                 let flag = flag.replace("{dir}", &node.dir.display().to_string());
                 flag.replace("{ip}", &node.ip.to_string())
+                    .replace("{short}", short_timeout_ms())
                     .replace("{first}", &self.nodes[0].ip.to_string())
             }));
         command

@@ -7,8 +7,8 @@ use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{BROKEN_LINKS_MAX, Link};
 use crate::slot_table::{Member, SlotTable};
 
-/// Time for which a measurement counts. It is shorter than the leader's observation, so that a single
-/// slow round makes nobody sick.
+/// Time for which a measurement counts. It is shorter than the leader's observation, so that a
+/// single slow round makes nobody sick.
 const WINDOW_MS: u64 = 3_000;
 /// Measurements that are kept of one link. Fewer arrive in that time.
 const ROUNDS_MAX: usize = 16;
