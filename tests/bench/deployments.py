@@ -1,23 +1,26 @@
 """Two ways to survive the failure of a server, each behind HAProxy: three nodes of Larder, and Redis with Sentinel.
 
-Both have their servers on free ports of loopback, and declare a server dead after the same time.
+Both have their servers on free ports of loopback or of three machines, and declare a server dead after the same time.
 """
 import contextlib
 import csv
 import os
 import pathlib
 import re
+import shutil
 import signal
 import subprocess
 import tempfile
 import time
 
-from harness import Client, Server, larder_cluster, reserve_port
+from harness import ON_LOOPBACK, Client, Server, larder_cluster, reserve_port
 
 SHIPPED_CONFIGURATION = pathlib.Path(__file__).resolve().parents[2] / "docker/haproxy/haproxy.cfg"
 FAULTS = {"kill -9": signal.SIGKILL, "SIGSTOP": signal.SIGSTOP}
 # Larder's default, and Sentinel's down-after-milliseconds.
-NODE_TIMEOUT_MS = 2000
+NODE_TIMEOUT_MS = 750
+# Sentinel gives up a failover after this time, and tries again after twice as long. It asks the replicas only once a second.
+SENTINEL_ATTEMPT_MS = 2000
 # It ends the wait for something that will never happen.
 LIMIT_SECONDS = 60
 
@@ -40,6 +43,10 @@ def wait_until(what, condition):
 
 class Deployment(contextlib.ExitStack):
     """Within a `with` block, its `servers` run, and HAProxy leads to them at `port`."""
+
+    def __init__(self, machines):
+        super().__init__()
+        self.machines = machines
 
     def __enter__(self):
         with contextlib.ExitStack() as on_failure:
@@ -70,12 +77,16 @@ class Deployment(contextlib.ExitStack):
         return {int(row["svname"]): row["status"] for row in csv.DictReader(client.socket.makefile())}
 
     def fail(self, server, fault):
-        """Returns when the signal has taken effect."""
+        """Returns when the signal has taken effect. The machine of a suspended server falls silent, too, as if it were powered off."""
         server.process.send_signal(fault)
         os.waitid(os.P_PID, server.process.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
+        if server.machine and fault == signal.SIGSTOP:
+            server.machine.disconnect()
 
     def bring_back(self, server):
         """Restarts a killed server, or wakes a suspended one."""
+        if server.machine:
+            server.machine.reconnect()
         if server.process.poll() is None:
             server.process.send_signal(signal.SIGCONT)
         else:
@@ -84,20 +95,22 @@ class Deployment(contextlib.ExitStack):
 
 
 class Larder(Deployment):
-    def __init__(self, program, *flags):
-        super().__init__()
-        self.program, self.flags = str(program), ["--threads", 1, "--maxmemory", "256mb", *flags]
+    settling_limit_seconds = LIMIT_SECONDS
+
+    def __init__(self, program, *flags, machines=ON_LOOPBACK):
+        super().__init__(machines)
+        self.program, self.flags = os.path.abspath(shutil.which(program) or program), ["--threads", 1, "--maxmemory", "256mb", *flags]
 
     def start_servers(self):
-        self.servers = self.enter_context(larder_cluster(self.program, *self.flags))
+        self.servers = self.enter_context(larder_cluster(self.program, *self.flags, machines=self.machines))
 
     def with_servers(self, configuration):
-        lines = [f"    server {node.port} 127.0.0.1:{node.gateway_port} port {node.metrics_port}" for node in self.servers]
+        lines = [f"    server {node.port} {node.address(node.gateway_port)} port {node.metrics_port}" for node in self.servers]
         return re.sub(r"(?m)^ +server-template .*", "\n".join(lines), configuration)
 
     def wait_until_settled(self):
         for node in self.servers:
-            command = [self.program, "cluster", "wait", "-p", node.port, "--size", len(self.servers), "--timeout", LIMIT_SECONDS]
+            command = [self.program, "cluster", "wait", "-h", node.host, "-p", node.port, "--size", len(self.servers), "--timeout", self.settling_limit_seconds]
             subprocess.run(map(str, command), stdout=subprocess.DEVNULL, check=True)
         wait_until("HAProxy uses all nodes", lambda: set(self.states("ready").values()) == {"UP"})
 
@@ -137,28 +150,38 @@ class Larder(Deployment):
         return all(serves_without_victim(node.connect()) for node in self.servers if node is not victim)
 
 
-class Sentinel(Deployment):
-    """A primary, two replicas and three Sentinels."""
+class LarderForManyHosts(Larder):
+    """The callers stand for many hosts, which HAProxy would spread over the nodes. Here they have one address."""
 
-    def __init__(self, *flags):
-        super().__init__()
+    # A full node that returns empty needs minutes for its copies.
+    settling_limit_seconds = 1800
+
+    def with_servers(self, configuration):
+        return super().with_servers(configuration).replace("balance source", "balance roundrobin")
+
+
+class Sentinel(Deployment):
+    """A primary, two replicas and three Sentinels, which run beside the clients."""
+
+    def __init__(self, *flags, machines=ON_LOOPBACK):
+        super().__init__(machines)
         self.flags = ["--bind", "127.0.0.1", "--repl-diskless-sync-delay", 0, *flags]
 
     def start_servers(self):
-        primary = self.start_redis()
-        self.servers = [primary, *[self.start_redis("--replicaof", "127.0.0.1", primary.port) for _ in range(2)]]
+        primary = self.start_redis(self.machines[0])
+        self.servers = [primary, *[self.start_redis(machine, "--replicaof", primary.host, primary.port) for machine in self.machines[1:]]]
         wait_until("the replicas are in sync", self.has_replicas)
         self.sentinel_ports = [reserve_port() for _ in range(3)]
         for port in self.sentinel_ports:
             path = self.folder / f"sentinel-{port}.conf"
             path.write_text(
-                f"port {port}\nbind 127.0.0.1\nsentinel monitor cache 127.0.0.1 {primary.port} 2\n"
-                f"sentinel down-after-milliseconds cache {NODE_TIMEOUT_MS}\nsentinel failover-timeout cache {NODE_TIMEOUT_MS}\n"
+                f"port {port}\nbind 127.0.0.1\nsentinel announce-ip 127.0.0.1\nsentinel monitor cache {primary.host} {primary.port} 2\n"
+                f"sentinel down-after-milliseconds cache {NODE_TIMEOUT_MS}\nsentinel failover-timeout cache {SENTINEL_ATTEMPT_MS}\n"
             )
             self.start("redis-server", path, "--sentinel")
 
-    def start_redis(self, *flags):
-        return self.enter_context(Server("redis-server", "--dir", tempfile.mkdtemp(dir=self.folder), *self.flags, *flags))
+    def start_redis(self, machine, *flags):
+        return self.enter_context(Server("redis-server", "--dir", tempfile.mkdtemp(dir=self.folder), *self.flags, *flags, machine=machine))
 
     def with_servers(self, configuration):
         """The timeouts are those for Larder. A probe also asks a Sentinel, because an old primary that returns still claims its role."""
@@ -168,13 +191,13 @@ class Sentinel(Deployment):
             lines += [
                 f"backend redis-{server.port}",
                 "option tcp-check",
-                f"tcp-check connect port {self.sentinel_ports[0]}",
+                f"tcp-check connect addr 127.0.0.1 port {self.sentinel_ports[0]}",
                 r'tcp-check send "SENTINEL GET-MASTER-ADDR-BY-NAME cache\r\n"',
                 f"tcp-check expect string {server.port}",
                 "tcp-check connect",
                 r'tcp-check send "PING\r\n"',
                 "tcp-check expect string +PONG",
-                f"server {server.port} 127.0.0.1:{server.port}",
+                f"server {server.port} {server.address()}",
             ]
         return "\n".join(lines)
 

@@ -9,6 +9,8 @@ import time
 MB = 1 << 20
 # A full Redis 8.8 refuses a write now and then, although it may evict. The benchmarks go on without that key.
 REDIS_OOM = b"-OOM command not allowed when used memory > 'maxmemory'."
+# Three servers without machines of their own, which machines.py would provide.
+ON_LOOPBACK = (None, None, None)
 
 
 def encode(*words):
@@ -52,9 +54,15 @@ class Client:
 class Server:
     """Larder, redis-server or valkey-server on a free port. It has loaded its snapshot when the `with` block begins."""
 
-    def __init__(self, program, *flags, password="", wrapper=()):
+    host = "127.0.0.1"
+
+    def __init__(self, program, *flags, password="", wrapper=(), machine=None):
         self.port, self.password = reserve_port(), password
         own = ["--save", ""] if program.endswith("-server") else ["--metrics-port", 0]
+        self.machine = machine
+        if machine:
+            self.host, wrapper = machine.host, [*machine.wrapper, *wrapper]
+            flags = [*flags, "--bind", self.host, "--protected-mode", "no"]
         words = [program, "--port", self.port, "--requirepass", password, "--enable-debug-command", "yes", *own, *flags]
         self.process = subprocess.Popen([*wrapper, *map(str, words)], stdout=subprocess.DEVNULL)
 
@@ -75,8 +83,11 @@ class Server:
     def is_ready(self):
         return self.info("loading") == "0"
 
+    def address(self, port=None):
+        return f"{self.host}:{port or self.port}"
+
     def connect(self, port=None):
-        client = Client(port or self.port)
+        client = Client(port or self.port, self.host)
         if self.password:
             client.call("AUTH", self.password)
         return client
@@ -98,18 +109,20 @@ class Server:
 
 
 @contextlib.contextmanager
-def larder_cluster(program, *flags, wrapper=()):
+def larder_cluster(program, *flags, wrapper=(), machines=ON_LOOPBACK):
     """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
-    cluster_ports = [reserve_port() for _ in range(3)]
-    formation = ["--cluster-seeds", " ".join(f"127.0.0.1:{port}" for port in cluster_ports), "--cluster-bootstrap-expect", 3]
+    cluster_ports = [reserve_port() for _ in machines]
+    seeds = [f"{machine.host if machine else Server.host}:{port}" for machine, port in zip(machines, cluster_ports)]
+    formation = ["--cluster-seeds", " ".join(seeds), "--cluster-bootstrap-expect", 3]
     with contextlib.ExitStack() as stack:
         nodes = []
-        for cluster_port in cluster_ports:
+        for machine, cluster_port in zip(machines, cluster_ports):
             gateway_port, metrics_port = reserve_port(), reserve_port()
             ports = ["--cluster-port", cluster_port, "--gateway-port", gateway_port, "--metrics-port", metrics_port]
-            node = Server(program, *ports, *formation, *flags, wrapper=wrapper)
+            own = ["--dir", ".", "--metrics-bind", machine.host, "--cluster-secret", "secret" * 8] if machine else []
+            node = Server(program, *ports, *formation, *own, *flags, wrapper=wrapper, machine=machine)
             node.gateway_port, node.metrics_port = gateway_port, metrics_port
             nodes.append(stack.enter_context(node))
         for node in nodes:
-            subprocess.run([program, "cluster", "wait", "-p", str(node.port), "--size", "3"], stdout=subprocess.DEVNULL, check=True)
+            subprocess.run([program, "cluster", "wait", "-h", node.host, "-p", str(node.port), "--size", "3"], stdout=subprocess.DEVNULL, check=True)
         yield nodes

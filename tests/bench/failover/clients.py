@@ -25,7 +25,6 @@ class Outcome:
     errors: int = 0
     # From the start of a call to the next reply, also across failed calls.
     longest_wait: float = 0
-    reply_times: list = dataclasses.field(default_factory=list)
 
 
 def connect(port, database):
@@ -95,7 +94,6 @@ def call_until(end, client, call):
         except (redis.RedisError, ConnectionError):
             has_succeeded = False
         if has_succeeded:
-            outcome.reply_times.append(time.monotonic())
             outcome.longest_wait = max(outcome.longest_wait, time.monotonic() - waiting_since)
             waiting_since = None
         else:

@@ -46,7 +46,7 @@ def draw(results, caption):
     parts = [text(LEFT, middle(row) + 4, name) for row, name in enumerate(results)]
     parts += bars(READS_LEFT, "Failed reads", reads, highest)
     parts += bars(WRITES_LEFT, "Failed writes", writes, highest)
-    waits = {name: [one.longest_wait("workers") for one in rounds] for name, rounds in results.items()}
-    parts += dots("Longest pause of a worker, by round", waits)
+    waits = {name: [one.pause() for one in rounds] for name, rounds in results.items()}
+    parts += dots("Longest wait of any caller, by round", waits)
     parts.append(text(LEFT, height - 14, escape(caption)))
     return document(WIDTH, height, parts)

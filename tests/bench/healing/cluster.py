@@ -6,7 +6,7 @@ import subprocess
 import time
 
 from harness import MB, encode, reserve_port
-from load import SLOTS, Load
+from load import SLOTS, Load, slot_owners
 from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, ticks
 
 NODES = 3
@@ -84,14 +84,13 @@ class Cluster(contextlib.ExitStack):
         self.members.append(node)
 
     def owners(self):
-        """The port that takes the keys of each slot without forwarding them."""
+        """The address that takes the keys of each slot without forwarding them."""
         if self.options.database:
             owner = self.follower()
             owner.call("CLUSTER", "MOVE-DATABASE", self.options.database, owner.call("CLUSTER", "MYID"))
             self.wait_until(lambda: owner.call("CLUSTER", "DATABASES") and self.is_whole(), START_LIMIT_SECONDS)
-            return [owner.gateway_port] * SLOTS
-        ranges = self.nodes[0].call("CLUSTER", "SLOTS")
-        return [int(owner[1][1:]) for first, last, owner in ranges for _ in range(int(first[1:]), int(last[1:]) + 1)]
+            return [owner.address(owner.gateway_port)] * SLOTS
+        return slot_owners(self.nodes[0])
 
     def keep(self, kept):
         """Stops all nodes, copies their folders, and starts them again."""
@@ -182,7 +181,7 @@ class Cluster(contextlib.ExitStack):
 
     def route_around(self, victim):
         """Does the work of a load balancer, and returns the node."""
-        self.load.route([node.gateway_port for node in self.members if node is not victim])
+        self.load.route([node.address(node.gateway_port) for node in self.members if node is not victim])
         return victim
 
     def heal(self):
@@ -272,5 +271,5 @@ class Cluster(contextlib.ExitStack):
         result.sent_keys, result.evicted_keys, result.diverged_slots = (self.total(counter) - before[counter] for counter in counters)
         result.copy_seconds = self.copy_times[-1] - self.copy_times[0] if self.copy_times else 0
         if self.options.compare and not result.unfinished:
-            result.comparison = self.load.compare([node.port for node in self.members], self.options.compare)
+            result.comparison = self.load.compare([node.address() for node in self.members], self.options.compare)
         return result

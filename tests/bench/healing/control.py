@@ -18,8 +18,8 @@ class Redis(contextlib.ExitStack):
         self.options = options
         self.primary, self.replica = (self.enter_context(LoggedServer(options, name, "redis-server", *FLAGS)) for name in ["primary", "replica"])
         self.load = self.enter_context(Load(options))
-        self.load.fill([self.primary.port] * SLOTS, lambda: info(self.primary)["keys"])
-        self.load.route([self.primary.port])
+        self.load.fill([self.primary.address()] * SLOTS, lambda: info(self.primary)["keys"])
+        self.load.route([self.primary.address()])
         self.usual_p99_ms = self.load.usual_p99_ms()
 
     def join(self):

@@ -48,7 +48,7 @@ var (
 type order struct {
 	Verb string
 	// For a fill, the owner of each slot. Otherwise the servers to use.
-	Ports []int
+	Addresses []string
 	// The numbers of the keys.
 	From, To, Step int
 }
@@ -93,7 +93,7 @@ func slot(key int) int {
 
 // A client collects requests, and sends them as one pipeline.
 type client struct {
-	port     int
+	address  string
 	socket   net.Conn
 	input    *bufio.Reader
 	output   []byte
@@ -148,7 +148,7 @@ func (c *client) exchange() (replies []string, err error) {
 	output, requests := c.output, c.requests
 	c.output, c.requests = c.output[:0], 0
 	if c.socket == nil {
-		if c.socket, err = net.Dial("tcp", fmt.Sprint("127.0.0.1:", c.port)); err != nil {
+		if c.socket, err = net.Dial("tcp", c.address); err != nil {
 			return nil, err
 		}
 		c.input = bufio.NewReaderSize(c.socket, 1<<16)
@@ -189,14 +189,14 @@ func firstError(replies []string) error {
 
 // fill writes each key straight to its owner.
 func fill(o order) {
-	keysByPort := map[int][]int{}
+	keysByOwner := map[string][]int{}
 	for key := o.From; key < o.To; key++ {
-		port := o.Ports[slot(key)]
-		keysByPort[port] = append(keysByPort[port], key)
+		address := o.Addresses[slot(key)]
+		keysByOwner[address] = append(keysByOwner[address], key)
 	}
 
 	var running sync.WaitGroup
-	for port, keys := range keysByPort {
+	for address, keys := range keysByOwner {
 		running.Add(1)
 		go func(owner client, keys []int) {
 			defer running.Done()
@@ -212,7 +212,7 @@ func fill(o order) {
 					return strings.HasPrefix(reply, "-OOM")
 				})))
 			}
-		}(client{port: port}, keys)
+		}(client{address: address}, keys)
 	}
 	running.Wait()
 }
@@ -235,10 +235,10 @@ func (t *traffic) run(caller int) {
 	time.Sleep(period * time.Duration(caller) / callers)
 	for range time.Tick(period) {
 		t.routeLock.RLock()
-		if ports := t.route.Ports; len(ports) > 0 {
-			if port := ports[caller%len(ports)]; port != c.port {
+		if addresses := t.route.Addresses; len(addresses) > 0 {
+			if address := addresses[caller%len(addresses)]; address != c.address {
 				c.close()
-				c.port = port
+				c.address = address
 			}
 			t.request(&c)
 		}
@@ -302,10 +302,10 @@ func areEqual(one, other []string) bool {
 }
 
 // unequal returns the keys that do not have the same value and expiry time at exactly two nodes.
-func unequal(ports, keys []int) (found []int, example string) {
-	nodes := make([]*client, len(ports))
-	for i, port := range ports {
-		nodes[i] = &client{port: port}
+func unequal(addresses []string, keys []int) (found []int, example string) {
+	nodes := make([]*client, len(addresses))
+	for i, address := range addresses {
+		nodes[i] = &client{address: address}
 		defer nodes[i].close()
 	}
 	for batch := range slices.Chunk(keys, batchKeys) {
@@ -346,8 +346,8 @@ func (t *traffic) compare(o order) report {
 	keys = slices.Compact(keys)
 
 	// A key may be evicted between the reads of its two copies, so a difference must show twice.
-	suspects, _ := unequal(o.Ports, keys)
-	wrong, example := unequal(o.Ports, suspects)
+	suspects, _ := unequal(o.Addresses, keys)
+	wrong, example := unequal(o.Addresses, suspects)
 	return report{Compared: len(keys), Wrong: len(wrong), Example: example}
 }
 

@@ -18,6 +18,21 @@ def build(options):
     (options.folder / "values").write_bytes(b"\n".join(real_values.first_values(options.corpora, "flights-json")))
 
 
+def slot_owners(node):
+    """The address of each slot's primary."""
+    ranges = node.connect().call("CLUSTER", "SLOTS")
+    return [(host + port).decode() for first, last, (host, port, *_) in ranges for _ in range(int(first[1:]), int(last[1:]) + 1)]
+
+
+def fill_deployment(larder, corpora, megabytes):
+    """Fills the nodes of a deployment, whose maxmemory is `megabytes`."""
+    options = types.SimpleNamespace(folder=larder.folder, corpora=corpora, megabytes=megabytes, database=0, hashes=False)
+    build(options)
+    with Load(options) as load:
+        load.fill(slot_owners(larder.servers[0]), lambda: sum(int(node.connect().call("DBSIZE")[1:]) for node in larder.servers))
+    larder.wait_until_settled()
+
+
 class Load(subprocess.Popen):
     def __init__(self, options):
         flags = [f"-values={options.folder / 'values'}", f"-database={options.database}", f"-hashes={options.hashes}"]
@@ -33,15 +48,15 @@ class Load(subprocess.Popen):
         """Writes until nearly each new key displaces an old one. The first eviction is too early, because compression still makes room."""
         keys = 0
         while True:
-            self.order("fill", Ports=owners, From=self.filled_keys, To=self.filled_keys + self.step_keys)
+            self.order("fill", Addresses=owners, From=self.filled_keys, To=self.filled_keys + self.step_keys)
             self.filled_keys += self.step_keys
             earlier, keys = keys, count_keys()
             if keys - earlier < self.step_keys / 10:
                 return
 
-    def route(self, ports):
-        """Sends the traffic to these ports. Returns when no request to another one is in flight."""
-        self.order("route", Ports=ports, To=self.filled_keys)
+    def route(self, addresses):
+        """Sends the traffic to these addresses. Returns when no request to another one is in flight."""
+        self.order("route", Addresses=addresses, To=self.filled_keys)
 
     def report(self):
         """The errors and waits since the last report."""
@@ -52,5 +67,5 @@ class Load(subprocess.Popen):
         time.sleep(BASELINE_SECONDS)
         return self.report().p99_ms
 
-    def compare(self, ports, step):
-        return self.order("compare", Ports=ports, To=self.filled_keys, Step=step)
+    def compare(self, addresses, step):
+        return self.order("compare", Addresses=addresses, To=self.filled_keys, Step=step)

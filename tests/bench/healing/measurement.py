@@ -7,7 +7,7 @@ import time
 from harness import Server
 
 SAMPLE_SECONDS = 0.1
-# Twice the time after which a node is declared dead.
+# Well above the time after which a node is declared dead.
 ABSENCE_SECONDS = 4
 
 
