@@ -59,10 +59,15 @@ impl LoadedFile {
     }
 
     /// Removes a file that no process can use any more.
-    pub fn remove(self) {
+    ///
+    /// The system frees its blocks when the returned handle is closed. That takes about a second
+    /// for each gigabyte.
+    pub fn remove(self) -> Option<File> {
+        let handle = File::open(&self.path).ok();
         if let Err(error) = remove(&self.path) {
             warn!("cannot remove {}: {error}", self.path.display());
         }
+        handle
     }
 }
 

@@ -139,7 +139,9 @@ impl LoadedSnapshot {
                 counted(untraced, "key")
             ));
         } else {
-            self.file.remove();
+            // This thread must go on installing slot tables.
+            let handle = self.file.remove();
+            tokio::task::spawn_blocking(move || drop(handle));
         }
     }
 
