@@ -192,7 +192,7 @@ pub(crate) enum RequestKind {
     /// On the shared upstream for reads.
     Read,
     /// On the shared upstream for writes, where replies wait for replicas. A read has this kind if
-    /// it follows a pending write of its client and slot.
+    /// it follows a pending write of its client.
     Write,
     /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss
     /// of earlier keys.

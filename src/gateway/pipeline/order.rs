@@ -10,11 +10,11 @@ impl Pipeline {
     /// The kind of a request that follows the pending ones.
     pub(super) fn kind_in_order(&self, plan: &GatewayPlan) -> RequestKind {
         let kind = kind_of(plan);
-        // The reply to such a read has to wait for that write anyway. On the same upstream, it
-        // needs no round trip of its own.
+        // The reply to such a read has to wait for that write anyway. On the upstream for writes,
+        // it neither waits for an earlier write of its slot, nor holds up a later one.
         let follows_write = kind == RequestKind::Read
             && self.may_have_other_kind(kind)
-            && self.shares_slot(plan, |other| other.writes);
+            && self.pending.iter().any(|other| other.writes);
         if follows_write {
             RequestKind::Write
         } else {
@@ -24,21 +24,17 @@ impl Pipeline {
 
     /// Whether a request of the same slot is pending on another kind of upstream.
     pub(super) fn would_overtake(&self, plan: &GatewayPlan, kind: RequestKind) -> bool {
-        self.may_have_other_kind(kind) && self.shares_slot(plan, |other| other.kind != kind)
+        self.may_have_other_kind(kind) && self.shares_slot(plan, kind)
     }
 
     fn may_have_other_kind(&self, kind: RequestKind) -> bool {
         self.has_pending() && self.common_kind != Some(kind)
     }
 
-    /// Whether one of the pending requests that `is_selected` accepts has a slot of this plan.
-    fn shares_slot(
-        &self,
-        plan: &GatewayPlan,
-        is_selected: impl Fn(&PendingRequest) -> bool,
-    ) -> bool {
-        let selected = self.pending.iter().filter(|other| is_selected(other));
-        let mut pending_slots = selected
+    /// Whether a pending request of another kind has a slot of this plan.
+    fn shares_slot(&self, plan: &GatewayPlan, kind: RequestKind) -> bool {
+        let others = self.pending.iter().filter(|other| other.kind != kind);
+        let mut pending_slots = others
             .flat_map(|other| &other.parts)
             .filter_map(RequestPart::slot);
         match plan {
