@@ -156,8 +156,11 @@ impl Judge {
             sick.push((case.is_suspect, member, sickness));
         }
 
-        // At the bound, a member that is sick now comes before one that waits for its return.
-        sick.sort_by_key(|(is_suspect, member, _)| (!is_suspect, !member.is_sick()));
+        // At the bound, a member that is sick now comes before one that has failed, or that waits
+        // for its return.
+        sick.sort_by_key(|(is_suspect, member, _)| {
+            (!member.is_present(), !is_suspect, !member.is_sick())
+        });
         sick.truncate(sick_max(table));
         let diagnosis = Diagnosis {
             sick: sick

@@ -123,6 +123,14 @@ fn a_sickness_outlasts_an_absence_and_a_leader() {
 }
 
 #[test]
+fn a_sick_member_that_has_died_makes_way_for_the_next() {
+    let mut scene = Scene::new(4, 1);
+    assert_eq!(scene.run(10, slow_at(&[2])), [2]);
+    fail(&mut scene.table, &[2]);
+    assert_eq!(scene.run(10, slow_at(&[3])), [3]);
+}
+
+#[test]
 fn the_member_with_the_most_broken_links_steps_aside() {
     let sick =
         |cut: &[[u8; 2]]| Scene::new(5, 1).run(10, |ends| (!cut.contains(&ends)).then_some(1));
