@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use support::client::Client;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 
 /// Time between two reads at the healthy node.
 const READ_PERIOD: Duration = Duration::from_millis(20);
@@ -84,4 +84,34 @@ fn a_slow_command_costs_no_lease_while_a_node_joins() {
     check_slow_command_during(0, |cluster, _| {
         cluster.join();
     });
+}
+
+/// The others remove the busy node as their replica, but its own slots must keep theirs.
+#[test]
+fn a_slow_command_costs_its_node_no_replica() {
+    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
+    let cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    let mut writer = cluster.connect(1);
+    let mut sleeper = cluster.connect(0);
+    let key = own_key(&mut sleeper);
+
+    sleeper.check("MULTI", "OK");
+    sleeper.check(&format!("SET {key} value"), "QUEUED");
+    sleeper.check("DBSIZE", "QUEUED");
+    sleeper.check("DEBUG SLEEP 8", "QUEUED");
+    sleeper.send_line("EXEC");
+    let command = thread::spawn(move || sleeper.try_receive());
+
+    let mut written = 0;
+    while !command.is_finished() {
+        // Some of these reach the busy node, whose replication thread then waits for a shard.
+        writer.line(&format!("SET other:{written} value"));
+        written += 1;
+
+        let lacking = cluster.info(1, "cluster_slots_under_replicated");
+        let lacking: usize = lacking.parse().expect("a number");
+        assert!(lacking < 6_000, "{lacking} slots\n{}", cluster.output());
+        thread::sleep(READ_PERIOD);
+    }
 }

@@ -100,6 +100,9 @@ struct InSyncSets {
     proposed_on: u64,
     /// Time of the last proposal, on the monotonic clock.
     proposed_ns: u64,
+    /// The last check for a long command, and the last one that found any, on the boot clock.
+    checked_ns: u64,
+    blocked_ns: u64,
 }
 
 /// A node that replicates own slots, or should.
@@ -121,6 +124,8 @@ struct Replica {
     is_comparing: bool,
     failed_comparisons: u32,
     is_stalled: bool,
+    /// It is stalled or silent, or has just responded slowly.
+    is_slow: bool,
     /// Last time at which it was not stalled, on the boot clock.
     responsive_ns: u64,
     batches: CopyBatches,
@@ -140,6 +145,7 @@ impl Replica {
             is_comparing: false,
             failed_comparisons: 0,
             is_stalled: false,
+            is_slow: false,
             responsive_ns: 0,
             batches: CopyBatches::default(),
         }
@@ -193,6 +199,8 @@ impl InSyncSets {
             proposal: JoinSet::new(),
             proposed_on: 0,
             proposed_ns: 0,
+            checked_ns: 0,
+            blocked_ns: 0,
         }
     }
 
@@ -447,7 +455,8 @@ impl InSyncSets {
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
             replica.is_stalled = streams.is_stalled(*process, limits.stall_ns);
-            if streams.has_been_slow(*process, limits.slow_ns) || replica.is_stalled {
+            replica.is_slow = streams.has_been_slow(*process, limits.slow_ns) || replica.is_stalled;
+            if replica.is_slow {
                 self.node.suspicions().add_own(process.id);
             }
             if !replica.is_stalled {

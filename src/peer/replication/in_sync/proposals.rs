@@ -2,6 +2,7 @@
 //! node's slots.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{InSyncSets, PERIOD_MS, Replica};
 use crate::replication::streams::ReplicaStreams;
@@ -15,11 +16,14 @@ use larder_cluster::slot_table::{Sickness, TableChange};
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
 /// second.
 const PERIOD_PER_MEMBER_MS: u64 = 50;
+/// A shard that stays locked for this long has a long command.
+const LONG_COMMAND: Duration = Duration::from_millis(50);
 
 impl InSyncSets {
     /// Proposes the replicas that should leave the in-sync members of some slots, and those that
     /// can join.
     pub(super) fn propose(&mut self) {
+        self.check_for_long_command();
         let now_ns = self.node.clock().mono_ns();
         let missed = self.node.hub().replication.missed();
         // The replicas of a withheld slot have its only keys, so they stay in sync even without a
@@ -132,19 +136,41 @@ impl InSyncSets {
         if node.streams().is_gone(replica.process) || sickness(id).is_some() {
             return true;
         }
-        if let Some(own) = sickness(node.id()) {
-            // Its slots can go around a broken link only without that replica.
-            return own == Sickness::CutOff && self.table.is_link_broken(node.id(), id);
-        }
 
         let limits = node.limits();
+        let now_ns = node.clock().boot_ns();
+        // The leader's probes do not show a long command, which stalls the streams of its node.
+        if now_ns < self.blocked_ns + limits.stall_ns {
+            return false;
+        }
+
+        let is_cut = self.table.is_link_broken(node.id(), id);
+        let is_overdue = now_ns > replica.responsive_ns + 2 * limits.observation_ms * 1_000_000;
         let stall_began_ns = replica.responsive_ns.saturating_sub(limits.stall_ns);
-        let is_well = node.suspicions().well_since_ns() >= Some(stall_began_ns);
-        // The leader finds nobody well or sick if it has no link to compare with, as with two
-        // nodes. Replies must not wait for ever then.
-        let is_overdue =
-            node.clock().boot_ns() > replica.responsive_ns + 2 * limits.observation_ms * 1_000_000;
-        is_well || is_overdue
+        match sickness(node.id()) {
+            // Its slots can go around a broken link only without that replica.
+            Some(Sickness::CutOff) => is_cut,
+            // A link that loses many packets may pass as broken for a moment.
+            Some(Sickness::Slow) => is_cut && is_overdue,
+            // The leader finds nobody well or sick if it has no link to compare with, as with two
+            // nodes. Replies must not wait for ever then.
+            None => node.suspicions().well_since_ns() >= Some(stall_began_ns) || is_overdue,
+        }
+    }
+
+    /// Records whether a long command may have kept this node from serving its streams: it holds a
+    /// shard now, or has delayed this step.
+    fn check_for_long_command(&mut self) {
+        let keyspace = &self.node.hub().keyspace;
+        let is_held = |shard| keyspace.try_lock_for(shard, LONG_COMMAND).is_none();
+        let is_blocked = self.replicas.values().any(|replica| replica.is_slow)
+            && (0..keyspace.shards()).any(is_held);
+
+        let now_ns = self.node.clock().boot_ns();
+        if is_blocked || now_ns > self.checked_ns + self.node.limits().stall_ns / 2 {
+            self.blocked_ns = now_ns;
+        }
+        self.checked_ns = now_ns;
     }
 
     fn log_lost_replicas(&self) {
