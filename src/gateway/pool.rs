@@ -212,7 +212,15 @@ impl UpstreamPool {
                 ),
                 None => upstream.is_stale(now_ns, is_member),
             };
-            if is_unusable {
+            // A node that has left gets some time to redirect its requests, but a dead one will
+            // not.
+            let is_dead = |member: &Member| {
+                upstream.leads_to(member) && view.table.lists_as_dead(member.process())
+            };
+            let waits_for_dead = !is_member
+                && (upstream.is_silent(now_ns) || !upstream.is_connected())
+                && view.table.members.iter().any(is_dead);
+            if is_unusable || waits_for_dead {
                 upstream.close();
             }
             !upstream.is_closed()
