@@ -221,6 +221,8 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
             .collect(),
         timeout_advice: view
             .alive()
+            // All is slow on a sick node, and another timeout would not cure it.
+            .filter(|peer| !table.member(peer.id).is_some_and(|member| member.is_sick()))
             .filter_map(|peer| {
                 peer.metadata
                     .timeout_advice
