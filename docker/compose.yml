@@ -43,7 +43,7 @@ x-environment: &environment
   # Password for clients. An empty value serves every client that reaches the network.
   LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
-  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-750}
+  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-700}
   # For clients that know no clusters: any node serves every key there.
   LARDER_GATEWAY_PORT: 6380
   # Seconds without progress after which a stopping node gives up passing its keys to the others.
@@ -66,7 +66,7 @@ services:
     command: [haproxy, -W, -db, -f, /usr/local/etc/haproxy/haproxy.cfg]
     depends_on: [larder]
     environment:
-      # A third of LARDER_CLUSTER_NODE_TIMEOUT.
+      # About a third of LARDER_CLUSTER_NODE_TIMEOUT.
       HAPROXY_CHECK_TIMEOUT: ${HAPROXY_CHECK_TIMEOUT:-250ms}
     volumes: ["./haproxy:/usr/local/etc/haproxy:ro"]
     ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]

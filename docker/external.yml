@@ -31,7 +31,7 @@ x-environment: &environment
   LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
   LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
-  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-750}
+  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-700}
   LARDER_CLUSTER_EXTERNAL_PORT: 6381
   # The name or address of this machine as clients know it.
   LARDER_CLUSTER_ANNOUNCE_EXTERNAL_HOST: ${LARDER_EXTERNAL_HOST:-127.0.0.1}

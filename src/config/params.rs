@@ -375,7 +375,7 @@ parameters! {
         /// Milliseconds without a lease renewal after which this node stops serving. Shortly
         /// afterwards the others declare it dead and reassign its slots. Nodes may have different
         /// values during a change.
-        cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "750");
+        cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "700");
         /// Seconds without progress after which a shutdown gives up migrating slots to other nodes;
         /// 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();

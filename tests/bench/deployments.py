@@ -18,7 +18,7 @@ from harness import ON_LOOPBACK, Client, Server, larder_cluster, reserve_port
 SHIPPED_CONFIGURATION = pathlib.Path(__file__).resolve().parents[2] / "docker/haproxy/haproxy.cfg"
 FAULTS = {"kill -9": signal.SIGKILL, "SIGSTOP": signal.SIGSTOP}
 # Larder's default, and Sentinel's down-after-milliseconds.
-NODE_TIMEOUT_MS = 750
+NODE_TIMEOUT_MS = 700
 # Sentinel gives up a failover after this time, and tries again after twice as long. It asks the replicas only once a second.
 SENTINEL_ATTEMPT_MS = 2000
 # It ends the wait for something that will never happen.

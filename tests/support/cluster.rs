@@ -47,7 +47,7 @@ const METRICS_PORT: &str = "9121";
 /// The `cluster-node-timeout` of a test that does not ask for another.
 pub const PATIENT_TIMEOUT_MS: &str = "30000";
 /// The product's `cluster-node-timeout`.
-pub const DEFAULT_TIMEOUT_MS: &str = "750";
+pub const DEFAULT_TIMEOUT_MS: &str = "700";
 /// Flags for a test that waits until a failure is detected. At night that is the product's node
 /// timeout. In the other runs, dozens of unoptimized nodes share the cores, so it is 2 s.
 pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "{short}"];

@@ -25,7 +25,7 @@ const OBSERVATION_MIN_MS: u64 = 4_000;
 /// Shortest time without progress after which a stream is stalled.
 const STALL_MIN_MS: u64 = 1_000;
 /// No round trip below the node timeout divided by this is slow: 25 ms by default.
-const SLOW_DIVISOR: u64 = 30;
+const SLOW_DIVISOR: u64 = 28;
 /// Time for which a sick member must be well before its first return.
 const FIRST_RETURN_MS: u64 = 10_000;
 /// That time grows by this factor with each relapse. Some faults show only under load.

@@ -315,7 +315,7 @@ fn busy_processors_cause_few_failovers() {
     if !namespaces::are_possible() {
         return;
     }
-    for (timeout_ms, most) in [("5000", 0.0), ("750", 2.0)] {
+    for (timeout_ms, most) in [("5000", 0.0), ("700", 2.0)] {
         let network = Arc::new(Network::new(5));
         let flags = flags(&["--cluster-node-timeout", timeout_ms]);
         let cluster = Cluster::start_on(&network, 0, 5, &flags);

@@ -14,7 +14,7 @@ use larder::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, 
 
 /// The node timeout of all tests, which is the server's default.
 pub const TIMING: Timing = Timing {
-    node_timeout_ms: 750,
+    node_timeout_ms: 700,
     align_pause: Duration::from_millis,
 };
 /// The node timeout as a duration.

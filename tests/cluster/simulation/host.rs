@@ -52,7 +52,7 @@ const PEER_PORT: u16 = 17_000;
 const CLIENT_PORT: u16 = 6379;
 const GATEWAY_PORT: u16 = 6380;
 /// Length of a lease, as by default.
-pub const NODE_TIMEOUT_MS: u64 = 750;
+pub const NODE_TIMEOUT_MS: u64 = 700;
 /// Short, so that clusters with new nodes settle soon.
 const JOIN_DELAY_S: u64 = 2;
 /// `maxmemory` of a node that clients fill.
