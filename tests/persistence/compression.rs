@@ -344,7 +344,11 @@ fn a_full_server_keeps_its_keys_through_export_and_import() {
     let full = FullServer::start(&[]);
     let exported = larder(full.server.address(), &["export", &file]);
     assert!(exported.status.success(), "{}", exported.all());
-    let target = start_loaded(SMALL_SERVER);
+
+    // Each server trains on a random sample, so two ratios differ by up to 2 %. An import fails at
+    // the first eviction.
+    let limit = (SMALL_LIMIT_BYTES * 103 / 100).to_string();
+    let target = start_loaded(&[SMALL_SERVER, &["--maxmemory", &limit]].concat());
     let imported = larder(target.address(), &["import", &file]);
     assert!(imported.status.success(), "{}", imported.all());
     full.assert_kept_by(&target);
