@@ -265,7 +265,7 @@ tests:
       - expr: *ever
         eval_time: 60m
         exp_samples:
-          - {labels: '{alertname="LarderNodeSick"}', value: 1}
+          - {labels: '{alertname="LarderNodeSick", node="cache-b"}', value: 1}
     alert_rule_test:
       - eval_time: 20m
         alertname: LarderNodeSick
