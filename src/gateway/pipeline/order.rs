@@ -2,7 +2,7 @@
 //! pending requests of a client for one slot must be of one kind.
 
 use super::Pipeline;
-use crate::pending::{PendingRequest, RequestKind, RequestPart};
+use crate::pending::{RequestKind, RequestPart};
 use crate::plan::{GatewayPlan, MergeRule};
 use larder_cluster::slot_set::SlotSet;
 
