@@ -29,6 +29,8 @@ const CONSTANT_WORK: u64 = 24;
 const REST_MS: u64 = 3_000;
 /// Shortest time for which a node is away.
 const AWAY_MS: u64 = 500;
+/// A node that has stepped aside for the second time must be well for this long.
+const RELAPSE_MS: u64 = 100_000;
 /// Outlasts the test.
 const HOUR_MS: u64 = 3_600_000;
 /// A TTL grows by the time that its record travels (R10).
@@ -260,12 +262,15 @@ impl Scene {
         self.world.step();
         heal(&mut self.world);
         start_all(&mut self.world);
-        self.world
-            .wait(2 * SETTLE_MS, "each node has slots again", |world| {
+        self.world.wait(
+            RELAPSE_MS + SETTLE_MS,
+            "each node has slots again",
+            |world| {
                 let table = world.seen.newest();
                 (0..world.hosts.len())
                     .all(|number| table.owned_ranges(world.id(number)).next().is_some())
-            });
+            },
+        );
         self.world.settle(SETTLE_MS);
 
         for slot in self.slots().iter() {
