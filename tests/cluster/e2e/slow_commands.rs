@@ -86,32 +86,38 @@ fn a_slow_command_costs_no_lease_while_a_node_joins() {
     });
 }
 
-/// The others remove the busy node as their replica, but its own slots must keep theirs.
+/// A changeset cannot be sent while a command holds its shard, which is no fault of the replica. In
+/// most rounds, one still waits behind the large value when the command begins.
 #[test]
+#[ignore = "nightly: a busy machine may stall the replica itself"]
 fn a_slow_command_costs_its_node_no_replica() {
-    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
-    let cluster = Cluster::start(3, &flags);
+    let flags = ["--enable-debug-command", "yes", "--maxmemory", "1gb"];
+    let cluster = Cluster::start(3, &[SHORT_TIMEOUT, &flags].concat());
     cluster.wait_ok();
-    let mut writer = cluster.connect(1);
-    let mut sleeper = cluster.connect(0);
-    let key = own_key(&mut sleeper);
+    let key = own_key(&mut cluster.connect(0));
+    let large = "x".repeat(24 << 20);
 
-    sleeper.check("MULTI", "OK");
-    sleeper.check(&format!("SET {key} value"), "QUEUED");
-    sleeper.check("DBSIZE", "QUEUED");
-    sleeper.check("DEBUG SLEEP 8", "QUEUED");
-    sleeper.send_line("EXEC");
-    let command = thread::spawn(move || sleeper.try_receive());
+    for round in 0..6 {
+        let mut sleeper = cluster.connect(0);
+        sleeper.check("MULTI", "OK");
+        sleeper.check(&format!("GET {key}"), "QUEUED");
+        sleeper.check("DEBUG SLEEP 3", "QUEUED");
 
-    let mut written = 0;
-    while !command.is_finished() {
-        // Some of these reach the busy node, whose replication thread then waits for a shard.
-        writer.line(&format!("SET other:{written} value"));
-        written += 1;
-
-        let lacking = cluster.info(1, "cluster_slots_under_replicated");
-        let lacking: usize = lacking.parse().expect("a number");
-        assert!(lacking < 6_000, "{lacking} slots\n{}", cluster.output());
+        let mut writer = cluster.connect(0);
+        let name = format!("{{{key}}}:{round}");
+        assert_eq!(writer.cmd(&["SET", &name, &large]).text(), "OK");
+        // With the pauses, each of the two writes is sealed in a changeset of its own.
         thread::sleep(READ_PERIOD);
+        writer.send_line(&format!("SET {name}:small value"));
+        thread::sleep(READ_PERIOD);
+
+        let command = thread::spawn(move || sleeper.line("EXEC"));
+        while !command.is_finished() {
+            let lacking = cluster.info(1, "cluster_slots_under_replicated");
+            assert_eq!(lacking, "0", "{}", cluster.output());
+            thread::sleep(READ_PERIOD);
+        }
+        assert!(!command.join().expect("a reply").is_error());
+        writer.receive();
     }
 }
