@@ -326,7 +326,8 @@ fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
     let nodes = Nodes { cluster, network };
     let key = &nodes.script_at(1, "")[3];
     let mut client = nodes.gateway(0);
-    client.check(&format!("GET {key}"), "nil");
+    // This opens the link for writes.
+    client.check(&format!("DEL {key}"), "0");
     let clients = nodes.cluster.connect(1).line("CLIENT LIST").text();
     let links = clients
         .lines()
