@@ -42,9 +42,9 @@ pub(crate) struct RpcServer {
     node: Arc<Node>,
     bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>,
     pubsub_filter: DedupFilter,
-    /// The rest of [`DEFERRED_REQUESTS_BYTES`].
+    /// The part of [`DEFERRED_REQUESTS_BYTES`] that is free.
     room_for_requests: Arc<Semaphore>,
-    /// The rest of [`DEFERRED_ACKS_MAX`].
+    /// The part of [`DEFERRED_ACKS_MAX`] that is free.
     room_for_acks: Arc<Semaphore>,
 }
 
