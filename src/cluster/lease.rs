@@ -200,12 +200,17 @@ impl LeaseTable {
         }
     }
 
+    /// The members whose leases have certainly expired at `now_ns`.
+    pub fn expired(&self, now_ns: u64) -> impl Iterator<Item = &Member> {
+        self.without_grant(now_ns, 2)
+    }
+
     /// Whether [`Self::expire`] would declare a member dead at `now_ns`.
     ///
     /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail
     /// together are then declared dead together, and none of them takes over the slots of another.
     pub fn has_expired(&self, now_ns: u64) -> bool {
-        let expired = self.without_grant(now_ns, 2).count();
+        let expired = self.expired(now_ns).count();
         expired > 0
             && (self.without_grant(now_ns, 1).count() == expired
                 || self.without_grant(now_ns, 3).count() > 0)
@@ -222,7 +227,7 @@ impl LeaseTable {
     /// Declares the members dead whose leases have certainly expired at `now_ns`. They get no lease
     /// until the slot table shows their absence and their return.
     pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
-        let expired: Vec<Member> = self.without_grant(now_ns, 2).cloned().collect();
+        let expired: Vec<Member> = self.expired(now_ns).cloned().collect();
         for member in &expired {
             if let Some(grant) = self.granted.get_mut(&member.id) {
                 invariant::check(

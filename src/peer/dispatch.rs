@@ -209,7 +209,12 @@ async fn handle_request(
     let from = process.id;
     let response = match request {
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
-        RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
+        RpcRequest::RenewLease(request) => {
+            if request.id == from {
+                node.signs_of_life().record(process, node.clock().boot_ns());
+            }
+            return relay_or_grant_lease(node, from, request).await;
+        }
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
@@ -235,6 +240,12 @@ async fn handle_request(
                 .record(&node.ownership().table(), process, notice);
             forwarding::update_event_receivers(node);
             RpcResponse::Done
+        }
+        RpcRequest::GetAlive { within_ns } => {
+            let since_ns = node.clock().boot_ns().saturating_sub(within_ns);
+            let mut alive = node.signs_of_life().since(since_ns);
+            alive.push(node.process());
+            RpcResponse::Alive(alive)
         }
         RpcRequest::GetVoters => {
             RpcResponse::Voters(node.consensus().status().borrow().voters.clone())

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::gossip::membership::Gossip;
 use crate::leader_hint::LeaderHint;
 use crate::lease::grantor::LeaseGrantor;
+use crate::lease::second_opinion::SignsOfLife;
 use crate::local_member::LocalMember;
 use crate::pubsub::state::EventReceivers;
 use crate::replication::receiver::ReplicaReceiver;
@@ -66,6 +67,7 @@ pub struct Node {
     progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
     event_receivers: OuterMutex<EventReceivers>,
     suspicions: Suspicions,
+    signs_of_life: SignsOfLife,
     judge: Mutex<Judge>,
 }
 
@@ -111,6 +113,7 @@ impl Node {
             progress: Mutex::default(),
             event_receivers: OuterMutex::default(),
             suspicions: Suspicions::default(),
+            signs_of_life: SignsOfLife::default(),
             judge: Mutex::default(),
         })
     }
@@ -142,6 +145,10 @@ impl Node {
     /// The members to probe.
     pub(crate) fn suspicions(&self) -> &Suspicions {
         &self.suspicions
+    }
+
+    pub(crate) fn signs_of_life(&self) -> &SignsOfLife {
+        &self.signs_of_life
     }
 
     /// The judgement on sick members, while this node leads.

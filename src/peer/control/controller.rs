@@ -152,7 +152,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
 
 /// Records the absence of the members whose leases have expired.
 async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
-    let expired = node.lease_grantor().expire(table).await;
+    let expired = node.lease_grantor().expire(node.rpc(), table).await;
     let begin = |member: &Member| {
         absences.begin(
             member,

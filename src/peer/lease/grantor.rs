@@ -17,8 +17,8 @@
 //! For the same reason the leader does not count its own pauses. Before it declares a member dead,
 //! it answers the requests that arrived during a pause (R12).
 //!
-//! A leader that receives no request at all, although a quorum confirms it, is the one at fault:
-//! its port is closed. It resigns instead of declaring all others dead.
+//! It also gets a [second opinion](second_opinion). If the voters hear a member that the leader
+//! misses, the leader is at fault, and resigns.
 //!
 //! Without a confirmation for the length of a lease, the leadership becomes inactive. An operator
 //! may have recovered the cluster without its voters, which would still confirm each other. It
@@ -27,19 +27,21 @@
 
 use std::iter::from_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use super::second_opinion::{self, Opinion};
+use crate::rpc::client::RpcClient;
 use crate::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
 use crate::tick;
 use larder_base::clock::Clock;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::generation::{Generation, Term};
+use larder_cluster::id::NodeProcess;
 use larder_cluster::lease::LeaseTable;
 use larder_cluster::slot_table::{Member, SlotTable};
 use larder_hub::Hub;
@@ -66,8 +68,6 @@ pub struct LeaseGrantor {
     lease_ns: u64,
     leadership: Mutex<Option<Leadership>>,
     confirmation_requests: mpsc::Sender<oneshot::Sender<bool>>,
-    /// Arrival of the last request of another node.
-    heard_ns: AtomicU64,
 }
 
 /// Identifies a leadership. A term alone does not, because each generation has a Raft group of its
@@ -124,7 +124,6 @@ impl LeaseGrantor {
             lease_ns,
             leadership: Mutex::default(),
             confirmation_requests: requests_sender,
-            heard_ns: AtomicU64::new(0),
         });
         tokio::spawn(measure_pauses(Arc::clone(&grantor)));
         grantor
@@ -193,33 +192,38 @@ impl LeaseGrantor {
 
     /// Returns the members whose leases have certainly expired although they could have renewed
     /// them. They get no further lease.
-    pub(crate) async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
+    pub(crate) async fn expire(&self, rpc: &RpcClient, table: &Arc<SlotTable>) -> Vec<Member> {
         let checked_ns = self.clock.boot_ns();
-        let has_expired = match self.leadership.lock().as_mut() {
-            Some(current) => {
-                current.leases.update_table(table, checked_ns);
-                current.has_quorum(checked_ns) && current.leases.has_expired(checked_ns)
-            }
-            None => false,
-        };
-        if !has_expired {
+        let expired = self.expired_at(table, checked_ns);
+        if expired.is_empty() {
             return Vec::new();
         }
+
+        let status = self.consensus.status().borrow().clone();
+        let mut other_voters = status.voters;
+        other_voters.retain(|voter| Some(*voter) != status.leader);
         // The runtime reads all sockets before this timer ends. So requests that arrived during a
         // pause are answered by the same confirmation, and their grants are recorded before this
         // task continues.
-        sleep(Duration::from_millis(1)).await;
+        let (opinion, ()) = tokio::join!(
+            second_opinion::ask(rpc, &other_voters, &expired, self.lease_ns),
+            sleep(Duration::from_millis(1))
+        );
         let requested_ns = self.clock.boot_ns();
         if !self.request_confirmation().await {
             return Vec::new();
         }
         yield_now().await;
-        let voters = self.consensus.status().borrow().voters.clone();
-        if voters.len() > 1 && self.hears_no_requests(table) {
-            // The next round repeats it if it fails.
-            let _ = self.consensus.resign(&voters).await;
+
+        if let Opinion::Unconfirmed { objectors } = opinion {
+            // A request that was only on its way has been granted by now.
+            if self.expired_at(table, checked_ns) == expired {
+                // The next round repeats it if it fails.
+                let _ = self.consensus.resign(&objectors).await;
+            }
             return Vec::new();
         }
+
         let leadership = generation_and_term(&self.consensus);
         let mut current = self.leadership.lock();
         let Some(current) = current
@@ -228,8 +232,26 @@ impl LeaseGrantor {
         else {
             return Vec::new();
         };
-        if current.record_confirmation(requested_ns, self.clock.boot_ns()) {
+        // A grant in the meantime may have ended an inherited lease, about which nobody was asked.
+        let is_agreed = |member: &Member| expired.contains(&member.process());
+        if current.record_confirmation(requested_ns, self.clock.boot_ns())
+            && current.leases.expired(checked_ns).all(is_agreed)
+        {
             current.leases.expire(checked_ns)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The members to declare dead, by the grants so far and the timeouts at `at_ns`.
+    fn expired_at(&self, table: &Arc<SlotTable>, at_ns: u64) -> Vec<NodeProcess> {
+        let mut leadership = self.leadership.lock();
+        let Some(current) = leadership.as_mut() else {
+            return Vec::new();
+        };
+        current.leases.update_table(table, at_ns);
+        if current.has_quorum(at_ns) && current.leases.has_expired(at_ns) {
+            current.leases.expired(at_ns).map(Member::process).collect()
         } else {
             Vec::new()
         }
@@ -247,15 +269,6 @@ impl LeaseGrantor {
         Some((expiry_ns - now_ns).div_ceil(1_000_000))
     }
 
-    /// Whether all other nodes have missed two renewals.
-    fn hears_no_requests(&self, table: &SlotTable) -> bool {
-        let longest_ns = table
-            .present()
-            .map(Member::lease_ns)
-            .fold(self.lease_ns, u64::max);
-        self.clock.boot_ns() > self.heard_ns.load(Ordering::Relaxed) + longest_ns / 2
-    }
-
     /// Grants or refuses a lease. The response includes the current table if the requester has
     /// another one.
     pub(crate) async fn grant(
@@ -263,9 +276,6 @@ impl LeaseGrantor {
         request: LeaseRequest,
     ) -> (RpcResponse, Option<Arc<SlotTable>>) {
         let requested_ns = self.clock.boot_ns();
-        if self.consensus.status().borrow().leader != Some(request.id) {
-            self.heard_ns.store(requested_ns, Ordering::Relaxed);
-        }
         if !self.request_confirmation().await {
             return (
                 RpcResponse::NotLeader(self.consensus.status().borrow().leader),

@@ -215,6 +215,8 @@ pub enum RpcRequest {
     Probe { suspects: Vec<NodeId> },
     /// For the leader, or for a voter that relays it.
     ReportLinks(LinkReport),
+    /// The leader asks a voter which processes have sent it a lease request within this time.
+    GetAlive { within_ns: u64 },
 }
 
 impl RpcRequest {
@@ -227,6 +229,7 @@ impl RpcRequest {
                 | Self::Propose(_)
                 | Self::RelayProposal(_)
                 | Self::GetVoters
+                | Self::GetAlive { .. }
                 | Self::Probe { .. }
                 | Self::ReportLinks(_)
                 | Self::FetchTable { .. }
@@ -315,6 +318,8 @@ pub enum RpcResponse {
     /// The names of each section; `None` if a journal no longer has one of them.
     ChangedKeys(Option<Vec<KeyNames>>),
     Finding(Finding),
+    /// The voter itself, and the processes that have recently sent it a lease request.
+    Alive(Vec<NodeProcess>),
 }
 
 /// Encodes a message from its header and payload.

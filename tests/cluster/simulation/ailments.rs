@@ -29,6 +29,11 @@ pub enum Ailment {
     Loss {
         percent: u64,
     },
+    /// The connections that other machines have opened to it lose all packets, except one
+    /// machine's.
+    Firewall {
+        open_for: IpAddr,
+    },
     /// All that the machine sends and receives waits in one queue.
     NarrowLink {
         mbit_per_s: u64,
@@ -120,9 +125,14 @@ impl Ailments {
         route.iter().all(|ip| self.of(*ip).is_none())
     }
 
-    /// Decides whether a packet is lost.
-    pub fn loses_packet(&self, route: Route) -> bool {
-        let losses = route.iter().filter_map(|ip| match self.of(*ip) {
+    /// Decides whether a packet is lost. `connection` leads from the machine that has opened it.
+    pub fn loses_packet(&self, connection: Route) -> bool {
+        let [client, server] = connection;
+        if matches!(self.of(server), Some(Ailment::Firewall { open_for }) if open_for != client) {
+            return true;
+        }
+
+        let losses = connection.iter().filter_map(|ip| match self.of(*ip) {
             Some(Ailment::Loss { percent }) => Some(percent),
             _ => None,
         });

@@ -57,6 +57,8 @@ struct Stream {
 /// The sending side of a connection. It closes when the stream is dropped and its buffer is empty.
 struct Sender {
     route: Route,
+    /// The same machines, beginning with the one that has opened the connection.
+    connection: Route,
     ailments: Arc<Ailments>,
     buffer: Mutex<SendBuffer>,
 }
@@ -117,7 +119,7 @@ impl Sender {
     async fn deliver(self: Arc<Self>) {
         while let Some(due) = self.first_due() {
             sleep_until(due).await;
-            if self.ailments.loses_packet(self.route) {
+            if self.ailments.loses_packet(self.connection) {
                 self.retransmit().await;
             }
             // The segments behind a lost one have only waited for it.
@@ -139,7 +141,7 @@ impl Sender {
         }
 
         let mut pause = RETRANSMIT;
-        while self.ailments.loses_packet(self.route) {
+        while self.ailments.loses_packet(self.connection) {
             sleep(pause).await;
             if self.segment_count() >= BACKOFF_SEGMENTS {
                 pause *= 2;
@@ -219,10 +221,11 @@ struct Accept {
 }
 
 impl SimNet {
-    fn wrap(&self, stream: TcpStream, peer: SocketAddr) -> Box<dyn ByteStream> {
+    fn wrap(&self, stream: TcpStream, peer: SocketAddr, connection: Route) -> Box<dyn ByteStream> {
         let (reader, socket) = stream.into_split();
         let sender = Arc::new(Sender {
             route: [self.ip, peer.ip()],
+            connection,
             ailments: Arc::clone(&self.ailments),
             buffer: Mutex::new(SendBuffer {
                 socket,
@@ -238,7 +241,7 @@ impl SimNet {
     async fn shake_hands(&self, to: SocketAddr) -> io::Result<TcpStream> {
         for route in [[self.ip, to.ip()], [to.ip(), self.ip]] {
             // Linux repeats these packets after a second, when the attempt has timed out.
-            if self.ailments.loses_packet(route) {
+            if self.ailments.loses_packet([self.ip, to.ip()]) {
                 return pending().await;
             }
             sleep_until(self.ailments.transmit(route, 0, now())).await;
@@ -253,7 +256,7 @@ impl Net for SimNet {
             let stream = timeout(Duration::from_millis(PEER_CONNECT_MS), self.shake_hands(to))
                 .await
                 .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-            Ok(self.wrap(stream, to))
+            Ok(self.wrap(stream, to, [self.ip, to.ip()]))
         })
     }
 
@@ -275,7 +278,8 @@ impl PeerListener for Accept {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
-            Ok((self.net.wrap(stream, from), from))
+            let connection = [from.ip(), self.net.ip];
+            Ok((self.net.wrap(stream, from, connection), from))
         })
     }
 

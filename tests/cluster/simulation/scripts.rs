@@ -243,6 +243,10 @@ pub const SCRIPTS: &[Script] = &[
         sick_machines::no_key_is_lost_with_a_sick_node_whose_link_is_full,
         4
     ),
+    script!(
+        sick_machines::a_sick_leader_declares_no_healthy_node_dead,
+        6
+    ),
     script!(sick_machines::a_sick_node_stays_aside_until_it_is_well, 12),
     script!(
         sick_machines::a_sick_node_steps_aside_when_its_link_is_full,

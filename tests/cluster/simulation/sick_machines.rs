@@ -256,6 +256,32 @@ pub fn no_key_is_lost_with_a_sick_node_whose_link_is_full(seed: u64) {
     sicken_and_power_off(seed, Ailment::NarrowLink { mbit_per_s: 10 });
 }
 
+/// The leader reaches all voters, but gets none of their lease requests. With lost packets, that
+/// happens only now and then.
+pub fn a_sick_leader_declares_no_healthy_node_dead(seed: u64) {
+    // The odd seed makes the leader the victim. One of these nodes has no vote.
+    let mut scenario = Scenario::new(2 * seed + 1, case_of(seed, &[4, 6]));
+    let kept = scenario.write_kept_keys();
+    let hosts = &scenario.world.hosts;
+    let leader = hosts[scenario.victim].node().expect("the leader runs");
+    let leader_id = leader.id();
+    let voters = leader.consensus().status().borrow().voters.clone();
+    let without_vote = hosts
+        .iter()
+        .find(|host| host.known_as.is_some_and(|id| !voters.contains(&id)));
+    let open_for = without_vote.expect("a node has no vote").ip;
+
+    scenario.sicken_victim(Ailment::Firewall { open_for });
+    scenario.watch(DYING_MS, "no healthy node is dead", |scenario| {
+        let mut members = scenario.world.seen.newest().members.iter();
+        members.all(|member| member.is_present() || member.id == leader_id)
+    });
+    assert_ne!(scenario.world.roles().leader, scenario.victim);
+
+    scenario.power_off();
+    scenario.assert_kept(&kept);
+}
+
 pub fn a_sick_node_stays_aside_until_it_is_well(seed: u64) {
     let ailments = [
         Ailment::CpuQuota,
