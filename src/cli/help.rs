@@ -13,12 +13,13 @@ use larder_base::version::{self, RedisVersion};
 use larder_config::param::{self, Param};
 
 /// Parameters in `--help`; `--help-all` lists all.
-const COMMON: [&str; 13] = [
+const COMMON: [&str; 14] = [
     "bind",
     "port",
     "requirepass",
     "maxmemory",
     "maxmemory-policy",
+    "compression",
     "guard",
     "cluster-seeds",
     "cluster-bootstrap-expect",

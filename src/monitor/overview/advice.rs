@@ -129,7 +129,7 @@ fn explain(obstacle: Obstacle) -> String {
             "too few keys fit into the memory. A node needs room for about 10,000"
         }
         Obstacle::FewReads => {
-            "the sample has too few reads so far. It needs 100,000 or more, of many keys"
+            "it rests on a small sample of the keys, and those have had too few reads so far"
         }
     };
     format!("There is no prediction of the hit ratio, because {reason}.")

@@ -212,7 +212,9 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
     for (command, effect) in ideas {
         text += &format!("  {command:<39}  # {effect}\n");
     }
-    text.push('\n');
+    text += &format!(
+        "\nCaches use redis://127.0.0.1:{port}/0, queues use redis://127.0.0.1:{port}/1.\n"
+    );
     if !args.no_traffic {
         text += "A made-up shop caches more pages, products and users than would fit without compression.\n";
     }

@@ -9,6 +9,10 @@ use larder_client::endpoint::ServerTarget;
 use larder_command::families;
 use larder_config::redis::parameters::{Effect, effect};
 
+/// The paragraph on a cluster's databases. No source can tell whether its clients need database 1.
+pub(super) const DATABASES: &str = "In the URL of a cluster, caches use /0, queues use /1. Database 0 is spread over the nodes,\n\
+    so it refuses the scripts and blocking commands with several keys that job queues need.\n";
+
 /// The paragraph on the commands that the servers have run since their start.
 ///
 /// # Errors

@@ -111,7 +111,12 @@ pub(crate) fn run(
     let memory = sample
         .and_then(|sample| sample.summary())
         .context("There is no estimate of the memory");
-    let parts: Vec<_> = [memory].into_iter().chain(skipped).chain(checks).collect();
+    let parts: Vec<_> = [memory]
+        .into_iter()
+        .chain(skipped)
+        .chain(checks)
+        .chain([Ok(differences::DATABASES.to_owned())])
+        .collect();
     let exit_code = if parts.iter().all(Result::is_ok) {
         0
     } else {
