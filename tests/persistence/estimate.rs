@@ -331,6 +331,7 @@ fn a_refused_command_costs_only_its_part() {
         "Larder would need",
         "The settings are not checked",
         "has all commands",
+        "caches use /0, queues use /1",
     ] {
         assert!(output.stdout.contains(part), "{part}: {}", output.all());
     }

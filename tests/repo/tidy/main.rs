@@ -5,6 +5,7 @@
 //! Each rule also has a test with a violation that it must find.
 
 mod bans;
+mod build_tools;
 mod comments;
 mod debug_format;
 mod features;
