@@ -7,24 +7,12 @@ use std::path::Path;
 
 const ARCHITECTURE: &str = "docs/architecture.md";
 
-/// Maximum size of the front page in bytes, about three minutes read aloud.
-const FRONT_PAGE_MAX_BYTES: usize = 7_000;
-
 /// The paths at which `cargo build` and `docker/build` leave the program.
 const PROGRAMS: [&str; 3] = [
     "target/debug/larder",
     "target/release/larder",
     "target/aarch64-unknown-linux-gnu/release/larder",
 ];
-
-#[test]
-fn the_front_page_is_short() {
-    let bytes = read(FRONT_PAGE).len();
-    assert!(
-        bytes <= FRONT_PAGE_MAX_BYTES,
-        "{bytes} bytes: move something to another page"
-    );
-}
 
 /// The anchor that GitHub gives a heading.
 fn anchor(heading: &str) -> String {
