@@ -14,17 +14,69 @@ use larder::base::rng::Rng;
 use crate::partitions::history::{NEVER, Observation};
 use crate::partitions::probe::{KEYS, Request};
 use support::client::{Client, encode};
-use support::documents::{Kind, noise};
+use support::documents::{Kind, count, noise};
 use support::frame::Frame;
 
 /// Several times as many as fit.
-const CACHE_KEYS: u64 = 100_000;
+const CACHE_KEYS: u64 = 400_000;
 /// The mean length of the part of a value that does not shrink. It drifts by half of that in both
 /// directions.
-const NOISE_BYTES: f64 = 3_000.0;
+const NOISE_BYTES: f64 = 6_000.0;
 const TTLS: [&str; 4] = ["2", "60", "3600", "86400"];
+/// The TTLs from this index on are so long that their keys stay until they are evicted.
+const FIRST_LONG_TTL: usize = 2;
+/// The pages in one round trip of [`fill`].
+const FILL_BATCH: usize = 50;
 /// The pause of a client between two rounds.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// Writes through a gateway until `node` evicts. The keys and their mean size are those that the
+/// clients leave behind, so that the number of keys is steady from the start.
+pub fn fill(gateway: &mut Client, node: &mut Client) {
+    let mut rng = Rng::seeded(CACHE_KEYS);
+    let numbers: Vec<usize> = (0..CACHE_KEYS as usize)
+        .filter(|number| number % TTLS.len() >= FIRST_LONG_TTL)
+        .collect();
+    for batch in numbers.chunks(FILL_BATCH) {
+        let mut requests = Vec::new();
+        for &number in batch {
+            let length = rng.below((2.0 * NOISE_BYTES) as u64) as usize;
+            requests.push(page_request(number, length));
+            requests.extend(order_requests(number, length));
+        }
+
+        gateway.send_raw(&requests.concat());
+        for _ in &requests {
+            let reply = gateway.reply();
+            assert!(!reply.is_error(), "{reply}");
+        }
+        if count(node, "evicted_keys") > 0 {
+            return;
+        }
+    }
+    panic!("the nodes have room for all keys");
+}
+
+fn ttl(number: usize) -> &'static str {
+    TTLS[number % TTLS.len()]
+}
+
+/// The request that stores a page as a string.
+fn page_request(number: usize, noise_length: usize) -> Vec<u8> {
+    let value = Kind::Page.value(number) + &noise(number, noise_length);
+    encode(&["SET", &Kind::Page.key(number), &value, "EX", ttl(number)])
+}
+
+/// The requests that store an order as a hash.
+fn order_requests(number: usize, noise_length: usize) -> [Vec<u8>; 2] {
+    let key = Kind::Order.key(number);
+    let order = Kind::Order.value(number);
+    let note = noise(number, noise_length / 4);
+    [
+        encode(&["HSET", &key, "order", &order, "note", &note]),
+        encode(&["EXPIRE", &key, ttl(number)]),
+    ]
+}
 
 /// What all clients share.
 pub struct Application {
@@ -110,38 +162,25 @@ impl Visitor<'_> {
 
     fn use_cache(&mut self, client: &mut Client) -> io::Result<()> {
         let application = self.application;
-        let mut call = |words: &[&str]| application.call(client, &encode(words));
         let phase = application
             .began
             .elapsed()
             .div_duration_f64(application.period)
             * TAU;
-        let length = self.rng.below((NOISE_BYTES * (2.0 + phase.sin())) as u64) as usize;
+        let length = self.rng.below((NOISE_BYTES * (2.0 + phase.cos())) as u64) as usize;
         let most = 1 + self.rng.below(CACHE_KEYS);
         let number = self.rng.below(most) as usize;
-        let ttl = TTLS[number % TTLS.len()];
+
         let key = Kind::Page.key(number);
         let page = Kind::Page.value(number);
-        match call(&["GET", &key])? {
-            Frame::Null => drop(call(&[
-                "SET",
-                &key,
-                &(page + &noise(number, length)),
-                "EX",
-                ttl,
-            ])?),
+        match application.call(client, &encode(&["GET", &key]))? {
+            Frame::Null => drop(application.call(client, &page_request(number, length))?),
             found => assert!(found.text().starts_with(&page), "{key} has another value"),
         }
-        let key = Kind::Order.key(number);
-        call(&[
-            "HSET",
-            &key,
-            "order",
-            &Kind::Order.value(number),
-            "note",
-            &noise(number, length / 4),
-        ])?;
-        call(&["EXPIRE", &key, ttl]).map(drop)
+        for request in order_requests(number, length) {
+            application.call(client, &request)?;
+        }
+        Ok(())
     }
 
     fn observe(&mut self, client: &mut Client, request: Request) -> io::Result<()> {

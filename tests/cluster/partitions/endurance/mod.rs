@@ -1,7 +1,7 @@
 //! The long soak: three full nodes with the default settings, an [application], and a fault every
-//! few minutes. Nothing may grow.
+//! two minutes. Nothing may grow.
 //!
-//! It lasts two hours, or `LARDER_TEST_SOAK_SECONDS`. The first node is cut off and suspended, but
+//! It lasts one hour, or `LARDER_TEST_SOAK_SECONDS`. The first node is cut off and suspended, but
 //! never restarted, because that would hide a leak. The samples go to `target/tmp/soak.csv`, and
 //! `tests/bench/soak/plot` draws them.
 
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use crate::partitions::soak::{Fault, inject};
 use crate::partitions::{duration_from_env, history, say};
 use application::Application;
+use support::client::Client;
 use support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
 use support::documents::count;
 use support::namespaces::{self, Network};
@@ -24,10 +25,9 @@ use support::server::SetOnDrop;
 
 const NODES: usize = 3;
 const GATEWAY_PORT: u16 = 6380;
-/// Eviction prefers short entries, so the number of keys rises until the memory has been filled
-/// many times. That must be over by half time.
-const MEMORY: &str = "32mb";
-const DURATION: Duration = Duration::from_secs(2 * 3600);
+/// The nodes are filled before the first sample.
+const MEMORY: &str = "256mb";
+const DURATION: Duration = Duration::from_secs(3600);
 /// The sizes and the faults repeat in each period, so that periods can be compared.
 const PERIODS: u32 = 8;
 /// The faults of a period, with their nodes.
@@ -121,8 +121,8 @@ fn growths(periods: &[Vec<Sample>]) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "nightly: takes two hours"]
-fn nothing_grows_over_hours() {
+#[ignore = "nightly: takes one hour"]
+fn nothing_grows_in_an_hour() {
     let Some(network) = namespaces::are_possible().then(|| Arc::new(Network::new(NODES))) else {
         return;
     };
@@ -143,6 +143,14 @@ fn nothing_grows_over_hours() {
     .concat();
     let mut cluster = Cluster::start_on(&network, 0, NODES, &flags);
     cluster.wait_ok();
+
+    let first_gateway = SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT);
+    let filler = network.at(cluster.place(0), || Client::connect(first_gateway));
+    application::fill(&mut filler.expect("a gateway"), &mut cluster.connect(0));
+    cluster.wait_ok();
+    let evicted_by_fill = count(&mut cluster.connect(0), "evicted_keys");
+    say(&format!("full with {} keys", cluster.key_count()));
+
     let period = duration_from_env("LARDER_TEST_SOAK_SECONDS", DURATION) / PERIODS;
     let application = &Application {
         began: Instant::now(),
@@ -193,8 +201,8 @@ fn nothing_grows_over_hours() {
     ));
     assert_eq!(violations.first(), None, "{}", cluster.output());
     assert!(
-        count(&mut cluster.connect(0), "evicted_keys") > 0,
-        "the nodes were never full"
+        count(&mut cluster.connect(0), "evicted_keys") > evicted_by_fill,
+        "the nodes did not stay full"
     );
     assert!(grown.is_empty(), "{grown:?}");
 }
