@@ -14,6 +14,9 @@ from sites import HERE, OLD_TEXT, PAGES
 
 
 class Visited:
+    # It is 1 for the applications that connect to the REDIS_URL of `Workload.start`.
+    database = 0
+
     def prepare_to_store(self):
         self.prepare()
 
@@ -35,6 +38,7 @@ class MediaWiki(Visited, workloads.MediaWiki):
 
 class Cacheops(Visited, workloads.Cacheops):
     title = "Django with cacheops"
+    database = 1
 
     def request(self, number):
         return self.store(number, iter([workloads.NEW_TEXT]))
@@ -89,6 +93,8 @@ class RevokedTokens(WebServer):
 
 class Backlog(Visited):
     """A job has a number as its argument. The jobs take memory only while no worker runs."""
+
+    database = 1
 
     def prepare_to_store(self):
         self.start_caller(*self.producer_command)

@@ -7,7 +7,7 @@ WIDTH = 920
 MARGIN, LEFT, TOP = 20, 270, 68
 BAR_STEP, BAR_HEIGHT, GROUP_GAP = 14, 11, 10
 # Room for the numbers behind the longest bar.
-NUMBERS_WIDTH = 150
+NUMBERS_WIDTH = 180
 KINDS = {"Larder": "Larder", "Redis": "Redis", "Valkey": "tie"}
 
 
@@ -22,8 +22,8 @@ def draw(rows, redis, method):
     group_step = BAR_STEP * len(servers) + GROUP_GAP
     bottom = TOP + group_step * len(rows)
     parts = [
-        text(MARGIN, 28, "Keys per gigabyte of a full cache, with real values", kind="title"),
-        text(MARGIN, 48, "Longer is better. Each group has its own scale, in which the dashed line is Redis."),
+        text(MARGIN, 28, "How many keys fit into a gigabyte, by the kind of value", kind="title"),
+        text(MARGIN, 48, "Longer is better. Bars are relative to Redis, the dashed line. Larder compresses values, so whole applications with short values gain less."),
         text(MARGIN, bottom + 42, escape(method)),
     ]
     for at, server in enumerate(servers):
@@ -34,7 +34,7 @@ def draw(rows, redis, method):
         parts += [line(MARGIN, top, WIDTH - MARGIN, top), text(MARGIN, top + group_step / 2 + 4, escape(title))]
         for at, (server, keys) in enumerate(row.items()):
             y, multiple = top + BAR_STEP * (at + 1) + 2, keys / row[redis]
-            words = f"{round(keys, -3):,.0f}" + (f" ({multiple:.1f} ×)" if server == "Larder" else "")
+            words = f"{round(keys, -3):,.0f}" + (f" ({multiple:.1f} × Redis)" if server == "Larder" else "")
             parts += [bar(LEFT, y, multiple * unit, server), text(LEFT + max(multiple, 1) * unit + 6, y, words)]
     parts.append(line(LEFT + unit, TOP, LEFT + unit, bottom, "limit"))
     return document(WIDTH, bottom + 58, parts)

@@ -1,21 +1,22 @@
-"""The clients of the benchmark. None repeats a call, so that each error counts."""
+"""The clients of the benchmark. A call counts as failed if its library gives up."""
 import dataclasses
+import json
+import pathlib
 import random
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from deployments import LIMIT_SECONDS
-from harness import Client, encode
+from machines import start_until_ready
 
 KEYS = [f"key:{number}" for number in range(300)]
 VALUE = b"x" * 100
 PAUSE_SECONDS = 0.02
-WRITE_SHARE = 0.1
+WRITE_SHARE = 0.5
+CALLERS_PER_SHARED_CONNECTION = 2
 
 
 @dataclasses.dataclass
@@ -27,38 +28,36 @@ class Outcome:
     longest_wait: float = 0
 
 
-def connect(port, database):
-    client = redis.Redis("127.0.0.1", port, database, socket_timeout=LIMIT_SECONDS, retry=Retry(NoBackoff(), 0))
+def connect(port, database, **settings):
+    client = redis.Redis("127.0.0.1", port, database, **settings)
     client.ping()
     return client
 
 
-class SharedConnection:
-    """Carries the requests of several callers, as ioredis, node-redis and Lettuce do. A reply waits for all earlier ones."""
+def connect_without_retries(port, database):
+    """Its caller goes on at once after an error. So its wait is the servers' pause, without a library's back-off."""
+    return connect(port, database, socket_timeout=LIMIT_SECONDS, retry=Retry(NoBackoff(), 0))
 
-    def __init__(self, port):
-        self.port, self.client = port, Client(port)
-        self.lock, self.reader = threading.Lock(), ThreadPoolExecutor(1)
 
-    def call(self, *words):
-        client = None
-        try:
-            with self.lock:
-                client = self.client = self.client or Client(self.port)
-                client.socket.sendall(encode(*words))
-                reply = self.reader.submit(client.read)
-            return reply.result(LIMIT_SECONDS)
-        except ConnectionError:
-            with self.lock:
-                if self.client is client:
-                    self.client = None
-            raise
+class Ioredis:
+    """The callers of callers.js, with a connection for each item of `databases`."""
 
-    def get(self, key):
-        return self.call("GET", key)
+    def __init__(self, stack, port, databases):
+        settings = {
+            "port": port,
+            "databases": databases,
+            "callersPerConnection": CALLERS_PER_SHARED_CONNECTION,
+            "keys": KEYS,
+            "value": VALUE.decode(),
+            "pauseSeconds": PAUSE_SECONDS,
+            "writeShare": WRITE_SHARE,
+        }
+        self.process = start_until_ready(stack, "node", pathlib.Path(__file__).with_name("callers.js"), json.dumps(settings))
 
-    def set(self, key, value):
-        return self.call("SET", key, value) == b"+OK"
+    def call_until(self, end):
+        seconds = end - time.monotonic()
+        output, _ = self.process.communicate(f"{seconds}\n", timeout=seconds + LIMIT_SECONDS)
+        return [Outcome(**fields) for fields in json.loads(output)]
 
 
 def fill(client):
@@ -68,20 +67,13 @@ def fill(client):
     batch.wait(1, 0).execute()
 
 
-def read(client):
-    """A lost key counts as an error."""
-    return client.get(random.choice(KEYS)) == VALUE
-
-
-def write(client):
-    return client.set(random.choice(KEYS), VALUE)
-
-
 def read_or_write(client):
-    return write(client) if random.random() < WRITE_SHARE else read(client)
+    """A lost key counts as an error."""
+    key = random.choice(KEYS)
+    return client.set(key, VALUE) if random.random() < WRITE_SHARE else client.get(key) == VALUE
 
 
-def call_until(end, client, call):
+def call_until(end, client):
     """Goes on after `end` until it has had a reply."""
     outcome = Outcome()
     waiting_since = None
@@ -90,8 +82,8 @@ def call_until(end, client, call):
             raise RuntimeError("the servers have not recovered")
         waiting_since = waiting_since or began
         try:
-            has_succeeded = call(client)
-        except (redis.RedisError, ConnectionError):
+            has_succeeded = read_or_write(client)
+        except redis.RedisError:
             has_succeeded = False
         if has_succeeded:
             outcome.longest_wait = max(outcome.longest_wait, time.monotonic() - waiting_since)
