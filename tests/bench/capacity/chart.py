@@ -23,7 +23,7 @@ def draw(rows, redis, method):
     bottom = TOP + group_step * len(rows)
     parts = [
         text(MARGIN, 28, "How many keys fit into a gigabyte, by the kind of value", kind="title"),
-        text(MARGIN, 48, "Longer is better. Bars are relative to Redis, the dashed line. Larder compresses values, so whole applications with short values gain less."),
+        text(MARGIN, 48, "Longer is better. Bars are relative to Redis, the dashed line. Larder gains by compression. Whole applications usually gain less."),
         text(MARGIN, bottom + 42, escape(method)),
     ]
     for at, server in enumerate(servers):
