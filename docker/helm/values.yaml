@@ -81,6 +81,7 @@ networkPolicy:
   # All pods of the release's namespace.
   clients:
     - podSelector: {}
+  # Prometheus. Add a load balancer such as HAProxy here, too, because its health checks use this port.
   metrics:
     - namespaceSelector:
         matchLabels:
