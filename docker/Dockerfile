@@ -3,10 +3,13 @@
 # Two ways to it, with one result. From the sources, with the Rust image to build in (the repository is the context):
 #     docker build -f docker/Dockerfile --build-arg BUILD_COMMIT=$(git describe --always --dirty --tags) -t larder .
 # From a binary that was built on this machine, with no image pulled (`docker/build` does both steps):
-#     docker build -f docker/Dockerfile --target local -t larder FOLDER      (FOLDER is `target/image`)
+#     docker build -f docker/Dockerfile --target local -t larder FOLDER      (FOLDER is `target/image/rootfs`)
 #
 # It behaves as Redis's image does, so that a compose file needs only another `image:`. `docker/build` collects its files.
 # The stages that need no other image come first, as Docker without BuildKit builds in file order.
+
+# Its version is the rust-version of Cargo.toml. A newer one works, too.
+ARG RUST_IMAGE=rust:1.91-bookworm
 
 # What both ways share: how the container behaves.
 FROM scratch AS common
@@ -40,12 +43,13 @@ CMD ["redis-server"]
 
 # WORKDIR follows COPY in both stages, because it would create /data with another mode.
 FROM common AS local
-COPY rootfs /
+# The classic builder also runs this stage in a build from the sources, and then discards it. So it
+# must not name a file that the repository lacks.
+COPY . /
 WORKDIR /data
 VOLUME /data
 
-# Newest Rust that Cargo.toml's rust-version allows is fine; this one is known to work.
-FROM rust:1.91-bookworm AS build
+FROM ${RUST_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends jq
 WORKDIR /source
 # The context has no repository to ask; `larder --version` shows it.

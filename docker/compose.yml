@@ -1,22 +1,21 @@
-# A cluster of caches that scales by one number, for Docker Compose 2 and docker-compose 1.29:
+# A cluster of three nodes behind one address. The guide is docs/guides/compose.md.
 #
-#     docker/build                                        the image, where none can be pulled (else: built from sources)
-#     docker compose -f docker/compose.yml up -d          three nodes, and HAProxy before them at 127.0.0.1:6380
-#     docker compose -f docker/compose.yml up -d --scale larder=8
-#     docker/upgrade                                      after a new image or a changed variable: `up -d` would stop
-#                                                         all nodes together, and lose all keys
+#     docker compose -f docker/compose.yml up -d
 #
-# All nodes are alike: they find each other by the service's name, share the slots out, and give them back when they are
-# stopped. Set the variables below in the environment or in a file `.env` beside this one. Every other parameter of
-# config/README.md works as a variable in `x-environment`, too. The guide is docs/guides/compose.md.
+# Clients connect to 127.0.0.1:6380. Caches use `/0`, queues use `/1`.
+# The live page is at http://127.0.0.1:9380/.
+# `--profile monitoring` before `up` adds Prometheus at port 9090 and Grafana at port 3000.
 #
-# `docker compose --profile monitoring ... up` starts Prometheus (http://localhost:9090) and Grafana
-# (http://localhost:3000) beside it; what they show is in the folders prometheus and grafana.
+# There is no password by default, so all ports are on loopback. To serve other machines, add
+# public.yml. Both files also work with docker-compose 1.29.
 
 x-node: &node
   image: ${LARDER_IMAGE:-larder}
-  # The image's entry point is for replacing Redis's image, and starts as root.
-  entrypoint: [/larder]
+  # Compose builds a missing image, and does not look for it in a registry first.
+  pull_policy: never
+  entrypoint: [compose-node.sh]
+  # Each node also has a volume of its own at /data, which the image declares.
+  volumes: ["secret:/secret"]
   user: "999:999"
   # Docker sees no progress, so this allows for an RDB file of 64 GB. A node exits as soon as it is done.
   stop_grace_period: 2h
@@ -35,20 +34,23 @@ x-node: &node
 x-environment: &environment
   # The service's name stands for the addresses of all its containers.
   LARDER_CLUSTER_SEEDS: larder
-  # So many nodes found the cluster, once; further ones join it. At most as many as are started first, or none is
-  # founded; above half of them, so that a network that is cut in two founds one cluster and not two.
+  # A new cluster forms when this many nodes have met. Keep it above half of the nodes that you
+  # start first, so that they cannot form two clusters.
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
-  # Only nodes with this secret can join. It has no default, because everyone would know that.
-  LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
+  # Only nodes with this secret can join. The first node that starts generates it.
+  LARDER_CLUSTER_SECRET_FILE: /secret/cluster
   # Password for clients. An empty value serves every client that reaches the network.
-  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
+  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:-}
+  # For commands that `docker exec` runs.
+  REDISCLI_AUTH: ${LARDER_REQUIREPASS:-}
+  # A node keeps its identity here, and saves its keys here when it stops.
+  LARDER_DIR: /data
+  # A stopping node gives its keys to the others, unless they all stop within these seconds.
+  LARDER_CLUSTER_DRAIN_AFTER: 3
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
   LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-700}
   # For clients that know no clusters: any node serves every key there.
   LARDER_GATEWAY_PORT: 6380
-  # Seconds without progress after which a stopping node gives up passing its keys to the others.
-  LARDER_CLUSTER_DRAIN_TIMEOUT: 30
-  LARDER_SHUTDOWN_TIMEOUT: 10
 
 services:
   larder:
@@ -63,13 +65,13 @@ services:
   # The one stable address for clients on the host. Only one container can publish a port, and the nodes above come and go.
   haproxy:
     image: ${HAPROXY_IMAGE:-haproxy:2.6}
-    command: [haproxy, -W, -db, -f, /usr/local/etc/haproxy/haproxy.cfg]
+    command: [haproxy, -W, -db, -f, /usr/local/etc/haproxy]
     depends_on: [larder]
     environment:
       # About a third of LARDER_CLUSTER_NODE_TIMEOUT.
       HAPROXY_CHECK_TIMEOUT: ${HAPROXY_CHECK_TIMEOUT:-250ms}
     volumes: ["./haproxy:/usr/local/etc/haproxy:ro"]
-    ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]
+    ports: ["127.0.0.1:6380:6380", "127.0.0.1:9380:9380"]
     # The image's own signal would wait for all clients to leave.
     stop_signal: SIGTERM
     restart: unless-stopped
@@ -105,5 +107,6 @@ networks:
   larder: {}
 
 volumes:
+  secret: {}
   prometheus: {}
   grafana: {}

@@ -1,20 +1,19 @@
-# A worked example of clients outside the containers' network, behind ports that are mapped (the same holds for translated
-# addresses): three nodes on one machine, each published at a port of its own.
+# An example for clients of Redis Cluster outside the Docker network: three nodes on one machine,
+# each with a published port.
 #
+#     export LARDER_REQUIREPASS=... REDISCLI_AUTH=...
 #     docker compose -f docker/external.yml up -d
 #     redis-cli -c -p 7001 SET greeting hello
 #
 # The ports are published on loopback. For other machines, set LARDER_EXTERNAL_BIND and LARDER_EXTERNAL_HOST.
 #
-# Each node has a port for clients outside (cluster-external-port). Whoever comes in by it is told, in CLUSTER SLOTS,
-# SHARDS and NODES and in MOVED, the addresses at which the outside reaches the nodes; whoever comes in by the usual port
-# is told those of the containers. What is announced must be what is published, so every node has lines of its own here.
-# A cluster that scales by one number has no such lines: its clients outside use the gateway instead.
+# A client of cluster-external-port gets the published addresses in CLUSTER SLOTS and in MOVED. Each
+# node must announce its own published port, so each is a service of its own.
 
 x-node: &node
   image: ${LARDER_IMAGE:-larder}
-  # The image's entry point is for replacing Redis's image, and starts as root.
-  entrypoint: [/larder]
+  entrypoint: [compose-node.sh]
+  volumes: ["external-secret:/secret"]
   user: "999:999"
   stop_grace_period: 2h
   mem_limit: ${LARDER_MEMORY:-512m}
@@ -28,8 +27,10 @@ x-node: &node
 x-environment: &environment
   LARDER_CLUSTER_SEEDS: larder-1 larder-2 larder-3
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: 3
-  LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
-  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
+  LARDER_CLUSTER_SECRET_FILE: /secret/cluster
+  LARDER_DIR: /data
+  # The password must not be empty, because the ports can be published beyond loopback.
+  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:?set it to a password for clients}
   # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
   LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-700}
   LARDER_CLUSTER_EXTERNAL_PORT: 6381
@@ -57,3 +58,6 @@ services:
       <<: *environment
       LARDER_CLUSTER_ANNOUNCE_EXTERNAL_PORT: 7003
     ports: ["${LARDER_EXTERNAL_BIND:-127.0.0.1}:7003:6381"]
+
+volumes:
+  external-secret: {}

@@ -24,6 +24,26 @@ jobs:
       # Tests with network namespaces and containers need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
 
+  # A newcomer's way: Compose builds the image from the sources, and pulls the other images.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo apt-get update && sudo apt-get install -y redis-tools
+      - name: The commands of the README
+        run: |
+          sed -n '/^### A cluster in containers/,/^##/p' README.md |
+            awk '/^```/ { inside = ($0 == "```sh"); next } inside' >"$RUNNER_TEMP/commands"
+          bash -ex "$RUNNER_TEMP/commands"
+          test "$(redis-cli -p 6380 GET greeting)" = hello
+      - name: The page, Prometheus and Grafana answer
+        run: |
+          docker compose -f docker/compose.yml --profile monitoring up -d
+          for path in 9380/overview.json 9090/-/ready 3000/api/health; do
+            curl --fail --retry 60 --retry-delay 1 --retry-all-errors "http://127.0.0.1:$path"
+          done
+
   macos:
     runs-on: macos-15
     timeout-minutes: 45

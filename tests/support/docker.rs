@@ -8,7 +8,7 @@
 //! Only one test at a time uses the engine. The image contains the binary under test if that is
 //! static, as in `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
 
-use super::cluster::SECRET;
+use super::cluster::PATIENT_TIMEOUT_MS;
 use super::paths::in_repository;
 use super::program;
 use super::tool::{self, Finished};
@@ -18,6 +18,7 @@ use std::io::{Write, stderr};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -34,6 +35,8 @@ const INSIDE: &str = "LARDER_TEST_IN_OWN_NETWORK";
 pub const PORT: u16 = 6379;
 /// The image under test.
 pub const IMAGE: &str = "larder-under-test";
+/// The image with the HAProxy of this machine.
+const HAPROXY_IMAGE: &str = "haproxy-under-test";
 
 /// Runs an engine until standard input ends, then removes its containers. The input ends with the
 /// test, even if that panics. $1 is the folder for images, $2 the folder for all other files.
@@ -131,14 +134,19 @@ fn answers(host: Option<&str>) -> bool {
 
 /// The command for compose projects: `docker compose` or `docker-compose`.
 pub fn compose_program() -> Option<Vec<&'static str>> {
-    let newer = Command::new("docker")
-        .args(["compose", "version"])
-        .stdin(Stdio::null())
-        .output();
-    if newer.is_ok_and(|output| output.status.success()) {
-        return Some(vec!["docker", "compose"]);
-    }
-    tool::is_installed("docker-compose", &["version"]).then(|| vec!["docker-compose"])
+    // docker-compose takes half a second to answer.
+    static FOUND: OnceLock<Option<Vec<&str>>> = OnceLock::new();
+    let find = || {
+        let newer = Command::new("docker")
+            .args(["compose", "version"])
+            .stdin(Stdio::null())
+            .output();
+        if newer.is_ok_and(|output| output.status.success()) {
+            return Some(vec!["docker", "compose"]);
+        }
+        tool::is_installed("docker-compose", &["version"]).then(|| vec!["docker-compose"])
+    };
+    FOUND.get_or_init(find).clone()
 }
 
 /// Arguments that make `docker/build` create [`IMAGE`].
@@ -244,12 +252,8 @@ impl Engine {
         self.own.is_some()
     }
 
-    /// The same command, but for this engine, and with the secrets that the compose files demand.
-    /// Clients need no password.
+    /// The same command, but for this engine.
     pub fn at(&self, mut command: Command) -> Command {
-        command
-            .env("LARDER_CLUSTER_SECRET", SECRET)
-            .env("LARDER_REQUIREPASS", "");
         if let Some(host) = &self.host {
             command.env("DOCKER_HOST", host);
         }
@@ -358,18 +362,64 @@ impl<'e> Project<'e> {
         }
     }
 
+    /// Sets a variable of the compose file for later commands.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.env.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Makes an image for the service `haproxy`, so that none is pulled.
+    #[must_use]
+    pub fn with_haproxy(mut self) -> Self {
+        let script = Command::new(in_repository("tests/ops/containers/haproxy-image"));
+        build_with(self.engine.at(script).arg(HAPROXY_IMAGE));
+        self.set_variable("HAPROXY_IMAGE", HAPROXY_IMAGE);
+        self.set_variable("HAPROXY_CHECK_TIMEOUT", PATIENT_TIMEOUT_MS);
+        self
+    }
+
+    /// A command with the engine, the name and the variables of this project.
+    fn command(&self, program: &str) -> Command {
+        let mut command = self.engine.at(Command::new(program));
+        command
+            .env("COMPOSE_PROJECT_NAME", &self.name)
+            .envs(self.env.iter().cloned());
+        command
+    }
+
+    fn compose_command(&self) -> Command {
+        let program = compose_program().expect("the compose program was found before");
+        let mut command = self.command(program[0]);
+        command.args(&program[1..]).arg("-f").arg(&self.file);
+        command
+    }
+
+    /// The name of a service's containers, up to their number.
+    pub fn container_prefix(&self, service: &str) -> String {
+        let is_version_1 = compose_program() == Some(vec!["docker-compose"]);
+        let separator = if is_version_1 { '_' } else { '-' };
+        format!("{}{separator}{service}{separator}", self.name)
+    }
+
+    /// Runs commands of the documentation, which must succeed, and returns their output. In both,
+    /// the nodes have the names that a reader sees.
+    #[track_caller]
+    pub fn run_commands(&self, script: &str) -> String {
+        let documented = "larder-larder-";
+        let actual = self.container_prefix("larder");
+        let program = compose_program().expect("the compose program was found before");
+        let script = script
+            .replace("docker compose", &program.join(" "))
+            .replace(documented, &actual);
+
+        let mut shell = self.command("bash");
+        shell.args(["-exc", &script]).current_dir(in_repository(""));
+        build_with(&mut shell).stdout.replace(&actual, documented)
+    }
+
     /// Runs a compose command, which must succeed.
     #[track_caller]
     pub fn compose(&self, arguments: &[&str]) -> Finished {
-        let program = compose_program().expect("the compose program was found before");
-        let mut command = Command::new(program[0]);
-        command
-            .args(&program[1..])
-            .args(["-p", &self.name, "-f"])
-            .arg(&self.file)
-            .args(arguments);
-        command.envs(self.env.iter().map(|(name, value)| (name, value)));
-        let finished = tool::run(&mut self.engine.at(command), b"");
+        let finished = tool::run(self.compose_command().args(arguments), b"");
         assert!(
             finished.status.success(),
             "compose {arguments:?}: {}",
@@ -405,6 +455,7 @@ impl<'e> Project<'e> {
         ]);
         let mut containers: Vec<Container> = names
             .lines()
+            .filter(|name| !name.contains("haproxy"))
             .map(|name| self.engine.inspect(name))
             .collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
@@ -432,18 +483,8 @@ impl<'e> Project<'e> {
 
 impl Drop for Project<'_> {
     fn drop(&mut self) {
-        let program = compose_program().expect("the compose program was found before");
-        let mut command = Command::new(program[0]);
-        command
-            .args(&program[1..])
-            .args(["-p", &self.name, "-f"])
-            .arg(&self.file);
+        let down = ["down", "--volumes", "--remove-orphans", "--timeout", "0"];
         // An error leaves containers behind, which the engine removes at its end.
-        drop(
-            self.engine
-                .at(command)
-                .args(["down", "--volumes", "--timeout", "0"])
-                .output(),
-        );
+        drop(self.compose_command().args(down).output());
     }
 }

@@ -4,6 +4,7 @@
 use super::nodes::form_one_cluster;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::thread;
+use support::cluster::SECRET;
 use support::docker::{Engine, IMAGE, PORT, with_engine};
 use support::tool;
 
@@ -126,7 +127,7 @@ impl<'e> Net<'e> {
         let cluster = [
             ["--env", seeds.as_str()],
             ["--env", "LARDER_CLUSTER_BOOTSTRAP_EXPECT=2"],
-            ["--env", "LARDER_CLUSTER_SECRET"],
+            ["--env", &format!("LARDER_CLUSTER_SECRET={SECRET}")],
         ];
         self.engine
             .docker(&[&run[..], &six, cluster.as_flattened(), &[IMAGE]].concat());

@@ -68,8 +68,28 @@ fn named(address: SocketAddr) -> [BTreeSet<String>; 4] {
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn external_clients_get_reachable_addresses() {
     with_engine(|engine| {
-        let project = Project::new(engine, "docker/external.yml", &[]);
+        let project = Project::new(
+            engine,
+            "docker/external.yml",
+            &[("LARDER_REQUIREPASS", "hush")],
+        );
         project.compose(&["up", "-d"]);
+        // The file demands a password, and the queries below send none.
+        for node in project.containers() {
+            let clear = [
+                "exec",
+                &node.name,
+                "larder",
+                "cli",
+                "CONFIG",
+                "SET",
+                "requirepass",
+                "",
+            ];
+            project.wait("the password is removed", || {
+                engine.try_docker(&clear).status.success()
+            });
+        }
         let inside = addresses(&project);
         project.wait("three nodes form one cluster", || form_one_cluster(&inside));
 

@@ -63,7 +63,7 @@ impl OpenConnection {
 
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
-fn a_killed_container_is_replaced() {
+fn a_lost_container_is_replaced() {
     with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         project.scale(NODES);
@@ -71,10 +71,10 @@ fn a_killed_container_is_replaced() {
         project.wait("five nodes form one cluster", || form_one_cluster(&all));
         let before = ask(all[0], &["CLUSTER", "MYID"]).map_or(String::new(), |id| id.text());
         let began = Instant::now();
-        engine.docker(&["kill", &project.containers()[0].name]);
+        engine.docker(&["rm", "--force", "--volumes", &project.containers()[0].name]);
         wait_until_healthy(
             &project,
-            "after `docker kill` the other four serve all slots",
+            "after `docker rm --force` the other four serve all slots",
             began,
             &all[1..],
         );

@@ -4,13 +4,15 @@
 //! engine. Without an engine the tests are skipped (see `support/docker.rs`).
 
 mod bootstrap;
+mod context;
 mod dns;
 mod drop_in;
+mod exposure;
 mod external_clients;
 mod faults;
+mod guide;
 mod image;
 mod node_identity;
 mod nodes;
-mod readme;
+mod restarts;
 mod scaling;
-mod upgrade;

@@ -3,6 +3,7 @@
 use super::nodes::{ask, form_one_cluster, info};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use support::cluster::SECRET;
 use support::docker::{Engine, IMAGE, with_engine};
 
 /// Number of nodes in the cluster.
@@ -45,10 +46,11 @@ impl<'e> PersistentNodes<'e> {
             "larder",
         ];
         let data = ["--volume", &volume, "--env", "LARDER_DIR=/data"];
+        let secret = format!("LARDER_CLUSTER_SECRET={SECRET}");
         let cluster = [
             ["--env", "LARDER_CLUSTER_SEEDS=larder"],
             ["--env", "LARDER_CLUSTER_BOOTSTRAP_EXPECT=3"],
-            ["--env", "LARDER_CLUSTER_SECRET"],
+            ["--env", &secret],
         ];
         self.engine
             .docker(&[&run[..], &data, cluster.as_flattened(), &[IMAGE]].concat());

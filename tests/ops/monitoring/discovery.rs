@@ -1,5 +1,6 @@
-//! The unmodified Prometheus configuration with the shipped compose file. Prometheus finds
-//! containers by DNS, drops removed ones and begins the alert for a failed node.
+//! The README's cluster in containers, with the unmodified Prometheus configuration. The commands
+//! print what the README shows. Prometheus finds the containers by DNS, drops a killed one and
+//! begins the alert for it.
 //!
 //! Debian's Prometheus replaces the image of the compose file, which cannot be pulled everywhere.
 //! It runs in the network of one of the cluster's containers and uses Docker's name server.
@@ -8,7 +9,8 @@ use super::prometheus::{self, Prometheus};
 use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
-use support::docker::{Container, Engine, IMAGE, Project, with_engine};
+use support::docker::{Container, Engine, Project, with_engine};
+use support::pages::{self, FRONT_PAGE};
 use support::{deployed, tool};
 use tempfile::TempDir;
 
@@ -43,39 +45,79 @@ fn running(project: &Project<'_>) -> Vec<IpAddr> {
     project.containers().iter().filter_map(running).collect()
 }
 
+/// A block of commands in the README, and the output that follows it there.
+struct Step<'a> {
+    commands: &'a str,
+    output: &'a str,
+}
+
+impl Step<'_> {
+    #[track_caller]
+    fn run(&self, project: &Project<'_>) {
+        // redis-cli quotes a value only in a terminal.
+        assert_eq!(
+            project.run_commands(self.commands),
+            self.output.replace('"', "")
+        );
+    }
+}
+
+fn steps(readme: &str) -> [Step<'_>; 3] {
+    let mut sections = readme.split("\n##");
+    let section = sections
+        .find(|text| text.starts_with("# A cluster in containers\n"))
+        .expect("the section");
+    let commands = pages::shell_blocks(section);
+    let outputs = pages::blocks(section, "text");
+    assert_eq!([commands.len(), outputs.len()], [3, 3], "{section}");
+    [0, 1, 2].map(|index| Step {
+        commands: commands[index],
+        output: outputs[index],
+    })
+}
+
+/// The data of the live page, as a browser gets it from HAProxy under the name `host`.
+fn page_data(project: &Project<'_>, host: &str) -> String {
+    let url = "http://127.0.0.1:9380/overview.json";
+    project.run_commands(&format!("curl -fsS --noproxy '*' -H 'Host: {host}' {url}"))
+}
+
 #[test]
-fn containers_are_discovered_and_failures_raise_an_alert() {
-    if !prometheus::is_installed() || !tool::is_installed("nsenter", &["--version"]) {
+fn the_readmes_cluster_works_and_prometheus_sees_its_crash() {
+    let has = |program: &str| tool::is_installed(program, &["--version"]);
+    if !prometheus::is_installed()
+        || !["nsenter", "redis-cli", "curl"].into_iter().all(has)
+        || !tool::is_installed("haproxy", &["-v"])
+    {
         return;
     }
+    let readme = pages::read(FRONT_PAGE);
+    let [start, kill, bring_back] = steps(&readme);
     with_engine(|engine| {
-        let project = Project::new(engine, "docker/compose.yml", &[]);
-        project.scale(3);
-        let network = format!("{}_larder", project.name);
-        let beside = format!("{}-beside", project.name);
-        engine.docker(&[
-            "run",
-            "--detach",
-            "--rm",
-            "--name",
-            &beside,
-            "--network",
-            &network,
-            IMAGE,
-        ]);
-        let prometheus = start_beside(engine, &beside);
+        let project = Project::new(engine, "docker/compose.yml", &[]).with_haproxy();
+        start.run(&project);
+        let prometheus = start_beside(engine, &format!("{}1", project.container_prefix("haproxy")));
         let nodes = running(&project);
         assert_eq!(nodes.len(), 3);
         prometheus.wait_up(&nodes);
         prometheus.wait_for_value("job:larder_cluster_slots_served:sum", 16384.0);
-        engine.docker(&["kill", &project.containers()[2].name]);
+
+        project.run_commands("redis-cli -p 6380 PREFIX SET private: EVICT no");
+        project.wait("the page names a node and the prefix", || {
+            let data = page_data(&project, "127.0.0.1:9380");
+            data.contains("larder-larder-3") && data.contains("private:")
+        });
+        // Another site may point its name at this address.
+        let data = page_data(&project, "example.com:9380");
+        assert!(!data.contains("private:"), "{data}");
+
+        kill.run(&project);
         prometheus.wait_up(&running(&project));
         // The alert fires two minutes after it is pending.
         prometheus.wait_for_value(
             "count(ALERTS{alertname=\"LarderNodeDown\", node!=\"\"})",
             1.0,
         );
-        drop(prometheus);
-        engine.docker(&["kill", &beside]);
+        bring_back.run(&project);
     });
 }

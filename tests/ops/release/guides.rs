@@ -41,7 +41,7 @@ fn the_container_keeps_its_keys() {
         let [start, remove, _, _, _] = blocks_of(INSTALL);
         let script = format!("{start}{remove}")
             .replace(
-                "docker/build",
+                "docker build -f docker/Dockerfile -t larder .",
                 &format!("docker/build {}", build_options().join(" ")),
             )
             .replace(
