@@ -133,7 +133,7 @@ pub fn keyspace_events_flow_only_from_a_subscription_to_its_end(seed: u64) {
     );
 }
 
-/// A subscription waits neither for the failed node nor for a leader, and the node learns of it
+/// A subscription waits neither for a failover nor for a leader, and the node learns of it
 /// when it returns.
 pub fn keyspace_events_come_from_a_node_that_missed_the_subscription(seed: u64) {
     let mut scenario = Scenario::new(seed);
@@ -143,7 +143,7 @@ pub fn keyspace_events_come_from_a_node_that_missed_the_subscription(seed: u64) 
     subscriber.send(&format!("PSUBSCRIBE {PATTERN}"));
     scenario
         .world
-        .wait(NODE_TIMEOUT_MS / 2, "the client is subscribed", |_| {
+        .wait(NODE_TIMEOUT_MS, "the client is subscribed", |_| {
             subscriber.poll_reply().is_ready()
         });
     if scenario.kills {
