@@ -43,11 +43,21 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Proposes the diagnosis while this node leads.
+/// Proposes the diagnosis while this node leads. A leader that is too slow for that resigns.
 pub(crate) async fn diagnose(node: Arc<Node>) {
+    let mut has_resigned = false;
     loop {
         tick::within_ms(ROUND_MS).await;
         let is_leader = node.consensus().status().borrow().is_leader;
+        if !node.consensus().is_too_distant_to_lead() {
+            has_resigned = false;
+        } else if is_leader && !has_resigned {
+            // It does so once. If the leadership comes back, the others are no faster.
+            let voters = node.consensus().status().borrow().voters.clone();
+            has_resigned = node.consensus().resign(&voters).await.is_ok();
+            continue;
+        }
+
         // A slow leader has short gaps between its leases, and must still find itself sick.
         let lease_end_ns = node.hub().cluster.router.lease_until_ns();
         let has_quorum = node.clock().boot_ns() < lease_end_ns + node.local().lease_ns();

@@ -45,6 +45,12 @@ impl<const SAMPLES: usize> Latency<SAMPLES> {
 }
 
 impl Consensus {
+    /// Whether all recent answers of other voters were too slow for a leader. A lease takes up to
+    /// three round trips, and is requested when three quarters of the last one are left.
+    pub fn is_too_distant_to_lead(&self) -> bool {
+        self.shared.round_trips.shortest_ms() > self.shared.timing.node_timeout_ms / 4
+    }
+
     /// A longer node timeout, if this voter's disk or network is too slow for the present one.
     pub fn timeout_advice(&self) -> Option<TimeoutAdvice> {
         let shared = &self.shared;

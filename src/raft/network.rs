@@ -272,8 +272,10 @@ impl PeerClient {
         // An entry that never arrives in time would keep all later ones from being committed.
         let transmission = Duration::from_millis((body.len() / SLOW_LINK_BYTES_PER_MS) as u64);
         let write_timeout = message.request.write_timeout();
+        // The next heartbeat waits for this one. So the followers of a leader that gets no answers
+        // in time hear it too rarely, and elect another.
         let timeout = write_timeout
-            .unwrap_or(self.timing.node_timeout() / 2)
+            .unwrap_or(self.timing.node_timeout())
             .max(option.soft_ttl())
             .max(transmission);
         let began = TypeConfig::now();

@@ -198,13 +198,20 @@ impl Consensus {
     /// node.
     pub(super) fn successor(&self, voters: &[NodeId]) -> Option<NodeId> {
         let now = self.metrics();
-        let is_recent = |id: &NodeId| {
-            let heartbeat = now.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(openraft::Instant::elapsed(&**heartbeat) <= self.shared.timing.leader_stickiness())
+        let heartbeats = now.heartbeat.as_ref()?;
+        let age = |id: &NodeId| {
+            let sent = heartbeats.get(id).filter(|_| *id != self.id())?.as_ref()?;
+            Some(openraft::Instant::elapsed(&**sent))
         };
+
+        // The age includes a round trip. A leader with a slow link must be able to resign, so it
+        // compares the voters with each other.
+        let timing = self.shared.timing;
+        let youngest = heartbeats.keys().filter_map(age).min()?;
+        let limit = (youngest + timing.leader_stickiness()).min(timing.node_timeout());
         voters
             .iter()
-            .filter(|id| **id != self.id() && is_recent(id).unwrap_or(false))
+            .filter(|id| age(id).is_some_and(|age| age <= limit))
             .max_by_key(|id| replicated_index(&now, **id))
             .copied()
     }

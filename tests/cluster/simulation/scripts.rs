@@ -247,6 +247,7 @@ pub const SCRIPTS: &[Script] = &[
         sick_machines::a_sick_leader_declares_no_healthy_node_dead,
         6
     ),
+    script!(sick_machines::a_distant_node_steps_aside, 16),
     script!(sick_machines::a_sick_node_stays_aside_until_it_is_well, 12),
     script!(
         sick_machines::a_sick_node_steps_aside_when_its_link_is_full,

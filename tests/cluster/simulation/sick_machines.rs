@@ -301,6 +301,17 @@ pub fn a_sick_node_stays_aside_until_it_is_well(seed: u64) {
     scenario.assert_kept(&kept);
 }
 
+/// Its round trips are a large part of the node timeout, but may be too short for an election.
+pub fn a_distant_node_steps_aside(seed: u64) {
+    // The first seed makes the leader the victim.
+    let mut scenario = Scenario::new(seed + 1, case_of(seed / 14, &[3, 6]));
+    let round_trip_ms = case_of(seed / 2, &[250, 160, 180, 350, 450, 600, 900]);
+    let kept = scenario.write_kept_keys();
+    scenario.expect_step_aside(Ailment::Delay { round_trip_ms });
+    assert_ne!(scenario.world.roles().leader, scenario.victim);
+    scenario.assert_kept(&kept);
+}
+
 /// The link is no longer full once the node has stepped aside, so the node may return.
 pub fn a_sick_node_steps_aside_when_its_link_is_full(seed: u64) {
     let mut scenario = Scenario::new(seed, 3);
