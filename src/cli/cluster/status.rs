@@ -125,8 +125,7 @@ impl Status {
         for (member, progress) in &self.restarts {
             text += &line("restart", &format!("{} is {progress}", label(member)));
         }
-        // docker/upgrade looks for this line. The line `rollout` has only the first obstacle, which
-        // may be another one.
+        // The line `rollout` has only the first obstacle, which may be another one.
         if let Some((id, shortfall)) = self
             .health
             .shortfalls

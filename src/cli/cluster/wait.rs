@@ -142,6 +142,14 @@ impl Activity {
     }
 }
 
+/// The reason why a node's `cluster_state` is not `ok`.
+fn why_down(node: &str, info: &ClusterInfo) -> String {
+    match info.text("cluster_node_state") {
+        "serving" => format!("{node} knows of slots that no node serves"),
+        _ => format!("{node} is not serving: it is {}", info.node_state()),
+    }
+}
+
 /// The answers of the nodes in one round.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
@@ -182,12 +190,7 @@ impl Round {
     pub(crate) fn first_problem(&self, size: usize) -> Option<String> {
         let own = &self.own;
         if own.text("cluster_state") != "ok" {
-            let why = [
-                own.text("cluster_node_state"),
-                own.text("cluster_node_state_reason"),
-            ]
-            .join(" ");
-            return Some(format!("the contacted node is not serving: {}", why.trim()));
+            return Some(why_down("the contacted node", own));
         }
         if self.present_nodes() < size {
             return Some(format!(
@@ -202,8 +205,7 @@ impl Round {
                 Err(why) => return Some(format!("{address}: {why:#}")),
             };
             if info.text("cluster_state") != "ok" {
-                let state = info.text("cluster_node_state");
-                return Some(format!("{address} is not serving: its state is {state}"));
+                return Some(why_down(address, info));
             }
             // While there is work, the table changes all the time.
             if unfinished_work.is_empty()
