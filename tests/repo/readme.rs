@@ -11,12 +11,11 @@ use std::time::Duration;
 use support::pages::{self, FRONT_PAGE, all_pages, is_build, read};
 use support::port::ReservedPort;
 use support::program::larder_path;
-use support::server::Server;
+use support::server::{Server, reserve_port};
 use support::tool;
 
 /// Pages whose commands need one server.
-const ON_A_SERVER: [&str; 11] = [
-    FRONT_PAGE,
+const ON_A_SERVER: [&str; 10] = [
     "config/README.md",
     "docs/guides/size.md",
     "docs/guides/monitor.md",
@@ -49,8 +48,6 @@ const ELSEWHERE: [&str; 5] = [
     "docs/guides/systemd.md",
     "docker/README.md",
 ];
-/// The block that tests/cluster/e2e/demo.rs runs. It runs until Ctrl-C.
-const DEMO: &str = "larder cluster demo\n";
 
 /// Start of each script: uses the port of the test's server, fails on the first error, and leaves
 /// no process.
@@ -68,7 +65,7 @@ const SCRIPT_LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
 fn every_page_has_its_commands_run() {
-    let own = [CLUSTER, FAILURES, REDIS, SECURITY];
+    let own = [FRONT_PAGE, CLUSTER, FAILURES, REDIS, SECURITY];
     let listed = [&ON_A_SERVER[..], &ON_A_CLUSTER, &own, &ELSEWHERE].concat();
     let mut others = all_pages();
     others.retain(|page| !listed.contains(&page.as_str()) && !commands(&[page]).is_empty());
@@ -84,7 +81,7 @@ fn commands(names: &[&str]) -> Vec<String> {
     let texts: Vec<String> = names.iter().map(|page| read(page)).collect();
     let blocks = texts.iter().flat_map(|text| pages::shell_blocks(text));
     blocks
-        .filter(|block| !is_build(block) && *block != DEMO)
+        .filter(|block| !is_build(block))
         .map(str::to_owned)
         .collect()
 }
@@ -170,6 +167,40 @@ fn assert_printed(printed: &str, parts: &[&str]) {
     for part in parts {
         assert!(printed.contains(part), "no {part:?} in\n{printed}");
     }
+}
+
+/// The later sections are run by tests/ops/monitoring/discovery.rs and tests/cluster/e2e/demo.rs.
+#[test]
+fn the_quick_start_prints_what_the_readme_shows() {
+    let has = |program| tool::is_installed(program, &["--version"]);
+    if !has("redis-cli") || !has("curl") {
+        return;
+    }
+    let readme = read(FRONT_PAGE);
+    let (_, rest) = readme.split_once("## Quick start\n").expect("a heading");
+    let (on_a_server, rest) = rest
+        .split_once("### A cluster in containers\n")
+        .expect("a heading");
+    let (_, rest) = rest.split_once("\n##").expect("a heading");
+    assert_eq!(
+        pages::shell_blocks(rest),
+        ["target/release/larder cluster demo\n"]
+    );
+
+    let metrics_port = reserve_port().to_string();
+    let server = Server::start(&["--metrics-port", &metrics_port]);
+    // With `--no-raw`, redis-cli prints as it does in a terminal.
+    let script = pages::shell_blocks(on_a_server)
+        .concat()
+        .replace("9121", &metrics_port)
+        .replace(
+            "redis-cli",
+            &format!("redis-cli --no-raw -p {}", server.port()),
+        );
+    let mut shell = Command::new("bash");
+    let finished = tool::run(shell.args(["-ec", &script]).env("no_proxy", "*"), b"");
+    assert!(finished.status.success(), "{}", finished.all());
+    assert_eq!(finished.stdout, pages::blocks(on_a_server, "text").concat());
 }
 
 #[test]
