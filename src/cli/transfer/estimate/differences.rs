@@ -78,8 +78,7 @@ fn difference(name: &str, value: &str) -> Option<String> {
     }
     if name == "maxmemory-policy" && value == "noeviction" {
         return Some(
-            "must be set if no key may be evicted, unless Larder runs under Redis's name"
-                .to_owned(),
+            "must be set if no key may be evicted, because Larder evicts by default".to_owned(),
         );
     }
     match effect(name, value) {
