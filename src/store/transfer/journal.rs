@@ -90,18 +90,18 @@ impl Journal {
     }
 
     /// Whether the primary should add a checkpoint. One that `trims` is worth it while there are
-    /// names to drop.
+    /// names to drop, or more checkpoints than the two that it leaves.
     pub(super) fn needs_checkpoint(&self, has_keys: bool, trims: bool) -> bool {
         if self.sections.is_empty() {
             return has_keys;
         }
+        let has_names = || {
+            self.sections
+                .iter()
+                .any(|section| section.names.bytes() > 0)
+        };
         self.has_new_replica
-            || trims && self.has_other_records
-            || trims
-                && self
-                    .sections
-                    .iter()
-                    .any(|section| section.names.bytes() > 0)
+            || trims && (self.has_other_records || self.sections.len() > 2 || has_names())
     }
 
     fn add_checkpoint(&mut self, checkpoint: Checkpoint, trims: bool) {
@@ -118,6 +118,7 @@ impl Journal {
                 >= CHECKPOINTS_MAX
             {
                 self.sections[latest].checkpoint = None;
+                self.sections.pop_if(|last| last.names.bytes() == 0);
             }
         }
 
@@ -259,5 +260,39 @@ impl Journals {
     pub(super) fn replace(&mut self, slot: LocalSlot, journal: Journal) {
         self.bytes += journal.bytes();
         self.bytes -= std::mem::replace(&mut self.slots[slot.index()], journal).bytes();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CHECKPOINTS_MAX, Checkpoint, Journal};
+
+    /// The journal of a slot that has had many new replicas, and no write.
+    fn after_many_restarts() -> Journal {
+        let mut journal = Journal::default();
+        for id in 1..100 {
+            journal.add_checkpoint(Checkpoint { id, wall_ms: id }, false);
+        }
+        journal
+    }
+
+    #[test]
+    fn checkpoints_alone_take_bounded_memory() {
+        assert_eq!(after_many_restarts().sections.len(), CHECKPOINTS_MAX);
+    }
+
+    #[test]
+    fn old_checkpoints_are_dropped_without_a_write() {
+        let mut journal = after_many_restarts();
+        assert!(journal.needs_checkpoint(true, true));
+
+        journal.add_checkpoint(
+            Checkpoint {
+                id: 100,
+                wall_ms: 100,
+            },
+            true,
+        );
+        assert!(!journal.needs_checkpoint(true, true));
     }
 }
