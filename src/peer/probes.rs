@@ -53,9 +53,10 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
             has_resigned = false;
         } else if is_leader && !has_resigned {
             // It does so once. If the leadership comes back, the others are no faster.
-            let voters = node.consensus().status().borrow().voters.clone();
+            let table = node.ownership().newest();
+            let mut voters = node.consensus().status().borrow().voters.clone();
+            voters.retain(|id| !table.member(*id).is_some_and(Member::is_sick));
             has_resigned = node.consensus().resign(&voters).await.is_ok();
-            continue;
         }
 
         // A slow leader has short gaps between its leases, and must still find itself sick.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::TypeConfigExt;
 use openraft::{Instant, ServerState};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -23,7 +24,7 @@ use larder_cluster::id::NodeId;
 use super::Timing;
 use super::compaction::Compaction;
 use super::storage::RaftStorage;
-use super::types::{Metrics, Raft};
+use super::types::{Metrics, Raft, TypeConfig};
 
 /// Raft status of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,12 +75,14 @@ pub(super) fn watch_metrics(
         let mut compaction = Compaction::default();
         let mut silence = pin!(sleep(timing.leader_stickiness()));
         let mut period = pin!(sleep(timing.heartbeat_pause()));
+        let mut heartbeat_sent = TypeConfig::now();
         loop {
             let latest = metrics.borrow_watched().clone();
             let next = summarize(&latest, id, generation, timing, &storage, is_heard);
             // Unlike the status, this includes a leader without a quorum, which needs heartbeats to
             // regain it.
             let is_leader = latest.state == ServerState::Leader;
+            let has_lost_quorum = !next.is_leader && latest.last_quorum_acked.is_some();
             let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
             status.send_if_modified(|status| {
@@ -107,7 +110,11 @@ pub(super) fn watch_metrics(
                 // without messages.
                 () = &mut period, if is_leader || !is_heard => {
                     period.set(sleep(timing.heartbeat_pause()));
-                    if is_leader {
+                    // Without a quorum, it leaves the followers that it still reaches the time to
+                    // vote for another node.
+                    let is_early = heartbeat_sent.elapsed() < timing.node_timeout();
+                    if is_leader && !(has_lost_quorum && is_early) {
+                        heartbeat_sent = TypeConfig::now();
                         // It fails only if Raft has stopped, which the metrics show.
                         let _ = raft.trigger().heartbeat().await;
                     }

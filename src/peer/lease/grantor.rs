@@ -84,6 +84,8 @@ struct Leadership {
     leases: LeaseTable,
     /// Arrival of the last request after which a quorum confirmed the leadership.
     confirmed_at_ns: u64,
+    /// End of that confirmation. With a slow voter in the quorum, it is much later.
+    answered_at_ns: u64,
 }
 
 impl Leadership {
@@ -94,7 +96,7 @@ impl Leadership {
 
     /// Whether the last confirmation is so recent that each member could have renewed its lease.
     fn has_quorum(&self, now_ns: u64) -> bool {
-        now_ns.saturating_sub(self.confirmed_at_ns) <= self.leases.lease_ns() / 2
+        now_ns.saturating_sub(self.answered_at_ns) <= self.leases.lease_ns() / 2
     }
 
     /// Records that a quorum confirmed the leadership after `asked_ns`. Returns false if the
@@ -107,6 +109,9 @@ impl Leadership {
             self.leases.restart_timeouts(now_ns);
         }
         self.confirmed_at_ns = self.confirmed_at_ns.max(requested_ns);
+        // A confirmation that took longer has spanned a pause, which must show as a gap.
+        let answered_ns = now_ns.min(requested_ns + self.leases.lease_ns() / 2);
+        self.answered_at_ns = self.answered_at_ns.max(answered_ns);
         true
     }
 }
@@ -144,6 +149,7 @@ impl LeaseGrantor {
             Some(current) if current.generation_and_term == leadership => {
                 current.leases.restart_timeouts(now_ns);
                 current.confirmed_at_ns = now_ns;
+                current.answered_at_ns = now_ns;
             }
             current => {
                 let mut leases = LeaseTable::begin(table, self.lease_ns, now_ns);
@@ -152,6 +158,7 @@ impl LeaseGrantor {
                     generation_and_term: leadership,
                     leases,
                     confirmed_at_ns: now_ns,
+                    answered_at_ns: now_ns,
                 });
                 increment(&self.hub.cluster.counters.elections_won);
             }

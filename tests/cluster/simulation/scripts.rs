@@ -248,6 +248,11 @@ pub const SCRIPTS: &[Script] = &[
         6
     ),
     script!(sick_machines::a_distant_node_steps_aside, 16),
+    script!(sick_machines::a_crash_is_noticed_beside_a_slow_voter, 4),
+    script!(
+        sick_machines::a_leader_without_a_quorum_prevents_no_election,
+        4
+    ),
     script!(sick_machines::a_sick_node_stays_aside_until_it_is_well, 12),
     script!(
         sick_machines::a_sick_node_steps_aside_when_its_link_is_full,

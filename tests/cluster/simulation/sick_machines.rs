@@ -312,6 +312,41 @@ pub fn a_distant_node_steps_aside(seed: u64) {
     scenario.assert_kept(&kept);
 }
 
+/// After the crash, the leader needs the slow node for each confirmation.
+pub fn a_crash_is_noticed_beside_a_slow_voter(seed: u64) {
+    // The even seed makes a follower the victim.
+    let mut scenario = Scenario::new(2 * seed, 3);
+    let kept = scenario.write_kept_keys();
+    let round_trip_ms = case_of(seed, &[150, 120]);
+    scenario.expect_step_aside(Ailment::Delay { round_trip_ms });
+
+    let slow = scenario.victim;
+    let leader = scenario.world.roles().leader;
+    scenario.victim = scenario.world.all_except(&[leader, slow])[0];
+    scenario.others = vec![leader, slow];
+    let took_ms = scenario.power_off();
+    println!("with {round_trip_ms} ms, the others serve all slots after {took_ms} ms");
+    assert!(took_ms <= 5 * NODE_TIMEOUT_MS, "{took_ms} ms");
+    scenario.assert_kept(&kept);
+}
+
+/// The leader of five nodes reaches one follower, whose vote the others need.
+pub fn a_leader_without_a_quorum_prevents_no_election(seed: u64) {
+    let mut world = World::timed(seed, &[true; 5], 1);
+    world.settle(FORM_MS);
+    let roles = world.roles();
+    let connected = &roles.followers[..3];
+    world.partition(&[roles.leader], &connected[..2]);
+    world.hosts[roles.followers[3]].crash(&mut world.sim);
+
+    world.pass(NODE_TIMEOUT_MS);
+    world.wait(5 * NODE_TIMEOUT_MS, "the majority has leases", |world| {
+        connected
+            .iter()
+            .all(|number| world.hosts[*number].is_leased())
+    });
+}
+
 /// The link is no longer full once the node has stepped aside, so the node may return.
 pub fn a_sick_node_steps_aside_when_its_link_is_full(seed: u64) {
     let mut scenario = Scenario::new(seed, 3);
