@@ -155,6 +155,8 @@ fn changes_are_applied_once_despite_lost_messages() {
                 );
             }
             net.heal();
+            // A confirmation waits behind the lost heartbeats, until they have timed out.
+            tokio::time::sleep(TIMEOUT).await;
             let leader = net.leader().await;
             leader.confirm().await.expect("the node leads");
             assert_eq!(
