@@ -55,7 +55,7 @@ pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "{short}"];
 pub const LINGER: &[&str] = &["--cluster-linger", "5"];
 
 /// The node timeout of [`SHORT_TIMEOUT`].
-fn short_timeout_ms() -> &'static str {
+pub fn short_timeout_ms() -> &'static str {
     if crate::nightly::is_nightly() {
         DEFAULT_TIMEOUT_MS
     } else {

@@ -9,6 +9,7 @@ use super::prometheus::{self, Prometheus};
 use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
+use support::cluster::short_timeout_ms;
 use support::docker::{Container, Engine, Project, with_engine};
 use support::pages::{self, FRONT_PAGE};
 use support::{deployed, tool};
@@ -94,7 +95,8 @@ fn the_readmes_cluster_works_and_prometheus_sees_its_crash() {
     let readme = pages::read(FRONT_PAGE);
     let [start, kill, bring_back] = steps(&readme);
     with_engine(|engine| {
-        let project = Project::new(engine, "docker/compose.yml", &[]).with_haproxy();
+        let timeout = [("LARDER_CLUSTER_NODE_TIMEOUT", short_timeout_ms())];
+        let project = Project::new(engine, "docker/compose.yml", &timeout).with_haproxy();
         start.run(&project);
         let prometheus = start_beside(engine, &format!("{}1", project.container_prefix("haproxy")));
         let nodes = running(&project);
