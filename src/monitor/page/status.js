@@ -64,7 +64,7 @@ function notes(overview) {
   if (is_cluster && health !== "down") {
     // Unless the cluster is healthy, the headline has the reason already.
     const reason = health === "ok" ? `: ${stop_obstacle}` : "";
-    sentences.push(stop_obstacle ? `Do not stop a node now${reason}. ` : "A node may stop for a rollout. ");
+    sentences.push(stop_obstacle ? `Do not stop a node now${reason}. ` : "It is safe to stop one node. ");
   }
   const failed = checks.filter((check) => !check.is_ok).length;
   if (failed > 0) sentences.push(element("a", { href: "#checks" }, `${counted(failed, "check")} failed.`));
