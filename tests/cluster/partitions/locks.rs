@@ -116,6 +116,11 @@ impl LockClients {
         }
     }
 
+    /// Whether there were as many grants as there are locks.
+    pub fn are_warm(&self) -> bool {
+        self.grants.lock().expect("no client panicked").len() >= LOCKS
+    }
+
     /// Stops the clients. Returns all grants.
     pub fn finish(self) -> Vec<Grant> {
         self.is_over.store(true, Ordering::Relaxed);

@@ -85,6 +85,9 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let deadline = began + duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO);
     let watch = Watch::start_with(&network, &cluster, false);
     let takers = LockClients::start(&network, &cluster, began);
+    // Otherwise the first fault would find no lock that it could lose.
+    cluster.wait("the locks are in use", || takers.are_warm());
+
     let mut rng = Rng::seeded(nightly::seed());
     let mut faults = 0;
     // The first fault lasts long enough for a failover, and hits a primary of Redis Cluster, too.
