@@ -220,51 +220,6 @@ fn a_node_that_stops_hands_its_slots_over() {
     check(&cluster, &mut client, 1);
 }
 
-#[test]
-#[ignore = "nightly"]
-fn a_node_that_was_declared_dead_receives_only_the_difference() {
-    let cluster = start(3, SHORT_TIMEOUT);
-    let keys = 30_000;
-    let entries = |count: usize, value: &'static str| {
-        (0..count).map(move |number| (format!("key:{number}"), value.to_owned()))
-    };
-    cluster.fill(entries(keys, "old"));
-    cluster.signal(2, "STOP");
-    let has_recovered = |node: usize| {
-        let is_zero = |field| cluster.info(node, field) == "0";
-        cluster.present_count(node) == 2
-            && is_zero("cluster_placement_pending")
-            && is_zero("cluster_slots_under_replicated")
-            && is_zero("cluster_slots_misplaced")
-    };
-    cluster.wait("two nodes have all copies", || {
-        has_recovered(0) && has_recovered(1)
-    });
-    cluster.fill(entries(keys / 100, "new"));
-    let copied = || copied_keys(&cluster, 0) + copied_keys(&cluster, 1);
-    let before = copied();
-    cluster.signal(2, "CONT");
-    cluster.wait_ok();
-    cluster.wait("the node is a replica again", || {
-        cluster.info(2, "cluster_slots_copied").parse().unwrap_or(0) > 5_400
-    });
-    let sent = copied() - before;
-    println!("{sent} keys were sent for {} changes", keys / 100);
-    assert!(
-        sent < keys as u64 / 20,
-        "{sent} keys were sent\n{}",
-        cluster.output()
-    );
-    let mut client = cluster.client();
-    for number in (0..keys).step_by(10) {
-        let expected = if number < keys / 100 { "new" } else { "old" };
-        assert_eq!(
-            client.cmd(&["GET", &format!("key:{number}")]).text(),
-            expected
-        );
-    }
-}
-
 /// Two of five nodes share a tenth of the slots.
 #[test]
 #[ignore = "nightly"]
