@@ -221,7 +221,7 @@ fn a_served_pop_in_a_database_waits_for_a_suspended_replica() {
 #[test]
 #[ignore = "nightly"]
 fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
-    let (cluster, replica, mut client, _) = start_pair(&[]);
+    let (cluster, replica, mut client, _) = start_pair(SHORT_TIMEOUT);
     cluster.fill(
         (0..FLUSHED_IN_PLACE_MAX * 9 / 4).map(|number| (format!("key:{number}"), String::new())),
     );
@@ -244,7 +244,7 @@ fn unconditional_sets_wait_and_a_pipeline_stops_once_the_replica_lags() {
     let (cluster, replica, mut client, key) = start_pair(&[]);
     let mut observer = cluster.connect(1 - replica);
     cluster.signal(replica, "STOP");
-    client.check(&format!("SET {key} first"), "OK");
+    client.check(&format!("SET {{{key}}}first v"), "OK");
     // The replica lags by this time afterwards.
     client.check("WAIT 1 500", "0");
     let writes: String = (0..WRITES)
@@ -254,13 +254,12 @@ fn unconditional_sets_wait_and_a_pipeline_stops_once_the_replica_lags() {
     client.limit_reading(SOON);
     let has_reply = client.try_receive().is_ok();
     let keys = observer.line("DBSIZE").integer();
-    if connected_replicas(&mut observer) == 1 {
-        assert!(!has_reply, "an unconditional SET waits");
-        assert!(keys < WRITES as i64, "the pipeline has run to its end");
-    }
+    assert_eq!(connected_replicas(&mut observer), 1);
+    assert!(!has_reply, "an unconditional SET waits");
+    assert!(keys < WRITES as i64, "the pipeline has run to its end");
     cluster.signal(replica, "CONT");
     client.limit_reading(REPLY_LIMIT);
-    for _ in usize::from(has_reply)..WRITES {
+    for _ in 0..WRITES {
         client.expect("OK");
     }
 }

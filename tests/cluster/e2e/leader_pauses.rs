@@ -3,8 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::Cluster;
 
+/// The length of a lease, which the times below depend on.
+const NODE_TIMEOUT_MS: &str = "2000";
 /// Length of a pause: less than half a lease, after which the leader would grant new leases to all
 /// members.
 const PAUSE: Duration = Duration::from_millis(900);
@@ -17,7 +19,7 @@ const PAUSES: usize = 8;
 #[test]
 #[ignore = "nightly: the leader must get a processor between its pauses"]
 fn a_leader_with_short_pauses_declares_no_node_dead() {
-    let cluster = Cluster::start(3, SHORT_TIMEOUT);
+    let cluster = Cluster::start(3, &["--cluster-node-timeout", NODE_TIMEOUT_MS]);
     cluster.wait_ok();
     let ids: Vec<String> = (0..3)
         .map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text())

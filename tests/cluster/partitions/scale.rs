@@ -26,8 +26,8 @@ const PROMISED: Duration = Duration::from_secs(15);
 /// Duration of the measurement on the idle cluster.
 const REST: Duration = Duration::from_secs(20);
 /// Largest traffic of an idle node in bytes per second: gossip, leases and Raft heartbeats, without
-/// headers.
-const BYTES_MAX: f64 = 25_000.0;
+/// headers. The leader sends most, about 1 KB for each node at the default node timeout.
+const BYTES_MAX: f64 = 40_000.0;
 /// Size of the Ethernet, IP and TCP headers of a frame.
 const HEADER_BYTES: f64 = 66.0;
 
