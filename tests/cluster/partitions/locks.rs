@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use larder::base::rng::Rng;
+
 use support::client::Client;
 use support::cluster::Cluster;
 use support::frame::Frame;
@@ -76,10 +78,8 @@ impl LockClients {
             thread::spawn(move || {
                 network.enter(place);
                 let mut link: Option<Client> = None;
-                for turn in 0.. {
-                    if is_over.load(Ordering::Relaxed) {
-                        return;
-                    }
+                let mut rng = Rng::seeded(node as u64);
+                while !is_over.load(Ordering::Relaxed) {
                     thread::sleep(PAUSE);
                     let Some(mut client) = link.take().or_else(|| Client::connect(address).ok())
                     else {
@@ -90,7 +90,9 @@ impl LockClients {
                     let in_use = LOCKS.min(
                         1 + (LOCKS as f64 * began.elapsed().div_duration_f64(LIFETIME)) as usize,
                     );
-                    let lock = (turn + node * LOCKS / 5) % in_use;
+                    // A round over all locks would take longer than a failover, and pass the free
+                    // ones only once.
+                    let lock = rng.below(in_use as u64) as usize;
                     let sent_ns = began.elapsed().as_nanos() as u64;
                     let Some(is_granted) = take(&mut client, lock) else {
                         continue;
