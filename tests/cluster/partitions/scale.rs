@@ -106,7 +106,8 @@ fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     assert_eq!(
         tables("cluster_table_version"),
         versions,
-        "the idle cluster does not change"
+        "the idle cluster does not change\n{}",
+        cluster.output()
     );
     let (gossip_mean, gossip_most) = rates(&said_before, &said_after, time);
     let (on_wire, most) = rates(&sent_before.0, &sent_after.0, time);
