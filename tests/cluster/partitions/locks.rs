@@ -90,8 +90,7 @@ impl LockClients {
                     let in_use = LOCKS.min(
                         1 + (LOCKS as f64 * began.elapsed().div_duration_f64(LIFETIME)) as usize,
                     );
-                    // A round over all locks would take longer than a failover, and pass the free
-                    // ones only once.
+                    // The choice is random, so that a client finds free locks during a failover.
                     let lock = rng.below(in_use as u64) as usize;
                     let sent_ns = began.elapsed().as_nanos() as u64;
                     let Some(is_granted) = take(&mut client, lock) else {
@@ -118,8 +117,8 @@ impl LockClients {
         }
     }
 
-    /// Whether there were as many grants as there are locks.
-    pub fn are_warm(&self) -> bool {
+    /// Whether the clients together have been granted a lock at least [`LOCKS`] times.
+    pub fn have_taken_many_locks(&self) -> bool {
         self.grants.lock().expect("no client panicked").len() >= LOCKS
     }
 

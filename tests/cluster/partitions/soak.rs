@@ -86,7 +86,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let watch = Watch::start_with(&network, &cluster, false);
     let takers = LockClients::start(&network, &cluster, began);
     // Otherwise the first fault would find no lock that it could lose.
-    cluster.wait("the locks are in use", || takers.are_warm());
+    cluster.wait("the locks are in use", || takers.have_taken_many_locks());
 
     let mut rng = Rng::seeded(nightly::seed());
     let mut faults = 0;
