@@ -15,14 +15,19 @@ use tokio::time::{sleep, timeout};
 use crate::node::Node;
 use crate::rpc::message::{LinkReport, RpcRequest, RpcResponse};
 use crate::tick;
+use larder_base::rng::Rng;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::sickness::{Finding, Measurement};
 use larder_cluster::slot_table::{Member, SlotTable, TableChange};
+use larder_store::value::digest::of_bytes;
 
 /// Length of a round of probes, unless the last one is slow.
 const ROUND_MS: u64 = 500;
 /// Pause between two probes. It does not divide the 100 ms in which Linux grants a CPU quota.
 const PAUSE_MS: u64 = 30;
+/// Peers that get a series of probes in one round. The others get a single probe. Without this
+/// bound, the probes of a large cluster are a load that makes its streams slow, and so never end.
+const SERIES_MAX: usize = 4;
 /// Time limit of a probe or a report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the one probe in each round between a sick member and another one. It has no load, so
@@ -35,6 +40,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         node: &node,
         failing_since_ms: BTreeMap::new(),
         named: Vec::new(),
+        rng: Rng::seeded(of_bytes(0, 0, &node.id().0)),
     };
     loop {
         if !prober.run_round().await {
@@ -113,6 +119,8 @@ struct Prober<'a> {
     failing_since_ms: BTreeMap<NodeProcess, u64>,
     /// The suspects of the leader's last finding.
     named: Vec<NodeId>,
+    /// Chooses the peers that get a series.
+    rng: Rng,
 }
 
 impl Prober<'_> {
@@ -141,9 +149,16 @@ impl Prober<'_> {
         if !suspects.own.is_empty() {
             suspects.own.insert(node.id());
         }
+
+        let mut peers = Vec::from_iter(table.present().filter(|peer| wanted.contains(&peer.id)));
+        let first = self.rng.below(peers.len() as u64) as usize;
+        peers.rotate_left(first);
+
         let began_ns = node.clock().boot_ns();
-        let peers = table.present().filter(|peer| wanted.contains(&peer.id));
-        let measuring = join_all(peers.map(|peer| self.measure(&table, peer, &suspects.own)));
+        let measuring = join_all(peers.iter().enumerate().map(|(index, peer)| {
+            let is_series = index < SERIES_MAX;
+            self.measure(&table, peer, &suspects.own, is_series)
+        }));
         let (measurements, ()) = tokio::join!(measuring, sleep(Duration::from_millis(ROUND_MS)));
         for Measurement { to, has_failed, .. } in &measurements {
             if *has_failed {
@@ -188,6 +203,7 @@ impl Prober<'_> {
         table: &SlotTable,
         peer: &Member,
         suspects: &BTreeSet<NodeId>,
+        is_series: bool,
     ) -> Measurement {
         let rpc = self.node.rpc();
         let clock = self.node.clock();
@@ -227,7 +243,7 @@ impl Prober<'_> {
 
             measurement.answers += 1;
             measurement.total_ns += clock.boot_ns().saturating_sub(sent_ns);
-            if needs_connection || needs_load {
+            if needs_connection || needs_load || !is_series {
                 break;
             }
             sleep(Duration::from_millis(PAUSE_MS)).await;

@@ -31,8 +31,8 @@ const BYTES_MAX: f64 = 40_000.0;
 /// Size of the Ethernet, IP and TCP headers of a frame.
 const HEADER_BYTES: f64 = 66.0;
 
-/// Bytes and frames that a place has sent, including headers.
-fn sent(network: &Network, place: usize) -> (f64, f64) {
+/// Bytes that a place has sent, without headers.
+fn sent(network: &Network, place: usize) -> f64 {
     let table = network
         .at(place, || fs::read_to_string("/proc/thread-self/net/dev"))
         .expect("the interface exists");
@@ -40,26 +40,38 @@ fn sent(network: &Network, place: usize) -> (f64, f64) {
         .lines()
         .find_map(|line| line.trim().strip_prefix("eth0:"))
         .expect("its link");
-    let figure = |at| {
+    let column = |at| -> f64 {
         line.split_whitespace()
             .nth(at)
             .and_then(|text| text.parse().ok())
             .expect("a figure")
     };
-    (figure(8), figure(9))
+
+    let bytes = column(8);
+    let frames = column(9);
+    bytes - frames * HEADER_BYTES
 }
 
-/// The traffic of the places per second, on average and at most.
-fn rates(before: &[f64], after: &[f64], time: Duration) -> (f64, f64) {
-    let rates: Vec<f64> = before
-        .iter()
-        .zip(after)
-        .map(|(before, after)| (after - before) / time.as_secs_f64())
+/// Bytes that a place sends per second.
+struct Traffic {
+    mean: f64,
+    highest: f64,
+}
+
+/// Measures the first `count` places for `duration`.
+fn traffic(network: &Network, count: usize, duration: Duration) -> Traffic {
+    let began = Instant::now();
+    let before: Vec<f64> = (0..count).map(|place| sent(network, place)).collect();
+    thread::sleep(duration);
+    let seconds = began.elapsed().as_secs_f64();
+
+    let rates: Vec<f64> = (0..count)
+        .map(|place| (sent(network, place) - before[place]) / seconds)
         .collect();
-    (
-        rates.iter().sum::<f64>() / rates.len() as f64,
-        rates.iter().copied().fold(0.0, f64::max),
-    )
+    Traffic {
+        mean: rates.iter().sum::<f64>() / count as f64,
+        highest: rates.iter().copied().fold(0.0, f64::max),
+    }
 }
 
 #[test]
@@ -92,42 +104,21 @@ fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
         "{digests:?}"
     );
 
-    let gossip = |node| cluster.metric(node, "larder_cluster_gossip_bytes_total", "\"sent\"");
-    let all_sent =
-        || -> (Vec<f64>, Vec<f64>) { (0..count).map(|place| sent(&network, place)).unzip() };
-    let all_gossip = || -> Vec<f64> { (0..count).map(gossip).collect() };
-    let from = Instant::now();
-    let said_before = all_gossip();
-    let sent_before = all_sent();
-    thread::sleep(REST);
-    let sent_after = all_sent();
-    let said_after = all_gossip();
-    let time = from.elapsed();
+    // The start overloads the machine, and the nodes probe their slow links for some seconds more.
+    let quiet = cluster.wait("the probes end", || {
+        traffic(&network, count, Duration::from_secs(1)).highest <= BYTES_MAX
+    });
+    let Traffic { mean, highest } = traffic(&network, count, REST);
     assert_eq!(
         tables("cluster_table_version"),
         versions,
         "the idle cluster does not change\n{}",
         cluster.output()
     );
-    let (gossip_mean, gossip_most) = rates(&said_before, &said_after, time);
-    let (on_wire, most) = rates(&sent_before.0, &sent_after.0, time);
-    let (frames, _) = rates(&sent_before.1, &sent_after.1, time);
-    let without_headers = |(bytes, frames): &(Vec<f64>, Vec<f64>)| -> Vec<f64> {
-        bytes
-            .iter()
-            .zip(frames)
-            .map(|(bytes, frames)| bytes - frames * HEADER_BYTES)
-            .collect()
-    };
-    let (mean, leaders) = rates(
-        &without_headers(&sent_before),
-        &without_headers(&sent_after),
-        time,
-    );
+
     say(&format!(
         "{count} processes: started within {started:.2?}, all nodes know each other after {met:.2?}, one cluster with equal tables \
-         after {formed:.2?}; at rest each sends {mean:.0} B/s on average ({leaders:.0} at most), of which gossip \
-         {gossip_mean:.0} ({gossip_most:.0} at most), and {on_wire:.0} with {frames:.0} frames' headers ({most:.0} at most)"
+         after {formed:.2?}, quiet {quiet:.2?} later; at rest each sends {mean:.0} B/s on average ({highest:.0} at most)"
     ));
-    assert!(leaders <= BYTES_MAX, "{leaders:.0} bytes in a second");
+    assert!(highest <= BYTES_MAX, "{highest:.0} bytes in a second");
 }
