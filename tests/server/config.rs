@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use larder::base::version::{set_commit, with_commit};
+use larder::base::version::LARDER_VERSION;
 use larder::cli::{self, Invocation, logging};
 use larder::config::param::{self, Param, ValueKind};
 use larder::config::params::{Config, PARAMS};
@@ -362,9 +362,11 @@ fn a_wrong_password_value_is_never_shown() {
 #[test]
 fn help_lists_every_flag() {
     let printed = |flag: &str| String::from_utf8_lossy(&larder(&[flag]).stdout).into_owned();
-    set_commit(larder::COMMIT);
     for flag in ["--version", "-v"] {
-        assert_eq!(printed(flag), format!("larder {}\n", with_commit()));
+        // A release build adds its commit in parentheses.
+        let line = printed(flag);
+        let version = line.trim_end().split(" (").next();
+        assert_eq!(version, Some(&*format!("larder {LARDER_VERSION}")));
     }
     let text = printed("--help");
     let all = printed("--help-all");

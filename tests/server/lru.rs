@@ -82,7 +82,10 @@ impl Model {
         self.round += 1;
         let mut lines = Vec::new();
         // The oldest keys may be evicted before their use arrives, so the model leaves them alone.
-        let round_min = self.oldest_round() + 3;
+        // It counts them in keys, because few keys may be left of each early round.
+        let mut rounds = Vec::from_iter(self.last_use.values().copied());
+        rounds.sort_unstable();
+        let round_min = rounds.get(rounds.len() / 5).map_or(0, |round| round + 1);
         let known = self
             .last_use
             .iter()

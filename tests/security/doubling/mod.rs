@@ -24,6 +24,8 @@ const SIZE: usize = 260;
 const GROWTH_MAX: f64 = 2.5;
 /// Instructions that a request may need by chance, for example for a new slab of memory.
 const NOISE: u64 = 20_000;
+/// Most pairs of counts for one request. Sampling skews at most one pair in four.
+const PAIRS_MAX: usize = 8;
 
 /// Commands that are not measured, with all their subcommands.
 const LEFT_OUT: &[&str] = &[
@@ -153,13 +155,18 @@ fn no_command_is_quadratic() {
         println!("{}", command.full_name);
         let mut has_succeeded = false;
         for case in Case::all_of(command) {
-            let (small, is_ok) = counter.count(&case, SIZE);
+            let (mut small, is_ok) = counter.count(&case, SIZE);
             let (mut large, _) = counter.count(&case, 2 * SIZE);
-            // The statistics sample the keys of some requests, which costs more. Quadratic work
-            // would be in both counts. Other commands count only once, because their second run may
-            // find its work done.
-            if command.spec.has_keys() {
-                large = large.min(counter.count(&case, 2 * SIZE).0);
+            // The statistics sample the keys of random requests, which costs up to a half more. So
+            // a pair is skewed if only its large request is a sample, whereas quadratic work is in
+            // every pair. Other commands count only once, because their second run may find its
+            // work done.
+            for _ in 1..PAIRS_MAX {
+                if is_linear(small, large) || !command.spec.has_keys() {
+                    break;
+                }
+                (small, _) = counter.count(&case, SIZE);
+                (large, _) = counter.count(&case, 2 * SIZE);
             }
             has_succeeded |= is_ok && case.keys != Keys::Absent;
             if !is_linear(small, large) {
