@@ -4,8 +4,8 @@
 use std::task::Poll;
 
 use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
-use crate::case_of;
 use crate::host::NODE_TIMEOUT_MS;
+use crate::{STEP_MS, case_of};
 
 pub fn a_blocked_command_blocks_again_at_the_next_owner(seed: u64) {
     let mut scenario = Scenario::new(seed);
@@ -202,13 +202,18 @@ pub fn the_last_acknowledged_write_of_a_client_that_retries_stays(seed: u64) {
             client.send(&format!("SET {tag}{key} {number}"));
             waiting.push((key, client));
         }
-        scenario.world.pass(case_of(seed / 4, &[105, 155]));
+        scenario
+            .world
+            .pass(case_of(seed / 4, &[100, 105, 150, 155]));
         for (key, mut client) in waiting {
             if let Poll::Ready(reply) = client.poll_reply() {
                 assert_eq!(reply.expect("an open connection").to_string(), "OK");
                 acknowledged[key] = Some(number);
             }
         }
+        // A new connection takes as long as a message between nodes. Otherwise the client could
+        // overtake its own write on the wire, where no server can drop it.
+        scenario.world.pass(STEP_MS);
     }
     for (key, number) in acknowledged.into_iter().enumerate() {
         let number = number.expect("a write has succeeded");
