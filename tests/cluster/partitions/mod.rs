@@ -215,6 +215,17 @@ fn longest_gap(seen: &[Observation], node: usize, from_ns: u64) -> Duration {
     )
 }
 
+/// The reply of the first node to CLUSTER SLOTS, which it gives only while it has a lease.
+fn slot_owners(cluster: &Cluster) -> String {
+    let mut owners = String::new();
+    cluster.wait("the node has a lease", || {
+        let reply = cluster.connect(0).line("CLUSTER SLOTS");
+        owners = reply.to_string();
+        !reply.is_error()
+    });
+    owners
+}
+
 /// Observes five nodes on a slow network. Returns the number of nodes declared dead, and the most
 /// leases that one node lost per minute. One pause of the machine can cost each node a lease.
 fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
@@ -224,7 +235,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     let network = Arc::new(Network::slow(5, faults));
     let cluster = Cluster::start_on(&network, 0, 5, &flags(SLOW_NETWORK_TIMEOUT));
     let formed = cluster.wait_ok();
-    let owners = cluster.connect(0).line("CLUSTER SLOTS");
+    let owners = slot_owners(&cluster);
     let version = number(&cluster, 0, "cluster_table_version");
     let expirations = |node| cluster.metric(node, "larder_cluster_lease_expirations_total", "");
     let expired_before = [0, 1, 2, 3, 4].map(expirations);
@@ -256,7 +267,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
          were declared dead, {versions} new tables, {expired} expired leases, no answer of a node for {gap:?} at most"
     ));
     assert!(
-        declared_dead > 0.0 || cluster.connect(0).line("CLUSTER SLOTS") == owners,
+        declared_dead > 0.0 || slot_owners(&cluster) == owners,
         "{}",
         cluster.output()
     );
