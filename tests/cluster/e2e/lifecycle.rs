@@ -1,7 +1,7 @@
 //! The life of a cluster: new nodes, shutdown, crashes and recovery. No node returns stale data.
 //!
 //! Times are printed, not asserted, except for one generous limit per wait. A test must not depend
-//! on the speed of the machine. `cargo bench --bench cluster` measures these times.
+//! on the speed of the machine.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,8 +1,5 @@
 //! Clients learn when a slot leaves their node: blocked clients by MOVED, shard subscribers by
 //! `sunsubscribe`, caching clients by an invalidation message.
-//!
-//! `cargo bench --bench cluster -- large` does the same with a slot of half a gigabyte and
-//! thousands of clients.
 
 use std::fs;
 

@@ -4,7 +4,6 @@
 //! Clients at every node read and write the same keys throughout. Their observations must be
 //! linearizable, and no node may answer for a slot that another node has taken over. Standard error
 //! shows the measured times, and the nightly run compares them with the documented ones.
-//! `cargo bench --bench cluster` measures the same, and compares with Redis.
 //!
 //! Needs root, `ip` and Python. Without namespaces the tests are skipped, or fail with `CI=true`.
 
