@@ -2,14 +2,14 @@
 # The entry point of the image. It has the name of Redis's, because compose files call it.
 #
 #     --port 6380, FILE.conf, FILE.toml    start the server, as after `redis-server`
-#     cluster status, top, ...             run that subcommand of `larder`
+#     status, cluster wait, ...            run that subcommand of `larder`
 #     anything else                        is a program to run
 set -e
 
 case ${1:-} in
     '') set -- redis-server ;;
     -* | *.conf | *.toml) set -- redis-server "$@" ;;
-    # Larder goes first, because BusyBox has a `top`, too. A wrong variable must not hide a subcommand.
+    # A wrong variable must not hide a subcommand.
     *) if env -i /larder help "$1" >/dev/null 2>&1; then exec larder "$@"; fi ;;
 esac
 

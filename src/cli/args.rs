@@ -13,7 +13,6 @@ use crate::console::args::ConsoleArgs;
 use crate::transfer::estimate::EstimateArgs;
 use crate::transfer::{ExportArgs, ImportArgs};
 use crate::watch::events::EventsArgs;
-use crate::watch::top::TopArgs;
 
 /// Default timeout of a subcommand's steps.
 pub(crate) const STEP_SECONDS: u64 = 5;
@@ -33,13 +32,6 @@ pub(crate) enum Task {
         /// Print one JSON object
         #[arg(long)]
         json: bool,
-    },
-    /// Watch a server or its cluster in the terminal: load, nodes, keys, clients and events
-    Top {
-        #[command(flatten)]
-        top: TopArgs,
-        #[command(flatten)]
-        server: ServerFlags,
     },
     /// Say what more or less memory would do to the hit ratio, and suggest rules
     Advise {

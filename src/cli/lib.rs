@@ -60,7 +60,7 @@ use crate::output::{complain, print_raw, say, unless_closed};
 use crate::startup::Sources;
 use crate::target::Defaults;
 use crate::transfer::{Transfer, estimate};
-use crate::watch::{advise, events, report, top};
+use crate::watch::{advise, events, report};
 use larder_config::environment::Environment;
 use larder_config::file;
 use larder_config::params::Config;
@@ -292,10 +292,6 @@ fn subcommand(
         Task::Status { server, json } => {
             let target = target_of(&server)?;
             Invocation::run(move || report::status(&target, json))
-        }
-        Task::Top { top: args, server } => {
-            let target = target_of(&server)?;
-            Invocation::run(move || top::run(&target, args))
         }
         Task::Advise { server, json } => {
             let target = target_of(&server)?;

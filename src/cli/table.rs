@@ -1,6 +1,6 @@
 //! Tables of text, which can be fitted to the width of a terminal.
 
-use ratatui::text::Span;
+use unicode_width::UnicodeWidthStr;
 
 /// The space between two columns.
 const GAP: &str = "  ";
@@ -70,7 +70,7 @@ impl<'a, T> Table<'a, T> {
         let line = |row: usize| {
             let cells = self.columns.iter().zip(&widths).map(|(column, width)| {
                 let text = cut(&column.cells[row], *width);
-                let padding = " ".repeat(width.saturating_sub(width_of(&text)));
+                let padding = " ".repeat(width.saturating_sub(text.width()));
                 if column.is_right_aligned {
                     padding + &text
                 } else {
@@ -91,7 +91,7 @@ impl<'a, T> Table<'a, T> {
             column
                 .cells
                 .iter()
-                .map(|cell| width_of(cell))
+                .map(|cell| cell.width())
                 .max()
                 .unwrap_or(0)
         };
@@ -113,16 +113,11 @@ impl<'a, T> Table<'a, T> {
     }
 }
 
-/// The width of a text in the cells of a terminal. A Chinese character has two.
-pub(crate) fn width_of(text: &str) -> usize {
-    Span::raw(text).width()
-}
-
-/// The longest start of a text that takes at most `width` cells.
-pub(crate) fn start_within(text: &str, width: usize) -> &str {
+/// The longest start of a text that takes at most `width` cells. A Chinese character takes two.
+fn start_within(text: &str, width: usize) -> &str {
     let mut used = 0;
     for (at, char) in text.char_indices() {
-        used += width_of(char.encode_utf8(&mut [0; 4]));
+        used += char.encode_utf8(&mut [0; 4]).width();
         if used > width {
             return &text[..at];
         }
@@ -131,8 +126,8 @@ pub(crate) fn start_within(text: &str, width: usize) -> &str {
 }
 
 /// A text in at most `width` cells. If it was longer, it ends with `…`.
-pub(crate) fn cut(text: &str, width: usize) -> String {
-    if width_of(text) <= width {
+fn cut(text: &str, width: usize) -> String {
+    if text.width() <= width {
         return text.to_owned();
     }
     format!("{}…", start_within(text, width.saturating_sub(1)))

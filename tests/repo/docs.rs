@@ -167,7 +167,7 @@ fn alerts_table() -> String {
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
-    for subcommand in ["cli", "top", "events", "import"] {
+    for subcommand in ["cli", "events", "import"] {
         let words = ["larder", subcommand, "--help"]
             .into_iter()
             .map(OsString::from);

@@ -120,29 +120,29 @@ fn subcommands_have_the_tls_flags_of_redis_cli() {
     server
         .connect()
         .check("CONFIG SET tls-auth-clients yes", "OK");
-    let top = |flags: &[&str]| {
+    let status = |flags: &[&str]| {
         let mut command = Command::new(larder_path());
         tool::run(
             command
-                .args(["top", "--once", "--tls", "-p", &address.port().to_string()])
+                .args(["status", "--tls", "-p", &address.port().to_string()])
                 .args(flags),
             b"",
         )
     };
     let [ca, cert, key] = &own.files;
-    let accepted = top(&["--cacert", ca, "--cert", cert, "--key", key]);
+    let accepted = status(&["--cacert", ca, "--cert", cert, "--key", key]);
     assert!(
         accepted.status.success() && accepted.stdout.starts_with("health   ok"),
         "{}",
         accepted.all()
     );
-    let untrusted = top(&["--cert", cert, "--key", key]);
+    let untrusted = status(&["--cert", cert, "--key", key]);
     assert!(
         untrusted.status.code() == Some(1) && untrusted.stderr.contains("--cacert"),
         "{}",
         untrusted.all()
     );
-    assert_eq!(top(&["--cacert", ca]).status.code(), Some(1));
+    assert_eq!(status(&["--cacert", ca]).status.code(), Some(1));
 }
 
 #[test]

@@ -201,7 +201,7 @@ fn no_text_of_a_server_controls_the_terminal() {
     let (with_overview, _) = impostor(format!("${}\r\n{forged}\r\n", forged.len()));
     let (with_error, _) = impostor(format!("-ERR {HOSTILE}\r\n"));
     let mut lines = Vec::new();
-    for tool in ["status", "events", "advise", "top"] {
+    for tool in ["status", "events", "advise"] {
         lines.extend(["", " --json"].map(|flag| format!("{tool} -p {with_overview}{flag}")));
     }
     for tool in [

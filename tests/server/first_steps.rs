@@ -1,9 +1,12 @@
 //! The texts that a new user meets first: each says what is the case, and what to do next.
 
 use std::fs;
+use std::process::Command;
 
 use support::overview::overview_when;
+use support::program::larder_path;
 use support::server::{Server, reserve_port, wait_until};
+use support::tool;
 use tempfile::TempDir;
 
 use crate::server::config::larder;
@@ -32,7 +35,6 @@ fn each_tool_says_that_a_redis_is_not_a_larder() {
     );
     for words in [
         &["status"][..],
-        &["top"],
         &["advise"],
         &["events"],
         &["import", &file],
@@ -57,19 +59,26 @@ fn each_tool_says_that_a_redis_is_not_a_larder() {
 }
 
 #[test]
-fn the_command_that_top_suggests_connects() {
+fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
     let server = Server::start(&["--requirepass", "secret"]);
-    let report = said(&["top", "-p", &server.port(), "-a", "secret"]);
-    let (_, rest) = report.split_once(" larder cli ").expect("a command");
-    let flags = rest
-        .lines()
-        .next()
-        .expect("a line")
-        .replace("PASSWORD", "secret");
-    assert_eq!(
-        said(&Vec::from_iter(format!("cli {flags} PING").split(' '))),
-        "PONG\n"
+    let run = |words: &[&str], variable: &str| {
+        let mut command = Command::new(larder_path());
+        command.args(words).args(["-p", &server.port()]);
+        tool::run(command.env("REDISCLI_AUTH", variable), b"")
+    };
+
+    let refused = run(&["status"], "");
+    assert!(
+        refused.status.code() == Some(1) && refused.stderr.contains("with -a"),
+        "{}",
+        refused.all()
     );
+    for accepted in [
+        run(&["status"], "secret"),
+        run(&["status", "-a", "secret"], "wrong"),
+    ] {
+        assert!(accepted.status.success(), "{}", accepted.all());
+    }
 }
 
 #[test]
@@ -123,7 +132,6 @@ fn a_quiet_server_has_no_hot_key_and_says_how_full_it_is() {
         !seen.largest_keys.is_empty()
     });
     assert_eq!(seen.hot_keys, []);
-    assert!(said(&["top", "-p", &server.port()]).contains("no key is hot"));
     let advice = || said(&["advise", "-p", &server.port()]);
     wait_until("the reads are counted", || {
         advice().contains("It has had 3 reads in the last hour.")

@@ -76,7 +76,6 @@ const INSTALL: &[(&str, &str)] = &[
     ("stdbuf", "apt-get install coreutils"),
     ("strace", "apt-get install strace"),
     ("stunnel", "apt-get install stunnel4"),
-    ("tmux", "apt-get install tmux"),
     (
         "unshare",
         "apt-get install util-linux, and run the test as root",

@@ -117,12 +117,6 @@ const NEEDS: &[Need] = {
             wanted: AtLeast("5.68"),
         },
         Need {
-            command: "tmux ",
-            probe: &["-V"],
-            label: "tmux ",
-            wanted: AtLeast("3.3"),
-        },
-        Need {
             command: "script --version",
             probe: VERSION,
             label: "util-linux ",

@@ -254,7 +254,7 @@ groups:
           summary: A worker thread has hardly any time left.
           description: >-
             The busiest worker of {{ $labels.node }} works {{ $value | humanizePercentage }} of the time. If all workers
-            do, add nodes, or cores and `threads`. If one does, `larder top` shows the busiest clients, hot keys and
+            do, add nodes, or cores and `threads`. If one does, Larder's page shows the busiest clients, hot keys and
             slow commands.
 
       - alert: LarderLatencyHigh
@@ -343,7 +343,7 @@ groups:
           summary: Keys are evicted, and fewer reads hit than in the last hour.
           description: >-
             The hit ratio of {{ $labels.job }} has fallen by more than a tenth, to {{ $value | humanizePercentage }}.
-            The keys in use no longer fit. `larder advise` says what more memory would gain, and `larder top` shows the
+            The keys in use no longer fit. `larder advise` says what more memory would gain, and Larder's page shows the
             prefixes that take it.
 
   - name: larder-clients

@@ -1,7 +1,7 @@
 //! The reply to PREFIX STATS as a table, for a terminal. As a list, each prefix would fill a
 //! screen.
 
-use ratatui::crossterm::terminal;
+use rustix::termios::tcgetwinsize;
 
 use crate::console::render::contents;
 use crate::table::Table;
@@ -62,7 +62,10 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
     {
         table = table.right(RATIO, |row| text(row, RATIO));
     }
-    let width = terminal::size().map_or(usize::MAX, |(columns, _)| columns.into());
+    let width = match tcgetwinsize(std::io::stdout()) {
+        Ok(size) if size.ws_col > 0 => size.ws_col.into(),
+        _ => usize::MAX,
+    };
     let lines: String = table
         .lines(width)
         .iter()

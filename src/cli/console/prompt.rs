@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 use anyhow::{Context, bail};
-use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
+use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -145,12 +145,18 @@ pub(super) fn ask_password() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         return read_password(b'\n');
     }
-    enable_raw_mode().context("cannot use the terminal")?;
+
+    let usual = tcgetattr(io::stdin()).context("cannot use the terminal")?;
+    let mut raw = usual.clone();
+    raw.make_raw();
+    tcsetattr(io::stdin(), OptionalActions::Now, &raw).context("cannot use the terminal")?;
+
     // The password can be typed without this line, too.
     let _ = write!(io::stderr(), "Please input password: ");
     // In raw mode, Enter is a carriage return.
     let password = read_password(b'\r');
-    disable_raw_mode().context("cannot use the terminal")?;
+
+    tcsetattr(io::stdin(), OptionalActions::Now, &usual).context("cannot use the terminal")?;
     complain("");
     password
 }

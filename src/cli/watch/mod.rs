@@ -2,13 +2,11 @@
 //!
 //! - [`advise`]: `larder advise`
 //! - [`report`]: `larder status`
-//! - [`top`]: `larder top`
 //! - [`events`]: `larder events`
 
 pub(crate) mod advise;
 pub(crate) mod events;
 pub(crate) mod report;
-pub(crate) mod top;
 
 use anyhow::Context;
 

@@ -1,7 +1,7 @@
 //! `larder status`: the health status of an overview, its failed checks and its nodes, as unstyled
 //! text.
 //!
-//! `larder top` and `larder cluster status` show the same parts.
+//! `larder cluster status` shows the same parts.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,8 @@ pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output
     Ok(report.output(if json {
         format!("{}\n", report.json())
     } else {
-        summary(&overview)
+        format!("{}\n{}", findings(&overview), node_table(&overview).text())
     }))
-}
-
-/// The findings, and the table of the nodes.
-pub(crate) fn summary(overview: &Overview) -> String {
-    format!("{}\n{}", findings(overview), node_table(overview).text())
 }
 
 /// The health status, the effect of compression, the state of a rollout, and the failed checks.
@@ -49,7 +44,7 @@ pub(crate) fn findings(overview: &Overview) -> String {
 
 /// The effect of compression, as in `3.4 GB in 1 GB; compression takes 2.5 % of a core`; `None` if
 /// it saves nothing.
-pub(crate) fn holding(overview: &Overview) -> Option<String> {
+fn holding(overview: &Overview) -> Option<String> {
     let plain = plain_size(&overview.total, overview.compression)?;
     let percent = overview.compression.cores * 100.0;
     Some(format!(
@@ -65,7 +60,7 @@ fn plain_size(load: &Load, compression: CompressionEffect) -> Option<String> {
 }
 
 /// Whether the next node may stop; `None` for a single server.
-pub(crate) fn rollout(overview: &Overview) -> Option<String> {
+fn rollout(overview: &Overview) -> Option<String> {
     overview.is_cluster.then(|| match &overview.stop_obstacle {
         // The health status has said it already.
         Some(obstacle) if *obstacle == overview.reason => "stop no node now".to_owned(),
@@ -75,7 +70,7 @@ pub(crate) fn rollout(overview: &Overview) -> Option<String> {
 }
 
 /// A line for each node that waits for something. Those that are down have a line of their own.
-pub(crate) fn waits(overview: &Overview) -> impl Iterator<Item = String> {
+fn waits(overview: &Overview) -> impl Iterator<Item = String> {
     let waiting = overview
         .nodes
         .iter()
@@ -84,7 +79,7 @@ pub(crate) fn waits(overview: &Overview) -> impl Iterator<Item = String> {
 }
 
 /// The result of a check, with the next step.
-pub(crate) fn finding(check: &Check) -> String {
+fn finding(check: &Check) -> String {
     let Check {
         subject,
         finding,
@@ -165,12 +160,12 @@ pub(crate) fn named_nodes(nodes: &[NodeRow]) -> Table<'_, NodeRow> {
 }
 
 /// A cell from the load of a node, which is a dash if the node does not answer.
-pub(crate) fn measured(cell: impl Fn(&Load) -> String) -> impl Fn(&NodeRow) -> String {
+fn measured(cell: impl Fn(&Load) -> String) -> impl Fn(&NodeRow) -> String {
     move |node| node.load.as_ref().map_or_else(|| "-".to_owned(), &cell)
 }
 
 /// The used memory with its limit, as in `120 MB of 1 GB`.
-pub(crate) fn memory(load: &Load) -> String {
+fn memory(load: &Load) -> String {
     match load.limit_bytes {
         0 => size(load.used_bytes),
         limit => format!("{} of {}", size(load.used_bytes), size(limit)),

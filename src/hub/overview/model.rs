@@ -1,5 +1,4 @@
-//! The state of a server or of a whole cluster, as the page, `larder top` and `larder status` show
-//! it.
+//! The state of a server or of a whole cluster, as the page and `larder status` show it.
 //!
 //! The JSON form has the names of these fields. Times that end in `_ms` are Unix times, unless a
 //! field says otherwise. Names of keys, prefixes and clients come from users: a viewer must treat
@@ -94,14 +93,6 @@ pub struct Load {
     pub used_bytes: u64,
     /// `maxmemory`; 0 for no limit.
     pub limit_bytes: u64,
-}
-
-impl Load {
-    /// The share of the reads that have found their key, from 0 to 1; `None` without reads.
-    pub fn hit_ratio(&self) -> Option<f64> {
-        let reads = self.hits + self.misses;
-        (reads > 0.0).then(|| self.hits / reads)
-    }
 }
 
 /// The gain and the cost of compression, on a node or on all.

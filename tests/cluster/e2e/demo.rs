@@ -72,7 +72,7 @@ impl Demo {
     }
 
     fn overview(&self) -> Overview {
-        parse(&larder(self.gateway, &["top", "--json"]).stdout)
+        parse(&larder(self.gateway, &["cli", "OVERVIEW"]).stdout)
     }
 
     /// The ports in the table of the nodes.

@@ -33,6 +33,5 @@ mod slot_loss_notices;
 mod slow_commands;
 mod small_containers;
 mod status_reasons;
-mod top;
 mod tracking;
 mod voter_loss;

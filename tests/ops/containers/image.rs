@@ -75,8 +75,7 @@ fn the_image_is_small_and_behaves() {
         assert!(bytes < IMAGE_BYTES_MAX, "{bytes}");
         let run = |words: &[&str]| engine.docker(&[&["run", "--rm", IMAGE], words].concat());
         assert!(run(&["--version"]).contains(env!("CARGO_PKG_VERSION")));
-        // BusyBox has a program of this name, too.
-        assert!(run(&["top", "--help"]).contains("larder top"));
+        assert!(run(&["status", "--help"]).contains("larder status"));
 
         // The entry point takes over only /data, and not a folder of the host that is the working
         // directory.

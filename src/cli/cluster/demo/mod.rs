@@ -199,10 +199,6 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
             "see the nodes and their slots".to_owned(),
         ),
         (
-            format!("larder top -p {port}"),
-            "watch them at work".to_owned(),
-        ),
-        (
             kill_command(last),
             format!("crash {} now; replicas take over its keys", last.name),
         ),
