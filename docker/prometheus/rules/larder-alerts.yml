@@ -390,6 +390,19 @@ groups:
             (client-output-buffer-limit). `query`: its request is too large (client-query-buffer-limit). `memory`: all
             clients together exceed maxmemory-clients. `larder events` names the clients.
 
+      - alert: LarderCrossSlotRequests
+        # The window is long, because a limiter of logins or of mails may send few requests.
+        expr: sum by (job) (increase(larder_cluster_errors_total{code="CROSSSLOT"}[10m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests keep being refused because their keys are in several slots.
+          description: >-
+            An application of {{ $labels.job }} may catch the error CROSSSLOT, and go on without its rate limit or its
+            queue. Put /1 at the end of its URL, because database 1 behaves like one Redis. A cluster client must give
+            its keys a common hash tag instead.
+
   - name: larder-security
     rules:
       - alert: LarderCertificateExpiring

@@ -24,14 +24,14 @@ pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output
     }))
 }
 
-/// The health status, the effect of compression, the state of a rollout, and the failed checks.
+/// The health status, the effect of compression, whether a node may stop, and the failed checks.
 pub(crate) fn findings(overview: &Overview) -> String {
     let mut text = HealthReport::of(overview).text(overview.at_ms);
     if let Some(holding) = holding(overview) {
         text += &line("holds", &holding);
     }
-    if let Some(rollout) = rollout(overview) {
-        text += &line("rollout", &rollout);
+    if let Some(safety) = safety(overview) {
+        text += &line("safety", &safety);
     }
     for wait in waits(overview) {
         text += &line("waiting", &wait);
@@ -59,13 +59,13 @@ fn plain_size(load: &Load, compression: CompressionEffect) -> Option<String> {
         .then(|| size(load.used_bytes.saturating_add(compression.saved_bytes)))
 }
 
-/// Whether the next node may stop; `None` for a single server.
-fn rollout(overview: &Overview) -> Option<String> {
+/// Whether a node may stop; `None` for a single server.
+fn safety(overview: &Overview) -> Option<String> {
     overview.is_cluster.then(|| match &overview.stop_obstacle {
         // The health status has said it already.
         Some(obstacle) if *obstacle == overview.reason => "stop no node now".to_owned(),
         Some(obstacle) => format!("stop no node now: {obstacle}"),
-        None => "the next node may stop".to_owned(),
+        None => "it is safe to stop one node".to_owned(),
     })
 }
 

@@ -24,6 +24,7 @@ use crate::scripting::caught_errors::CaughtErrors;
 use crate::scripting::run_control::{self, ScriptRun};
 use larder_base::slot::{Slot, slot_in};
 use larder_cluster::routing::SlotLocation;
+use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
@@ -295,6 +296,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Ok(());
         }
         self.check_slot(command, args).map_err(|error| {
+            // The error has another code than CROSSSLOT, and the script may catch it.
+            if is_spread {
+                increment(&self.cx.hub.cluster.counters.crossslot_errors);
+            }
             if serves_gateway && is_spread {
                 error.with_hash_tag_hint()
             } else {

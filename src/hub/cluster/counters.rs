@@ -34,7 +34,8 @@ cluster_counters! {
     nodes_failed;
     /// Leader elections won by this node.
     elections_won;
-    /// Commands answered with CROSSSLOT.
+    /// Commands answered with CROSSSLOT, and commands of scripts that were refused because their
+    /// keys are in another slot.
     crossslot_errors;
     /// Commands answered with CLUSTERDOWN.
     clusterdown_errors;

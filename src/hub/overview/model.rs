@@ -285,8 +285,8 @@ pub struct BusyClient {
 /// The result of one check of the setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// `Lost keys`, `Settings`, `Snapshot`, `Disk`, `Certificate` or `Zones`. A check that does not
-    /// apply is left out.
+    /// `Lost keys`, `Refused requests`, `Settings`, `Snapshot`, `Disk`, `Certificate`, `Zones` or
+    /// `Size`. A check that does not apply is left out.
     pub subject: String,
     pub is_ok: bool,
     /// One line without a final period.

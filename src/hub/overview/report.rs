@@ -107,6 +107,16 @@ pub struct Setup {
     pub snapshot: Option<Snapshot>,
     /// The certificate that expires first; `None` without TLS.
     pub certificate: Option<Certificate>,
+    /// `None` if there have been none.
+    pub refusals: Option<Refusals>,
+}
+
+/// The requests that a node has refused since its start, because their keys were in several slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusals {
+    pub count: u64,
+    /// The Unix time of the last one, to within a second.
+    pub last_ms: u64,
 }
 
 /// The last snapshot of a node.

@@ -463,7 +463,7 @@ catalog! {
             "Commands answered with a MOVED redirect."
             |now| now.totals.redirects;
         Counter "larder_cluster_errors_total" ["code"]
-            "Commands of clients answered with CROSSSLOT or CLUSTERDOWN, also by the gateway."
+            "Commands of clients answered with CROSSSLOT or CLUSTERDOWN, also by the gateway. CROSSSLOT includes the commands of scripts on keys of another slot."
             |now| by_label([
                 ("CROSSSLOT", &now.hub.cluster.counters.crossslot_errors),
                 ("CLUSTERDOWN", &now.hub.cluster.counters.clusterdown_errors),

@@ -1,5 +1,6 @@
 //! Checks of the setup: settings that differ between nodes, snapshots and their disks,
-//! certificates, and copies that share a zone. Recent losses of keys are shown in the same way.
+//! certificates, and copies that share a zone. Recent losses of keys and refused requests are
+//! shown in the same way.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use larder_base::limits::CLUSTER_NODES_SUPPORTED;
-use larder_base::text::{duration, printable, size};
+use larder_base::text::{counted, duration, printable, size};
 use larder_cluster::forecast::{SPREAD_OVER_ZONES, Situation};
 use larder_config::Config;
 use larder_config::params::PARAMS;
@@ -16,20 +17,22 @@ use larder_config::tls::EXPIRY_WARNING_MS;
 use larder_hub::Hub;
 use larder_hub::events::{Event, losses};
 use larder_hub::overview::model::Check;
-use larder_hub::overview::report::{Certificate, DiskRoom, Setup, Snapshot};
+use larder_hub::overview::report::{Certificate, DiskRoom, Refusals, Setup, Snapshot};
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
 /// A disk needs room for the next snapshot and for this part of it, so that the warning comes while
 /// the keys still fit.
 const DISK_MARGIN_DIVISOR: u64 = 4;
+/// Refused requests are shown for an hour after the last one.
+const REFUSALS_SHOWN_MS: u64 = 3_600_000;
 /// Parameters with the name of another server or its user. Only a single server uses them.
 const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
 /// The parameter with prefixes of keys. Nodes compare a checksum of its value.
 const RULES_PARAMETER: &str = "prefix-rule";
 
 /// The present setup of this node.
-pub(crate) fn own_setup(hub: &Hub) -> Setup {
+pub(crate) fn own_setup(hub: &Hub, refusals: Option<Refusals>) -> Setup {
     let config = hub.config.load();
     let snapshot = (!config.dir.is_empty()).then(|| {
         let save = &hub.persistence.status().save;
@@ -52,6 +55,7 @@ pub(crate) fn own_setup(hub: &Hub) -> Setup {
         settings: shared_settings(&config),
         snapshot,
         certificate,
+        refusals,
     }
 }
 
@@ -123,6 +127,7 @@ pub(crate) fn run(
     now_ms: u64,
 ) -> Vec<Check> {
     let results = [
+        check_refusals(nodes, now_ms),
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
         check_disks(nodes),
@@ -175,6 +180,37 @@ fn list(items: &[&str]) -> String {
             items.len() - LISTED_MAX
         ),
     }
+}
+
+/// Shows the requests that were refused for their slots. Some applications catch that error and go
+/// on, for example without their rate limit. It is no matter of the cluster's health, because any
+/// client can cause it.
+fn check_refusals(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+    let mut names = Vec::new();
+    let mut count = 0u64;
+    let mut last_ms = 0;
+    for node in nodes {
+        if let Some(refusals) = node.setup.refusals
+            && now_ms.saturating_sub(refusals.last_ms) < REFUSALS_SHOWN_MS
+        {
+            names.push(node.name);
+            count = count.saturating_add(refusals.count);
+            last_ms = last_ms.max(refusals.last_ms);
+        }
+    }
+    if names.is_empty() {
+        return None;
+    }
+
+    let finding = format!(
+        "{} refused {} with keys of several slots (CROSSSLOT), last {} ago",
+        list(&names),
+        counted(count, "request"),
+        duration(now_ms.saturating_sub(last_ms))
+    );
+    let next_step = "Put /1 at the end of that application's URL, because database 1 behaves like one \
+        Redis; a cluster client must give its keys a common hash tag instead";
+    Some(failed("Refused requests", finding, next_step.to_owned()))
 }
 
 /// Shows the values of the first parameter that differs, and the names of the others.
@@ -348,7 +384,7 @@ fn check_size(nodes: usize) -> Option<Check> {
 #[cfg(test)]
 mod tests {
     use super::{
-        Certificate, CheckedNode, DiskRoom, Setup, Snapshot, check_losses, list, run,
+        Certificate, CheckedNode, DiskRoom, Refusals, Setup, Snapshot, check_losses, list, run,
         shared_settings,
     };
     use larder_config::{Config, param};
@@ -398,6 +434,25 @@ mod tests {
     #[test]
     fn a_default_server_has_nothing_to_check() {
         assert_eq!(checks(&[configured(&[])]), []);
+    }
+
+    #[test]
+    fn refused_requests_are_shown_for_an_hour() {
+        let refused = |count, seconds_ago: u64| Setup {
+            refusals: Some(Refusals {
+                count,
+                last_ms: NOW_MS - 1000 * seconds_ago,
+            }),
+            ..Setup::default()
+        };
+        let found = checks(&[refused(1000, 3599), refused(7, 3600), refused(200, 5)]);
+        let finding =
+            "a and c refused 1,200 requests with keys of several slots (CROSSSLOT), last 5 s ago";
+        assert_eq!(
+            result(&found, "Refused requests"),
+            (false, finding.to_owned())
+        );
+        assert_eq!(checks(&[refused(7, 3600)]), []);
     }
 
     #[test]

@@ -4,9 +4,11 @@
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 
 use larder_hub::Hub;
 use larder_hub::overview::model::{Load, Series};
+use larder_hub::overview::report::Refusals;
 use larder_hub::stats::histogram::Distribution;
 
 /// The duration and the number of the steps of a series.
@@ -57,6 +59,7 @@ pub(crate) struct History {
     evictions: u64,
     /// The oldest first.
     compression: VecDeque<CpuReading>,
+    refusals: Option<Refusals>,
 }
 
 impl History {
@@ -67,6 +70,7 @@ impl History {
             hour: Recorder::new(HOUR, now_ms),
             evictions: 0,
             compression: VecDeque::new(),
+            refusals: None,
         }
     }
 
@@ -95,6 +99,19 @@ impl History {
         let now_ms = hub.clock.wall_ms();
         self.recent.record(&counters, now_ms);
         self.hour.record(&counters, now_ms);
+
+        let count = hub
+            .cluster
+            .counters
+            .crossslot_errors
+            .load(Ordering::Relaxed);
+        if count > self.refusals.map_or(0, |known| known.count) {
+            self.refusals = Some(Refusals {
+                count,
+                last_ms: now_ms,
+            });
+        }
+
         if self.compression.len() == CPU_READINGS_MAX {
             self.compression.pop_front();
         }
@@ -111,6 +128,10 @@ impl History {
             return 0.0;
         };
         last.cpu_ns.saturating_sub(first.cpu_ns) as f64 / (last.at_ns - first.at_ns).max(1) as f64
+    }
+
+    pub(crate) fn refusals(&self) -> Option<Refusals> {
+        self.refusals
     }
 
     pub(crate) fn recent(&self) -> &Series {

@@ -49,7 +49,7 @@ pub(crate) fn own_report(
         usage,
         slow_commands: slow_commands(hub, &name),
         clients: clients.busiest(hub, &name),
-        setup: checks::own_setup(hub),
+        setup: checks::own_setup(hub, history.refusals()),
         waits: waits::own_rows(hub),
         storage: Storage {
             compression: CompressionEffect {

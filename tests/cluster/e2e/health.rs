@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use support::client::Client;
+use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::http;
 use support::program::larder_path;
@@ -180,6 +181,49 @@ fn a_cluster_without_a_quorum_is_down() {
             &parts,
         );
     }
+}
+
+#[test]
+fn each_node_names_the_requests_that_a_gateway_has_refused() {
+    let cluster = Cluster::start(3, PORTS);
+    cluster.wait_ok();
+    wait_for_status(&cluster, "it is safe to stop one node");
+    let mut client = Client::connect(gateway(&cluster, 1)).expect("a gateway");
+    let events_before = larder(cluster.address(0), &["events"]).stdout;
+
+    for _ in 0..600 {
+        let reply = client.cmd(&["EVAL", "return 1", "2", "{key:1}:n", "{team:1}:n"]);
+        assert!(reply.to_string().starts_with("-CROSSSLOT"), "{reply}");
+    }
+    wait_for_status(&cluster, "refused 600 requests with keys of several slots");
+
+    // This script hides its error from the client.
+    let undeclared = "redis.pcall('INCR', '{team:1}:n') return 1";
+    assert_eq!(
+        client
+            .cmd(&["EVAL", undeclared, "1", "{key:1}:n"])
+            .to_string(),
+        "1"
+    );
+    wait_for_status(&cluster, "refused 601 requests");
+
+    let parts = ["Put /1 at the end", "it is safe to stop one node"];
+    check(
+        &larder(cluster.address(0), &["status"]),
+        0,
+        "health   ok",
+        &parts,
+    );
+    assert!(
+        larder(cluster.address(1), &["healthcheck"])
+            .status
+            .success()
+    );
+    assert_eq!(
+        larder(cluster.address(0), &["events"]).stdout,
+        events_before
+    );
+    assert!(!cluster.output().contains("CROSSSLOT"));
 }
 
 /// The object of `larder cluster status --json`.

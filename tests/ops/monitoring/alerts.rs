@@ -67,6 +67,8 @@ const UNREPLICATED: &[&str] = &["LarderHealthDegraded"];
 const LOST: &[&str] = &["LarderKeysLost"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
+/// The alert for an application that needs database 1.
+const MISPLACED: &[&str] = &["LarderCrossSlotRequests"];
 /// Alerts for certificates, files and logins.
 const INSECURE: &[&str] = &[
     "LarderCertificateExpiring",
@@ -96,6 +98,7 @@ pub const CAUSED: &[&[&str]] = &[
     UNREPLICATED,
     LOST,
     OUTGROWN,
+    MISPLACED,
     INSECURE,
     ALONE,
 ];
@@ -742,6 +745,24 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
     prometheus.watch(&ips(&cluster));
     prometheus.wait_for_alerts(OUTGROWN);
     client.check("DBSIZE", "280");
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn the_alert_for_scripts_with_keys_of_several_slots_fires() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let cluster = Cluster::start(1, &flags());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    prometheus.watch(&ips(&cluster));
+
+    let mut client =
+        Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
+    let mut background = Background::default();
+    background.repeat(move || drop(client.cmd(&["EVAL", "return 1", "2", "a", "b"])));
+    prometheus.wait_for_alerts(MISPLACED);
 }
 
 #[test]

@@ -38,6 +38,7 @@ tests:
       - {series: 'larder_cluster_is_leader{job="larder", instance="a:9121"}', values: '1x60'}
       - {series: 'larder_cluster_is_leader{job="larder", instance="b:9121"}', values: '0x60'}
       - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CLUSTERDOWN"}', values: '0x10 1x10 5000x40'}
+      - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CROSSSLOT"}', values: '0x10 1x20 5000x30'}
       - {series: 'larder_gateway_errors_total{job="larder", instance="a:9121"}', values: '0x10 1x10 5000x40'}
       - {series: 'larder_cluster_pubsub_forwarded_messages_total{job="larder", instance="a:9121", outcome="dropped"}', values: '0x10 500x50'}
       - {series: 'larder_connections_rejected_total{job="larder", instance="a:9121"}', values: '0x10 500x50'}
@@ -53,6 +54,21 @@ tests:
     promql_expr_test:
       - expr: &ever group by (alertname, node) (count_over_time(ALERTS{alertstate="firing"}[1h]))
         eval_time: 60m
+  - name: an application gets CROSSSLOT every five minutes, at two gateways, until it moves to database 1
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CROSSSLOT"}', values: '0x4 1x9 2x9 3x35'}
+      - {series: 'larder_cluster_errors_total{job="larder", instance="b:9121", code="CROSSSLOT"}', values: '0x9 1x9 2x40'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{alertname="LarderCrossSlotRequests"}', value: 1}
+      - expr: *firing
+        eval_time: 37m
   - name: a node crashes and returns after 30 minutes, which gives one alert with its name
     interval: 1m
     input_series:
