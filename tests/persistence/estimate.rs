@@ -313,6 +313,31 @@ fn it_names_the_commands_settings_and_keys_that_would_not_work() {
 }
 
 #[test]
+fn it_names_the_commands_that_may_need_database_1() {
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
+    let mut client = redis.connect();
+    for line in ["MSET a 1 b 2", "MGET a b", "INCR a", "DEL a b"] {
+        assert!(!client.line(line).is_error());
+    }
+    let output = estimate(&[&url(redis.address())]);
+    assert!(
+        output.stdout.contains("has run no script"),
+        "{}",
+        output.all()
+    );
+
+    for line in ["EVAL return 0", "WATCH a", "MULTI", "EXEC", "SUNION a b"] {
+        assert!(!client.line(line).is_error());
+    }
+    let output = estimate(&[&url(redis.address())]);
+    assert_no_number(&output, "when the cache is warm");
+    let list = "slots:\n  EVAL: 1 call\n  EXEC: 1 call\n  SUNION: 1 call\n  WATCH: 1 call\n\n";
+    assert!(output.stdout.contains(list), "{}", output.all());
+}
+
+#[test]
 fn a_refused_command_costs_only_its_part() {
     let Some(redis) = Server::start_redis(&[]) else {
         return;
@@ -331,7 +356,7 @@ fn a_refused_command_costs_only_its_part() {
         "Larder would need",
         "The settings are not checked",
         "has all commands",
-        "caches use /0, queues use /1",
+        "/1 behaves like one Redis",
     ] {
         assert!(output.stdout.contains(part), "{part}: {}", output.all());
     }

@@ -6,49 +6,75 @@ use super::settings::SourceSetting;
 use larder_base::text::{counted, printable};
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
+use larder_command::core::spec::Spec;
+use larder_command::core::spec::rules::{GatewayRule, MultiRule};
 use larder_command::families;
 use larder_config::redis::parameters::{Effect, effect};
 
-/// The paragraph on a cluster's databases. No source can tell whether its clients need database 1.
-pub(super) const DATABASES: &str = "In the URL of a cluster, caches use /0, queues use /1. Database 0 is spread over the nodes,\n\
-    so it refuses the scripts and blocking commands with several keys that job queues need.\n";
+/// The choice between a cluster's databases.
+pub(super) const DATABASES: &str = "In the URL of a cluster, /1 behaves like one Redis. Use it for queues, rate limiters, and when\n\
+    in doubt. /0 spreads a plain cache over all nodes.\n";
 
-/// The paragraph on the commands that the servers have run since their start.
+/// The paragraphs on the commands that the servers have run since their start: those that Larder
+/// lacks, and those that may need database 1.
 ///
 /// # Errors
 /// A server refuses to tell.
 pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
-    let mut lacking: BTreeMap<String, u64> = BTreeMap::new();
+    let mut lacking = String::new();
+    let mut confined = String::new();
+    for (name, calls) in calls_by_command(servers)? {
+        let title = printable(name.to_uppercase().replace('|', " ").as_bytes());
+        let line = format!("  {title}: {}\n", counted(calls, "call"));
+        match families::table().find_full(name.as_bytes()) {
+            None => lacking += &line,
+            Some(command) if is_confined_to_one_slot(command.spec) => confined += &line,
+            Some(_) => {}
+        }
+    }
+
+    let lacking = if lacking.is_empty() {
+        "Larder has all commands that the source has run. Their options are not checked.\n".into()
+    } else {
+        format!("Larder lacks these commands, which the source has run:\n{lacking}")
+    };
+    let confined = if confined.is_empty() {
+        "The source has run no script, transaction or other command that may need a cluster's /1.\n"
+            .into()
+    } else {
+        format!(
+            "The source has run these commands, which may need a cluster's /1. At /0, they are refused or\n\
+             are not atomic if their keys are in several slots:\n{confined}"
+        )
+    };
+    Ok(format!("{lacking}\n{confined}"))
+}
+
+/// The calls of each command that the servers have run, by its name in `INFO commandstats`.
+fn calls_by_command(servers: &[ServerTarget]) -> anyhow::Result<BTreeMap<String, u64>> {
+    let mut sums: BTreeMap<String, u64> = BTreeMap::new();
     for server in servers {
-        for (field, line) in
-            ServerConnection::open(server)?.call_fields(&["INFO", "commandstats"])?
-        {
-            let Some(name) = field.strip_prefix("cmdstat_") else {
-                continue;
-            };
+        let fields = ServerConnection::open(server)?.call_fields(&["INFO", "commandstats"])?;
+        for (field, line) in fields {
             let calls = line
                 .split(',')
-                .find_map(|part| part.strip_prefix("calls=")?.parse().ok())
-                .unwrap_or(0);
-            if calls > 0 && families::table().find_full(name.as_bytes()).is_none() {
-                let sum = lacking
-                    .entry(printable(name.to_uppercase().replace('|', " ").as_bytes()))
-                    .or_default();
+                .find_map(|part| part.strip_prefix("calls=")?.parse().ok());
+            if let Some(name) = field.strip_prefix("cmdstat_")
+                && let Some(calls @ 1..) = calls
+            {
+                let sum = sums.entry(name.to_owned()).or_default();
                 *sum = sum.saturating_add(calls);
             }
         }
     }
-    if lacking.is_empty() {
-        return Ok(
-            "Larder has all commands that the source has run. Their options are not checked.\n"
-                .to_owned(),
-        );
-    }
-    let mut text = "Larder lacks these commands, which the source has run:\n".to_owned();
-    for (name, calls) in lacking {
-        text += &format!("  {name}: {}\n", counted(calls, "call"));
-    }
-    Ok(text)
+    Ok(sums)
+}
+
+/// Whether a request can have several keys, and works as in Redis only if they share a slot.
+fn is_confined_to_one_slot(spec: &Spec) -> bool {
+    let has_several_keys = spec.has_keys() && spec.single_key == 0;
+    matches!(spec.multi, MultiRule::Exec | MultiRule::Watch)
+        || has_several_keys && spec.gateway == GatewayRule::SlotOwner
 }
 
 /// The paragraph on the settings of the servers. It has no values, because some are passwords.

@@ -8,7 +8,8 @@
 //! - `sampler`: reads some keys of running servers
 //! - `summary`: from the measured keys to all keys, and the table of prefixes
 //! - `settings`: reads the settings of the source, and adopts those that decide a value's size
-//! - `differences`: the settings and commands of the source that Larder lacks
+//! - `differences`: the settings and commands of the source that Larder lacks, or that may need
+//!   database 1
 
 mod differences;
 mod sampler;
