@@ -44,6 +44,8 @@ pub struct KeyUsage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeCurve {
     pub limit_bytes: u64,
+    /// The name of `maxmemory-policy`.
+    pub policy: String,
     pub prediction: Result<Prediction, Obstacle>,
 }
 
@@ -51,6 +53,7 @@ impl Default for NodeCurve {
     fn default() -> Self {
         Self {
             limit_bytes: 0,
+            policy: String::new(),
             prediction: Err(Obstacle::FewReads),
         }
     }
@@ -105,6 +108,7 @@ impl KeyExaminer {
             prefixes: prefix_rows(hub, sums.prefixes),
             curve: NodeCurve {
                 limit_bytes: hub.keyspace.limit_bytes(),
+                policy: hub.config.load().maxmemory_policy.name().to_owned(),
                 prediction: hub.keyspace.curve.predict(),
             },
             ..KeyUsage::default()

@@ -9,6 +9,10 @@ use larder_store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT,
 
 /// A smaller difference of hit ratios would be shown as 0.0 points.
 const DIFFERENCE_MIN: f64 = 0.0005;
+/// A step of the curve is a *cliff* if it gains at least this much, and is this many times as steep
+/// as the step before it. The curves of random reads only get flatter.
+const CLIFF_GAIN_MIN: f64 = 0.1;
+const CLIFF_STEEPNESS_MIN: f64 = 3.0;
 /// A cache that is less full and evicts nothing has enough memory.
 const ROOMY_PERCENT_MAX: f64 = 90.0;
 /// Most suggested rules.
@@ -48,6 +52,17 @@ pub(crate) fn advise<'a>(
         hit_ratio: prediction.hit_ratios[at],
     });
     let mut sentences = describe(&curve);
+    if has_cliff(&curve)
+        && let Some(keys) = curves
+            .iter()
+            .find_map(|node| node.policy.strip_suffix("-lru"))
+    {
+        sentences.push(format!(
+            "The hit ratio would jump with more memory, as it does if keys are read in a loop that is larger than \
+             the cache. LRU has no hits in such a loop. Try `CONFIG SET maxmemory-policy {keys}-lfu`, which \
+             keeps a part of it."
+        ));
+    }
     if prediction.is_rough {
         sentences.push(
             "The sample is small or young, so these numbers may be off by a few points.".into(),
@@ -133,6 +148,14 @@ fn explain(obstacle: Obstacle) -> String {
         }
     };
     format!("There is no prediction of the hit ratio, because {reason}.")
+}
+
+/// Whether the curve has a cliff beyond the present size.
+fn has_cliff(curve: &[CurvePoint; FACTORS.len()]) -> bool {
+    let gain = |at: usize| curve[at + 1].hit_ratio - curve[at].hit_ratio;
+    let slope = |at: usize| gain(at) / (curve[at + 1].factor - curve[at].factor);
+    (PRESENT..curve.len() - 1)
+        .any(|at| gain(at) >= CLIFF_GAIN_MIN && slope(at) >= CLIFF_STEEPNESS_MIN * slope(at - 1))
 }
 
 /// The present hit ratio, the cost of less memory and the gain of more.
@@ -287,6 +310,7 @@ mod tests {
         });
         NodeCurve {
             limit_bytes: 4 << 30,
+            policy: "allkeys-lru".into(),
             prediction,
         }
     }
@@ -325,11 +349,32 @@ mod tests {
     }
 
     #[test]
+    fn a_cliff_under_lru_names_the_lfu_policy_for_the_same_keys() {
+        let advice = |policy: &str, hit_ratios| {
+            let curve = NodeCurve {
+                policy: policy.into(),
+                ..node(hit_ratios, 1.0)
+            };
+            advise([curve].iter(), &[]).sentences.concat()
+        };
+        let short_loop = [0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 1.0];
+        let long_loop_beside_hot_keys = [0.4, 0.45, 0.48, 0.5, 0.52, 0.53, 0.9];
+        let uniform = [0.06, 0.12, 0.19, 0.25, 0.37, 0.5, 1.0];
+        let fitting_loop = [0.0, 0.0, 0.0, 1.0, 1.0, 1.0, 1.0];
+
+        assert!(advice("allkeys-lru", short_loop).contains("allkeys-lfu"));
+        assert!(advice("volatile-lru", long_loop_beside_hot_keys).contains("volatile-lfu"));
+        assert!(!advice("allkeys-lfu", short_loop).contains("loop"));
+        assert!(!advice("allkeys-lru", uniform).contains("loop"));
+        assert!(!advice("allkeys-lru", fitting_loop).contains("loop"));
+    }
+
+    #[test]
     fn only_a_node_with_few_reads_is_left_out() {
         let with = |obstacle| {
             let other = NodeCurve {
-                limit_bytes: 4 << 30,
                 prediction: Err(obstacle),
+                ..node([0.0; 7], 0.0)
             };
             advise([node([0.9; 7], 1.0), other].iter(), &[])
         };
