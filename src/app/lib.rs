@@ -313,7 +313,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         },
         stats: Stats::new(config.worker_count(), families::table().count()),
         events: Default::default(),
-        process: ProcessState::new(run_id, clock.wall_ms()),
+        process: ProcessState::new(run_id, clock.unix_time()),
         shutdown_signal: Default::default(),
         clock,
     });
@@ -405,7 +405,7 @@ mod tests {
             unix: false,
             worker: 0,
             descriptor: 0,
-            now_ms: hub.clock.wall_ms(),
+            now: hub.clock.unix_time(),
         };
         let mut session = Session::new(
             hub.clients.register(new, 1).expect("a free client slot"),

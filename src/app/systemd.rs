@@ -11,7 +11,6 @@
 //! - `STOPPING=1`: the last client has gone. systemd cannot take it back, and until then SHUTDOWN
 //!   ABORT may come.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 use std::{env, io, thread};
@@ -20,6 +19,7 @@ use sd_notify::NotifyState;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
+use larder_base::clock::BootTime;
 use larder_base::text::counted;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
@@ -39,7 +39,7 @@ struct Progress {
     loaded_bytes: u64,
     saved_keys: Option<u64>,
     table_version: u64,
-    hand_over_ms: u64,
+    handed_over_at: BootTime,
 }
 
 impl Progress {
@@ -50,7 +50,7 @@ impl Progress {
             loaded_bytes: status.load.loaded_bytes,
             saved_keys: status.final_saved_keys,
             table_version,
-            hand_over_ms: hub.shutdown_signal.progress_ms.load(Ordering::Relaxed),
+            handed_over_at: hub.shutdown_signal.last_progress(),
         }
     }
 }

@@ -4,6 +4,8 @@
 //! This file has all constants of these rules. Sizes are in bytes, and signed so that they can be
 //! subtracted freely.
 
+use std::time::Duration;
+
 /// The *margin* between the limit and the ceiling is the limit divided by this,
 const MARGIN_DIVISOR: i64 = 8;
 /// and this much more.
@@ -33,9 +35,9 @@ const DRAIN_DIVISOR: i64 = 8;
 const DIP_DIVISOR: i64 = 8;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then
 /// it evicts for them.
-pub const COPY_WAIT_MS: u64 = 30_000;
+pub const COPY_WAIT: Duration = Duration::from_secs(30);
 /// A missing node is expected back for this time. No key is evicted to replace its copies.
-pub const MISSING_NODE_WAIT_MS: u64 = 5 * 60_000;
+pub const MISSING_NODE_WAIT: Duration = Duration::from_secs(5 * 60);
 /// The kernel needs the memory of a container divided by this, for page tables and sockets.
 const KERNEL_DIVISOR: u64 = 16;
 

@@ -1,17 +1,114 @@
 //! Time: the only file that reads the system clocks.
 //!
-//! All other code receives the time as an argument, so tests control it. Wall time is Unix
-//! milliseconds and serves expirations. Monotonic time is nanoseconds from an arbitrary origin and
-//! serves durations. Reading it costs one time-stamp counter read where the CPU has an invariant
-//! one (quanta), so every command can be timed.
+//! All other code receives the time as an argument, so tests control it. There are three clocks.
+//! Each has a type of its own, so that the compiler refuses to compare their times:
+//!
+//! | type | counts from | while the machine is suspended | serves |
+//! |---|---|---|---|
+//! | [`UnixTime`] | 1970; an operator can set it back | runs | expirations, and dates for people |
+//! | [`BootTime`] | the boot | runs | leases, and the other timeouts between nodes |
+//! | [`MonoTime`] | the start of the process | may stop | the durations of local work |
+//!
+//! The time between two of them is a [`Duration`]. The store packs its times into few bits, and
+//! takes them as integers from [`Clock::wall_ms`].
 
+use std::ops::{Add, AddAssign, Sub};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 use crate::os::{OS, OperatingSystem};
+
+/// Defines a point in time that counts ticks of one unit. All its arithmetic saturates.
+macro_rules! point_in_time {
+    ($(#[$attribute:meta])* $name:ident, $from_ticks:ident, $as_ticks:ident) => {
+        $(#[$attribute])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(u64);
+
+        impl $name {
+            /// The origin of the clock, which is before all of its readings.
+            pub const ZERO: Self = Self(0);
+            /// A time that never comes.
+            pub const MAX: Self = Self(u64::MAX);
+
+            /// The time this long after the origin. For atomics, formats and tests.
+            #[inline]
+            pub const fn $from_ticks(ticks: u64) -> Self {
+                Self(ticks)
+            }
+
+            /// The time since the origin. For atomics, formats and tests.
+            #[inline]
+            pub const fn $as_ticks(self) -> u64 {
+                self.0
+            }
+
+            /// The time that has passed since `earlier`, or zero if that is later.
+            #[inline]
+            pub const fn since(self, earlier: Self) -> Duration {
+                Duration::$from_ticks(self.0.saturating_sub(earlier.0))
+            }
+
+            #[inline]
+            fn ticks(duration: Duration) -> u64 {
+                u64::try_from(duration.$as_ticks()).unwrap_or(u64::MAX)
+            }
+        }
+
+        impl Add<Duration> for $name {
+            type Output = Self;
+
+            #[inline]
+            fn add(self, duration: Duration) -> Self {
+                Self(self.0.saturating_add(Self::ticks(duration)))
+            }
+        }
+
+        impl AddAssign<Duration> for $name {
+            #[inline]
+            fn add_assign(&mut self, duration: Duration) {
+                *self = *self + duration;
+            }
+        }
+
+        impl Sub<Duration> for $name {
+            type Output = Self;
+
+            #[inline]
+            fn sub(self, duration: Duration) -> Self {
+                Self(self.0.saturating_sub(Self::ticks(duration)))
+            }
+        }
+    };
+}
+
+point_in_time! {
+    /// A time of the wall clock, in whole milliseconds. It is the only kind of time that means
+    /// something to another process, so only it can be serialized.
+    #[derive(Serialize, Deserialize)]
+    #[serde(transparent)]
+    UnixTime, from_millis, as_millis
+}
+
+point_in_time! {
+    /// A time since this machine booted, suspension included.
+    BootTime, from_nanos, as_nanos
+}
+
+point_in_time! {
+    /// A time since the [`Clock`] was created.
+    MonoTime, from_nanos, as_nanos
+}
+
+/// The whole milliseconds of a duration, for replies and formats.
+#[inline]
+pub fn millis(duration: Duration) -> u64 {
+    UnixTime::ticks(duration)
+}
 
 /// A source of wall and monotonic time; cheap to clone.
 #[derive(Clone, Debug)]
@@ -23,9 +120,9 @@ pub struct Clock {
     stopped_wall_us: Arc<AtomicU64>,
 }
 
-/// Nanoseconds since the machine booted, suspension included. Ignores manual clocks.
-pub fn system_boot_ns() -> u64 {
-    clock_ns(OS.boot_clock())
+/// [`Clock::boot_time`] of the system. Ignores manual clocks.
+pub fn system_boot_time() -> BootTime {
+    BootTime(clock_ns(OS.boot_clock()))
 }
 
 /// CPU time of the calling thread, in ns. It measures work, however busy the machine is.
@@ -103,7 +200,13 @@ impl Clock {
             .fetch_add(u64::from(by_ms) * 1000, Ordering::Relaxed);
     }
 
-    /// Unix time in milliseconds; 0 if the system clock is set before 1970.
+    /// The wall time; zero if the system clock is set before 1970.
+    #[inline]
+    pub fn unix_time(&self) -> UnixTime {
+        UnixTime(self.wall_ms())
+    }
+
+    /// [`Self::unix_time`] in milliseconds, for the store.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.wall_us() / 1000
@@ -131,28 +234,45 @@ impl Clock {
         }
     }
 
-    /// Nanoseconds since the machine booted, suspension included. Leases use this clock. Every call
-    /// reads the kernel's clock, so a process that was stopped notices the lost time.
+    /// The time since the machine booted. Every call reads the kernel's clock, so a process that
+    /// was stopped notices the lost time.
     #[inline]
-    pub fn boot_ns(&self) -> u64 {
+    pub fn boot_time(&self) -> BootTime {
         match &self.manual {
-            Some(manual) => manual.ms.load(Ordering::Relaxed) * 1_000_000,
-            None => system_boot_ns(),
+            Some(manual) => BootTime(manual.ms.load(Ordering::Relaxed) * 1_000_000),
+            None => system_boot_time(),
         }
     }
 
-    /// [`Self::mono_ns`] in ms.
+    /// The time since this clock was created, which never goes back. It costs one read of the
+    /// time-stamp counter where the CPU has an invariant one, so every command can be timed.
     #[inline]
-    pub fn mono_ms(&self) -> u64 {
-        self.mono_ns() / 1_000_000
+    pub fn mono_time(&self) -> MonoTime {
+        MonoTime(self.mono_ns())
     }
 
-    /// Nanoseconds since this clock was created; never goes back.
+    /// [`Self::mono_time`] in nanoseconds, for the statistics that each command adds to.
     #[inline]
     pub fn mono_ns(&self) -> u64 {
         match &self.manual {
             Some(manual) => manual.ms.load(Ordering::Relaxed) * 1_000_000,
             None => self.monotonic.now().duration_since(self.origin).as_nanos() as u64,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arithmetic_saturates() {
+        let second = Duration::from_secs(1);
+        let time = BootTime::ZERO + second;
+
+        assert_eq!(time.since(BootTime::ZERO), second);
+        assert_eq!(BootTime::ZERO.since(time), Duration::ZERO);
+        assert_eq!(time - 2 * second, BootTime::ZERO);
+        assert_eq!(time + Duration::MAX, BootTime::MAX);
     }
 }

@@ -8,28 +8,29 @@
 //! each step would starve this thread, so it does not yield for a while after that.
 
 use std::cell::Cell;
+use std::time::Duration;
 
-use crate::clock::system_boot_ns;
+use crate::clock::{BootTime, system_boot_time};
 
 /// A longer pause was used by other long work, not by requests.
-const LONG_PAUSE_NS: u64 = 1_000_000;
+const LONG_PAUSE: Duration = Duration::from_millis(1);
 /// Time without yielding after a long pause: one time slice.
-const NO_YIELD_NS: u64 = 3_000_000;
+const NO_YIELD: Duration = Duration::from_millis(3);
 
 thread_local! {
     /// End of the time without yielding.
-    static NO_YIELD_UNTIL_NS: Cell<u64> = const { Cell::new(0) };
+    static NO_YIELD_UNTIL: Cell<BootTime> = const { Cell::new(BootTime::ZERO) };
 }
 
 /// Yields to other threads on this CPU. Costs half a microsecond if no thread waits.
 pub fn yield_cpu() {
-    let began_ns = system_boot_ns();
-    if began_ns < NO_YIELD_UNTIL_NS.get() {
+    let began = system_boot_time();
+    if began < NO_YIELD_UNTIL.get() {
         return;
     }
     std::thread::yield_now();
-    let now_ns = system_boot_ns();
-    if now_ns - began_ns > LONG_PAUSE_NS {
-        NO_YIELD_UNTIL_NS.set(now_ns + NO_YIELD_NS);
+    let now = system_boot_time();
+    if now > began + LONG_PAUSE {
+        NO_YIELD_UNTIL.set(now + NO_YIELD);
     }
 }

@@ -2,6 +2,8 @@
 //! time. Other bounds stand beside the code that enforces them.
 //! Parameters that an operator may change live in `config`.
 
+use std::time::Duration;
+
 /// Replies at least this long are appended to the output by reference, not copied.
 pub const SHARED_REPLY_MIN: usize = 16 * 1024;
 /// Longest inline (non-RESP) request line, as in Redis.
@@ -100,7 +102,7 @@ pub const WAKE_BATCH: usize = 32;
 /// Subscriptions that a closing connection removes in one step.
 pub const UNSUBSCRIBE_BATCH: usize = 1024;
 /// A closing connection is cut off if its peer reads nothing for this long.
-pub const CLOSE_LINGER_MS: u64 = 10_000;
+pub const CLOSE_LINGER: Duration = Duration::from_secs(10);
 /// Longest name of a client or of its library.
 pub const LABEL_MAX_BYTES: usize = 4096;
 /// Interval at which a worker checks a share of its connections for timeouts and limits.
@@ -144,9 +146,9 @@ pub const REPLICAS_MAX: usize = 3;
 /// 10 ms. With more keys it drops the copies, too, in constant time.
 pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 /// Longest pause of a command during a migration's commit. The command then fails.
-pub const MIGRATION_PAUSE_MAX_MS: u64 = 5_000;
+pub const MIGRATION_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry interval of a paused command that is not woken.
-pub const MIGRATION_PAUSE_RETRY_MS: u64 = 20;
+pub const MIGRATION_PAUSE_RETRY: Duration = Duration::from_millis(20);
 /// Requests with scripts queued for the thread that runs long ones. Further requests are retried
 /// later.
 pub const OFFLOADED_SCRIPTS_MAX: usize = 4096;
@@ -178,25 +180,26 @@ pub const PEER_INBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
 /// Concurrent handshakes of accepted links. A further one displaces the oldest.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Timeout of a handshake.
-pub const PEER_HANDSHAKE_MS: u64 = 3000;
+pub const PEER_HANDSHAKE: Duration = Duration::from_secs(3);
 /// Timeout of a connection attempt to a node.
-pub const PEER_CONNECT_MS: u64 = 1000;
+pub const PEER_CONNECT: Duration = Duration::from_secs(1);
 /// Backlog of the port for cluster links.
 pub const PEER_BACKLOG: u32 = 256;
 /// TCP keepalive interval of an idle link.
-pub const PEER_KEEPALIVE_MS: u64 = 15_000;
+pub const PEER_KEEPALIVE: Duration = Duration::from_secs(15);
 /// Shortest and longest pause before the next connection attempt to an unreachable node.
-pub const PEER_BACKOFF_MS: std::ops::RangeInclusive<u64> = 50..=1000;
+pub const PEER_BACKOFF: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_secs(1);
 /// Interval at which links are checked for timeouts.
-pub const PEER_TICK_MS: u64 = 500;
+pub const PEER_TICK: Duration = Duration::from_millis(500);
 /// A link without replies sends a probe after this long without traffic from its peer.
-pub const PEER_PROBE_AFTER_MS: u64 = 5000;
+pub const PEER_PROBE_AFTER: Duration = Duration::from_secs(5);
 /// A link is closed if a probe remains unanswered for this long.
-pub const PEER_PROBE_TIMEOUT_MS: u64 = 3000;
+pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// An outgoing link is closed after this long without use.
-pub const PEER_IDLE_MS: u64 = 60_000;
+pub const PEER_IDLE: Duration = Duration::from_secs(60);
 /// An incoming link is closed after this long without traffic.
-pub const PEER_INBOUND_IDLE_MS: u64 = 90_000;
+pub const PEER_INBOUND_IDLE: Duration = Duration::from_secs(90);
 /// Messages queued for one link.
 pub const PEER_QUEUE_MAX: usize = 1024;
 /// Bytes of messages queued for one link.
@@ -215,9 +218,9 @@ pub const PEER_LONG_READ_BYTES: usize = 64 * 1024;
 /// Encrypted bytes of one write to a link. At most one further frame is buffered.
 pub const PEER_WRITE_BYTES: usize = 128 * 1024;
 /// A link error explains a missing cluster for this long: several connection attempts fit into it.
-pub const PEER_FAULT_RECENT_MS: u64 = 10_000;
+pub const PEER_FAULT_RECENT: Duration = Duration::from_secs(10);
 /// Shortest interval between two log lines about link errors.
-pub const PEER_LOG_PERIOD_MS: u64 = 60_000;
+pub const PEER_LOG_PERIOD: Duration = Duration::from_secs(60);
 
 const _: () = assert!(
     PEER_CONTROL_MAX_BYTES <= PEER_BULK_MAX_BYTES && PEER_BULK_MAX_BYTES <= PEER_QUEUE_BYTES
@@ -225,8 +228,12 @@ const _: () = assert!(
 const _: () = assert!(
     PEER_BULK_MAX_BYTES <= PEER_INFLIGHT_BYTES && PEER_INFLIGHT_MIN_BYTES <= PEER_INFLIGHT_BYTES
 );
-const _: () = assert!(PEER_TICK_MS < PEER_PROBE_TIMEOUT_MS && PEER_IDLE_MS < PEER_INBOUND_IDLE_MS);
-const _: () = assert!(PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS < PEER_IDLE_MS);
+const _: () = assert!(
+    PEER_TICK.as_millis() < PEER_PROBE_TIMEOUT.as_millis()
+        && PEER_IDLE.as_millis() < PEER_INBOUND_IDLE.as_millis()
+);
+const _: () =
+    assert!(PEER_PROBE_AFTER.as_millis() + PEER_PROBE_TIMEOUT.as_millis() < PEER_IDLE.as_millis());
 /// Longest published message, channel included, that is sent to other nodes. The rest is reserved
 /// for headers.
 pub const PUBSUB_MESSAGE_MAX_BYTES: usize = PEER_PUBLISH_MAX_BYTES - 1024;
@@ -239,7 +246,7 @@ pub const PUBSUB_PEER_QUEUE_MAX: usize = 32_768;
 /// Queued batches after which new messages are gathered into larger ones.
 pub const PUBSUB_COALESCE_AFTER: usize = 4;
 /// Time for which messages are gathered.
-pub const PUBSUB_COALESCE_MS: u64 = 1;
+pub const PUBSUB_COALESCE: Duration = Duration::from_millis(1);
 /// Bytes of published messages queued for one node. Batches in several queues share their memory.
 pub const PUBSUB_PEER_QUEUE_BYTES: usize = 32 * 1024 * 1024;
 /// Published messages that a worker delivers before it serves other connections.
@@ -255,12 +262,12 @@ const _: () = assert!(
     PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES
 );
 /// Longest wait of a departing node until the others do without its vote and its leadership.
-pub const DEMOTION_TIMEOUT_MS: u64 = 5_000;
+pub const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait of the leader until former voters know of their demotion.
-pub const DEMOTION_NOTICE_MAX_MS: u64 = 2_000;
+pub const DEMOTION_NOTICE_MAX: Duration = Duration::from_secs(2);
 // The voters cannot change during that wait. If the only voter departed in that time, the cluster
 // would lose its quorum.
-const _: () = assert!(2 * DEMOTION_NOTICE_MAX_MS < DEMOTION_TIMEOUT_MS);
+const _: () = assert!(2 * DEMOTION_NOTICE_MAX.as_millis() < DEMOTION_TIMEOUT.as_millis());
 /// Raft log entries after which a snapshot is saved and the log truncated.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 64;
 /// Size of the Raft log at which that happens, too. Changes of settings wait until the log is
@@ -288,20 +295,20 @@ pub const GOSSIP_BLOCKS_MAX: usize = 64;
 /// Received gossip messages that await processing.
 pub const GOSSIP_INBOX_MAX: usize = 256;
 /// Interval of gossip rounds. A round wakes an idle node about six times.
-pub const GOSSIP_PERIOD_MS: u64 = 384;
+pub const GOSSIP_PERIOD: Duration = Duration::from_millis(384);
 /// In clusters larger than this, each node contacts fewer peers a round, so that a node's traffic
 /// stays constant.
 pub const GOSSIP_FULL_NODES: u64 = 20;
 /// A silent node is forgotten after this long, and no longer gossiped about after half of it. Every
 /// restart of a node without a disk leaves one dead entry, which counts towards the node limit.
-pub const GOSSIP_DEAD_RETENTION_MS: u64 = 600_000;
+pub const GOSSIP_DEAD_RETENTION: Duration = Duration::from_secs(600);
 /// Longest value of a node's gossip state.
 pub const GOSSIP_VALUE_MAX_BYTES: usize = 255;
 /// Seeds contacted at once while no other node is known.
 pub const GOSSIP_SEEDS_TRIED: usize = 16;
 /// Interval at which a seed is contacted once other nodes are known, so that separated parts find
 /// each other.
-pub const GOSSIP_SEED_PERIOD_MS: u64 = 2000;
+pub const GOSSIP_SEED_PERIOD: Duration = Duration::from_secs(2);
 /// Silent members of the slot table that are contacted at the same interval, in turns.
 pub const GOSSIP_RECONNECTS_MAX: usize = 4;
 /// Most configured seed names.
@@ -309,17 +316,18 @@ pub const SEEDS_MAX: usize = 64;
 /// Most addresses that the seeds resolve to.
 pub const SEED_ADDRESSES_MAX: usize = CLUSTER_NODES_MAX;
 /// Interval of seed resolution before the node has joined a cluster.
-pub const SEEDS_JOINING_MS: u64 = 5000;
+pub const SEEDS_JOINING: Duration = Duration::from_secs(5);
 /// Interval of seed resolution afterwards.
-pub const SEEDS_JOINED_MS: u64 = 60_000;
+pub const SEEDS_JOINED: Duration = Duration::from_secs(60);
 /// Shortest and longest pause after a seed failed to resolve.
-pub const SEEDS_BACKOFF_MS: std::ops::RangeInclusive<u64> = 500..=30_000;
+pub const SEEDS_BACKOFF: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(500)..=Duration::from_secs(30);
 /// Timeout of a seed's resolution.
-pub const SEEDS_RESOLVE_MS: u64 = 5000;
+pub const SEEDS_RESOLVE: Duration = Duration::from_secs(5);
 /// Interval at which a node checks whether its own address changed.
-pub const ADVERTISED_ADDRESS_CHECK_MS: u64 = 1000;
+pub const ADVERTISED_ADDRESS_CHECK: Duration = Duration::from_secs(1);
 /// Longest wait at startup for a seed through which a node can detect its own address.
-pub const ADVERTISED_ADDRESS_START_MS: u64 = 3000;
+pub const ADVERTISED_ADDRESS_START: Duration = Duration::from_secs(3);
 /// Peers used to detect the node's own address.
 pub const ADVERTISED_ADDRESS_PEERS_MAX: usize = 8;
 /// Queued bootstrap messages. Further ones are dropped, and sent again by their nodes.
@@ -342,7 +350,7 @@ pub const GATEWAY_SCRIPT_UPSTREAMS: usize = 32;
 pub const GATEWAY_SCRIPTS_PER_UPSTREAM: usize = 16;
 /// A script link that has been silent for this long gets further scripts only if all links are
 /// silent.
-pub const GATEWAY_SCRIPT_SLOW_NS: u64 = 1_000_000;
+pub const GATEWAY_SCRIPT_SLOW: Duration = Duration::from_millis(1);
 /// Scripts and libraries that a link remembers as loaded. Beyond that, it forgets them all and
 /// loads them again.
 pub const GATEWAY_SYNCED_SCRIPTS_MAX: usize = 4096;
@@ -354,13 +362,13 @@ pub const GATEWAY_REPLY_MAX_BYTES: usize = 1024 * 1024 * 1024;
 /// copied alone.
 pub const GATEWAY_TRANSFER_BYTES: usize = 4 * 1024 * 1024;
 /// Retry interval of a request whose slot has no owner.
-pub const GATEWAY_RETRY_MS: u64 = 20;
+pub const GATEWAY_RETRY: Duration = Duration::from_millis(20);
 /// A link is silent if a request has been waiting for this long without any input. It sends no
 /// further request then.
-pub const GATEWAY_SILENCE_MS: u64 = 50;
+pub const GATEWAY_SILENCE: Duration = Duration::from_millis(50);
 /// Rest of a lease in which a node executes no request of a gateway. If the lease ended before the
 /// reply, the connection would close.
-pub const GATEWAY_LEASE_MARGIN_MS: u64 = 100;
+pub const GATEWAY_LEASE_MARGIN: Duration = Duration::from_millis(100);
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub const GATEWAY_REDIRECTS_MAX: u32 = 5;
 /// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other
@@ -371,12 +379,12 @@ pub const GATEWAY_LINKS_MAX: usize = 65_536;
 /// Upstreams that a worker keeps for the next WATCH, which then needs no handshake.
 pub const GATEWAY_SPARE_UPSTREAMS: usize = 64;
 /// A link with pending requests fails after this long without a reply.
-pub const GATEWAY_RESPONSE_TIMEOUT_MS: u64 = 10_000;
-/// Like [`GATEWAY_RESPONSE_TIMEOUT_MS`], for a node that has left the cluster.
-pub const GATEWAY_REMOVED_NODE_TIMEOUT_MS: u64 = 500;
+pub const GATEWAY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Like [`GATEWAY_RESPONSE_TIMEOUT`], for a node that has left the cluster.
+pub const GATEWAY_REMOVED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// An upstream link is closed after this long without use.
-pub const GATEWAY_IDLE_MS: u64 = 60_000;
+pub const GATEWAY_IDLE: Duration = Duration::from_secs(60);
 /// Interval at which a worker checks its upstream links.
-pub const GATEWAY_TICK_MS: u64 = 100;
+pub const GATEWAY_TICK: Duration = Duration::from_millis(100);
 /// Size of a read from an upstream link.
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;

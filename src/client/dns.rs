@@ -3,7 +3,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::pin::Pin;
-use std::time::Duration;
 
 use anyhow::anyhow;
 use hickory_resolver::TokioResolver;
@@ -12,7 +11,7 @@ use hickory_resolver::proto::rr::RData;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use larder_base::limits::SEEDS_RESOLVE_MS;
+use larder_base::limits::SEEDS_RESOLVE;
 
 /// A running look-up, which ends with the records or with the reason that there are none. The box
 /// keeps the resolver's code in this crate: the body of an `async fn` is compiled in the crate that
@@ -74,7 +73,7 @@ pub fn resolve_blocking(host: &str) -> anyhow::Result<Vec<IpAddr>> {
         .enable_time()
         .build()?;
     runtime.block_on(async {
-        let found = timeout(Duration::from_millis(SEEDS_RESOLVE_MS), resolve_host(host)).await;
+        let found = timeout(SEEDS_RESOLVE, resolve_host(host)).await;
         found.map_err(|_| anyhow!("no answer from the name servers"))?
     })
 }

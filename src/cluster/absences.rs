@@ -2,19 +2,21 @@
 //!
 //! Every node measures the waits, so that they survive a change of leader. Time without a lease
 //! does not count: no member can return while there is no quorum. Nor does the time in which a
-//! member saves or loads its snapshot. Times are milliseconds of any monotonic clock.
+//! member saves or loads its snapshot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
+use larder_base::clock::{BootTime, UnixTime};
 
 /// Time after the end of an outage within which a leader finds the members that have not returned
 /// from it, in multiples of the shortest outage.
-const AFTERMATH_FACTOR: u64 = 3;
+const AFTERMATH_FACTOR: u32 = 3;
 
 /// The times for which slots without another copy wait for their member, in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +47,7 @@ struct Wait {
     /// The version of its absence.
     version: u64,
     /// The time from which it counts.
-    since_ms: u64,
+    since: BootTime,
     /// The operator of a recovery has declared that the member will not return.
     is_lost: bool,
 }
@@ -53,34 +55,34 @@ struct Wait {
 /// The begins of the absences and the last outage, as this node has seen them.
 #[derive(Debug)]
 pub struct Absences {
-    outage_min_ms: u64,
+    outage_min: Duration,
     /// `None` without a cluster.
     generation: Option<Generation>,
     /// Whether this node has had no lease since the last recovery.
     is_recovering: bool,
     /// Last time at which that was so.
-    recovery_ms: Option<u64>,
+    recovery_at: Option<BootTime>,
     /// Last time with a lease, or without a cluster; `None` for a restarted process before its
     /// first lease.
-    leased_ms: Option<u64>,
-    /// Last time at which this node had been without a lease for longer than `outage_min_ms`.
-    outage_ms: Option<u64>,
+    leased_at: Option<BootTime>,
+    /// Last time at which this node had been without a lease for longer than `outage_min`.
+    outage_at: Option<BootTime>,
     waits: BTreeMap<NodeId, Wait>,
     /// The furthest progress that each listed process has reported.
     progress: BTreeMap<NodeProcess, SnapshotProgress>,
 }
 
 impl Absences {
-    /// The state of a process that has just started. A longer time than `outage_min_ms` without a
+    /// The state of a process that has just started. A longer time than `outage_min` without a
     /// lease is an outage. It must be at least as long as a lease.
-    pub fn new(outage_min_ms: u64) -> Self {
+    pub fn new(outage_min: Duration) -> Self {
         Self {
-            outage_min_ms,
+            outage_min,
             generation: None,
             is_recovering: false,
-            recovery_ms: None,
-            leased_ms: None,
-            outage_ms: None,
+            recovery_at: None,
+            leased_at: None,
+            outage_at: None,
             waits: BTreeMap::new(),
             progress: BTreeMap::new(),
         }
@@ -88,7 +90,7 @@ impl Absences {
 
     /// Records the current table, and whether this node has a lease. Call it several times during a
     /// lease.
-    pub fn update(&mut self, table: &SlotTable, is_leased: bool, now_ms: u64) {
+    pub fn update(&mut self, table: &SlotTable, is_leased: bool, now: BootTime) {
         self.is_recovering |= self
             .generation
             .is_some_and(|known| known != table.generation);
@@ -96,20 +98,20 @@ impl Absences {
         // The time until the first lease of a new cluster or generation is no outage, however long
         // it is.
         if self.generation.is_none() || self.is_recovering {
-            self.leased_ms = Some(now_ms);
-            self.outage_ms = None;
-            self.recovery_ms = self.is_recovering.then_some(now_ms);
+            self.leased_at = Some(now);
+            self.outage_at = None;
+            self.recovery_at = self.is_recovering.then_some(now);
             self.waits.clear();
         }
         if self
-            .leased_ms
-            .is_none_or(|leased_ms| now_ms > leased_ms + self.outage_min_ms)
+            .leased_at
+            .is_none_or(|leased_at| now > leased_at + self.outage_min)
         {
-            self.outage_ms = Some(now_ms);
+            self.outage_at = Some(now);
             self.waits.clear();
         }
         if is_leased {
-            self.leased_ms = Some(now_ms);
+            self.leased_at = Some(now);
             self.is_recovering = false;
         }
         let known = std::mem::take(&mut self.waits);
@@ -117,8 +119,8 @@ impl Absences {
             let version = member.absence.map_or(0, |absence| absence.version);
             let new = Wait {
                 version,
-                since_ms: now_ms,
-                is_lost: self.follows(self.recovery_ms, now_ms),
+                since: now,
+                is_lost: self.follows(self.recovery_at, now),
             };
             let wait = known.get(&member.id).filter(|wait| wait.version == version);
             self.waits.insert(member.id, wait.copied().unwrap_or(new));
@@ -129,8 +131,8 @@ impl Absences {
 
     /// Whether the members that are found missing now have been missing since an outage or a
     /// recovery.
-    fn follows(&self, event_ms: Option<u64>, now_ms: u64) -> bool {
-        event_ms.is_some_and(|event_ms| now_ms < event_ms + AFTERMATH_FACTOR * self.outage_min_ms)
+    fn follows(&self, event: Option<BootTime>, now: BootTime) -> bool {
+        event.is_some_and(|event| now < event + AFTERMATH_FACTOR * self.outage_min)
     }
 
     /// Begins the wait for a process again if its snapshot has made progress, and those for the
@@ -141,7 +143,7 @@ impl Absences {
         table: &SlotTable,
         process: NodeProcess,
         progress: SnapshotProgress,
-        now_ms: u64,
+        now: BootTime,
     ) {
         if self.progress.get(&process) >= Some(&progress) {
             return;
@@ -150,15 +152,21 @@ impl Absences {
         let copies = table.in_sync_slots(process.id);
         for (id, wait) in &mut self.waits {
             if *id == process.id || table.owned_slots(*id).intersects(&copies) {
-                wait.since_ms = now_ms;
+                wait.since = now;
             }
         }
     }
 
-    /// The absence of a member whose lease has expired. `wall_ms` is the Unix time.
-    pub fn begin(&self, member: &Member, grace: Grace, now_ms: u64, wall_ms: u64) -> NewAbsence {
+    /// The absence of a member whose lease has expired.
+    pub fn begin(
+        &self,
+        member: &Member,
+        grace: Grace,
+        now: BootTime,
+        unix_time: UnixTime,
+    ) -> NewAbsence {
         // Without a quorum, a node cannot announce its restart.
-        let follows_outage = self.follows(self.outage_ms, now_ms);
+        let follows_outage = self.follows(self.outage_at, now);
         let state = match member.state {
             MembershipState::Active if follows_outage && member.has_dir => {
                 MembershipState::Restarting
@@ -174,14 +182,19 @@ impl Absences {
             id: member.id,
             joined_at: member.joined_at,
             state,
-            since_ms: wall_ms,
+            since: unix_time,
             wait_s,
             has_failed: true,
         }
     }
 
     /// The change that ends a wait whose time is over, if there is one.
-    pub fn ended_wait(&self, table: &SlotTable, grace: Grace, now_ms: u64) -> Option<TableChange> {
+    pub fn ended_wait(
+        &self,
+        table: &SlotTable,
+        grace: Grace,
+        now: BootTime,
+    ) -> Option<TableChange> {
         self.waits.iter().find_map(|(&id, wait)| {
             let absence = table.member(id)?.absence?;
             let wait_s = if wait.is_lost {
@@ -189,7 +202,8 @@ impl Absences {
             } else {
                 absence.wait_s
             };
-            let is_over = absence.wait_s > 0 && now_ms >= wait.since_ms + u64::from(wait_s) * 1_000;
+            let is_over =
+                absence.wait_s > 0 && now >= wait.since + Duration::from_secs(wait_s.into());
             is_over.then_some(TableChange::EndWait {
                 id,
                 absence: wait.version,
@@ -201,9 +215,11 @@ impl Absences {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{
-        Absences, Generation, Grace, Member, MembershipState, SlotTable, SnapshotProgress,
-        TableChange,
+        Absences, BootTime, Generation, Grace, Member, MembershipState, SlotTable,
+        SnapshotProgress, TableChange, UnixTime,
     };
     use crate::slot_table::examples::{absent, commit, end_of_wait, fail, member, new_cluster};
 
@@ -217,18 +233,18 @@ mod tests {
     struct Leader {
         table: SlotTable,
         absences: Absences,
-        now_ms: u64,
+        now: BootTime,
     }
 
     impl Leader {
         /// A process that has started before its cluster of three.
         fn new() -> Self {
-            let mut absences = Absences::new(LEASE_MS);
-            absences.update(&SlotTable::default(), false, 0);
+            let mut absences = Absences::new(Duration::from_millis(LEASE_MS));
+            absences.update(&SlotTable::default(), false, BootTime::ZERO);
             let mut leader = Self {
                 table: new_cluster(3, 0),
                 absences,
-                now_ms: 0,
+                now: BootTime::ZERO,
             };
             leader.pass(ROUND_MS, true);
             leader
@@ -236,8 +252,8 @@ mod tests {
 
         fn pass(&mut self, ms: u64, is_leased: bool) {
             for _ in 0..ms / ROUND_MS {
-                self.now_ms += ROUND_MS;
-                self.absences.update(&self.table, is_leased, self.now_ms);
+                self.now += Duration::from_millis(ROUND_MS);
+                self.absences.update(&self.table, is_leased, self.now);
             }
         }
 
@@ -246,13 +262,15 @@ mod tests {
             (0..60_000).step_by(ROUND_MS as usize).find(|_| {
                 self.pass(ROUND_MS, true);
                 self.absences
-                    .ended_wait(&self.table, GRACE, self.now_ms)
+                    .ended_wait(&self.table, GRACE, self.now)
                     .is_some()
             })
         }
 
         fn wait_s(&self, member: &Member) -> u32 {
-            self.absences.begin(member, GRACE, self.now_ms, 0).wait_s
+            self.absences
+                .begin(member, GRACE, self.now, UnixTime::ZERO)
+                .wait_s
         }
     }
 
@@ -265,7 +283,7 @@ mod tests {
         assert_eq!(
             leader
                 .absences
-                .ended_wait(&leader.table, GRACE, leader.now_ms)
+                .ended_wait(&leader.table, GRACE, leader.now)
                 .as_ref(),
             Some(&end)
         );
@@ -320,7 +338,7 @@ mod tests {
         for has_restarted in [false, true] {
             let mut leader = Leader::new();
             match has_restarted {
-                true => leader.absences = Absences::new(LEASE_MS),
+                true => leader.absences = Absences::new(Duration::from_millis(LEASE_MS)),
                 false => leader.pass(2 * LEASE_MS, false),
             }
             leader.pass(2 * LEASE_MS, true);
@@ -344,7 +362,7 @@ mod tests {
             let stop = absent(&leader.table, &[2], MembershipState::Restarting, 30);
             commit(&mut leader.table, &stop);
             if has_restarted {
-                leader.absences = Absences::new(LEASE_MS);
+                leader.absences = Absences::new(Duration::from_millis(LEASE_MS));
             }
             leader.pass(60_000, false);
             leader.table.generation = Generation(1);
@@ -357,15 +375,15 @@ mod tests {
 
     #[test]
     fn a_restarting_node_is_expected_back_until_its_wait_ends() {
-        let much_later_ms = 3_600_000;
+        let much_later = UnixTime::from_millis(3_600_000);
         let mut table = new_cluster(3, 0);
         let restart = absent(&table, &[1], MembershipState::Restarting, 30);
         commit(&mut table, &restart);
-        assert!(table.awaits_node(much_later_ms));
+        assert!(table.awaits_node(much_later));
 
         let end = end_of_wait(&table, 1);
         commit(&mut table, &end);
-        assert!(!table.awaits_node(much_later_ms));
+        assert!(!table.awaits_node(much_later));
     }
 
     #[test]
@@ -380,7 +398,7 @@ mod tests {
                     &leader.table,
                     member(1).process(),
                     progress,
-                    leader.now_ms,
+                    leader.now,
                 );
             }
             assert_eq!(leader.remaining_ms(), Some(remaining_ms));

@@ -5,7 +5,7 @@
 //! *sent* the request (R1). The leader expires a process only when the lease of its last grant has
 //! ended on any clock whose rate differs by less than 10 % (R4). A new leader does not know the
 //! grants of its predecessors, only [a time](LeaseTable::inherit) after which there was none. All
-//! times are nanoseconds of the leader's monotonic clock.
+//! times are on the leader's clock.
 //!
 //! While the leader is paused, no member can renew its lease. So its pauses extend the timeouts of
 //! all members (R12). Such pauses come from a suspended machine, or from the CPU throttling of a
@@ -18,20 +18,22 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, SlotTable, TableVersion};
+use larder_base::clock::BootTime;
 use larder_base::invariant;
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
-const MARGIN_NS: u64 = 50_000_000;
+const MARGIN: Duration = Duration::from_millis(50);
 
 /// A granted lease, as its holder sees it. Times are on the holder's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
     /// When the holder sent its request.
-    pub requested_ns: u64,
-    pub duration_ns: u64,
+    pub requested_at: BootTime,
+    pub duration: Duration,
     /// The leader's slot table at the grant.
     pub table: TableVersion,
 }
@@ -39,9 +41,9 @@ pub struct Lease {
 impl Lease {
     /// Its end (R1). `None` if the holder has `installed` an earlier table than the leader (R3), or
     /// one of another generation.
-    pub fn end_ns(self, installed: TableVersion) -> Option<u64> {
+    pub fn end(self, installed: TableVersion) -> Option<BootTime> {
         let is_valid = installed.generation == self.table.generation && installed >= self.table;
-        is_valid.then(|| self.requested_ns.saturating_add(self.duration_ns))
+        is_valid.then(|| self.requested_at + self.duration)
     }
 }
 
@@ -69,11 +71,11 @@ pub fn takes_nothing_from(process: NodeProcess, installed: &SlotTable, later: &S
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseTable {
     /// Duration of the leader's own leases.
-    lease_ns: u64,
+    lease: Duration,
     table: Arc<SlotTable>,
     granted: BTreeMap<NodeId, LeaseGrant>,
     /// Sum of the leader's pauses during this leadership.
-    paused_ns: u64,
+    paused_for: Duration,
 }
 
 /// The last grant to a member since it has joined or returned.
@@ -81,11 +83,11 @@ pub struct LeaseTable {
 struct LeaseGrant {
     /// [`Member::joined_at`].
     joined_at: u64,
-    granted_at_ns: u64,
-    /// [`LeaseTable::paused_ns`] at that time.
-    paused_ns: u64,
+    granted_at: BootTime,
+    /// [`LeaseTable::paused_for`] at that time.
+    paused_for: Duration,
     /// The latest start of a lease from an earlier leader, while the member has none from this one.
-    inherited_ns: Option<u64>,
+    inherited_at: Option<BootTime>,
     /// The member was declared dead. It gets no lease again, because its slots may be reassigned at
     /// any moment.
     is_expired: bool,
@@ -95,41 +97,41 @@ struct LeaseGrant {
 impl Hash for LeaseTable {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Self {
-            lease_ns,
+            lease,
             table,
             granted,
-            paused_ns,
+            paused_for,
         } = self;
-        (lease_ns, table.full_version(), granted, paused_ns).hash(hasher);
+        (lease, table.full_version(), granted, paused_for).hash(hasher);
     }
 }
 
 impl LeaseTable {
-    /// Starts a leadership at `now_ns`. Each member may still hold a lease of an earlier leader.
-    pub fn begin(table: &Arc<SlotTable>, lease_ns: u64, now_ns: u64) -> Self {
+    /// Starts a leadership at `now`. Each member may still hold a lease of an earlier leader.
+    pub fn begin(table: &Arc<SlotTable>, lease: Duration, now: BootTime) -> Self {
         let table = Arc::clone(table);
         let granted = BTreeMap::new();
         let mut leases = Self {
-            lease_ns,
+            lease,
             table,
             granted,
-            paused_ns: 0,
+            paused_for: Duration::ZERO,
         };
-        leases.sync_members(now_ns);
+        leases.sync_members(now);
         leases
     }
 
     /// Tells a leadership that has just begun that no lease of an earlier leader began after
-    /// `earlier_ns`.
+    /// `earlier`.
     ///
     /// It would be safe to count all timeouts from then, but the members need time to find the new
     /// leader. So that time counts only for the last member without a new lease, once all others
     /// have shown that the leader can be found. After a whole lease without a leader it counts for
     /// none, because the network may only just have returned.
-    pub fn inherit(&mut self, earlier_ns: u64, now_ns: u64) {
-        if now_ns.saturating_sub(earlier_ns) < self.lease_ns {
+    pub fn inherit(&mut self, earlier: BootTime, now: BootTime) {
+        if now.since(earlier) < self.lease {
             for grant in self.granted.values_mut() {
-                grant.inherited_ns = Some(earlier_ns);
+                grant.inherited_at = Some(earlier);
             }
         }
     }
@@ -140,58 +142,58 @@ impl LeaseTable {
         let mut inherited = self
             .granted
             .values_mut()
-            .filter_map(|grant| Some((grant.inherited_ns?, grant)));
-        if let (Some((earlier_ns, grant)), None) = (inherited.next(), inherited.next()) {
-            grant.granted_at_ns = earlier_ns;
+            .filter_map(|grant| Some((grant.inherited_at?, grant)));
+        if let (Some((earlier, grant)), None) = (inherited.next(), inherited.next()) {
+            grant.granted_at = earlier;
         }
     }
 
-    /// Resumes an interrupted leadership at `now_ns`. No member could renew its lease during the
+    /// Resumes an interrupted leadership at `now`. No member could renew its lease during the
     /// interruption, so all timeouts start again. Processes already declared dead stay so: their
     /// absence was proposed and may still be committed in this leadership.
-    pub fn restart_timeouts(&mut self, now_ns: u64) {
+    pub fn restart_timeouts(&mut self, now: BootTime) {
         for grant in self.granted.values_mut() {
             if !grant.is_expired {
-                grant.granted_at_ns = now_ns;
-                grant.paused_ns = self.paused_ns;
-                grant.inherited_ns = None;
+                grant.granted_at = now;
+                grant.paused_for = self.paused_for;
+                grant.inherited_at = None;
             }
         }
     }
 
     /// Excludes a pause of the leader from the timeouts of all members.
-    pub fn record_pause(&mut self, pause_ns: u64) {
-        self.paused_ns += pause_ns;
+    pub fn record_pause(&mut self, pause: Duration) {
+        self.paused_for += pause;
     }
 
     /// Duration of the leader's own leases.
-    pub fn lease_ns(&self) -> u64 {
-        self.lease_ns
+    pub fn lease(&self) -> Duration {
+        self.lease
     }
 
     /// Time from the last grant until a member is declared dead. It covers the member's lease and
     /// is at least as long as the leader's own timeout, which determines the interval of its
     /// rounds.
-    fn failure_timeout_ns(&self, id: NodeId) -> u64 {
-        let lease_ns = self
+    fn failure_timeout(&self, id: NodeId) -> Duration {
+        let lease = self
             .table
             .member(id)
-            .map_or(0, Member::lease_ns)
-            .max(self.lease_ns);
-        lease_ns + lease_ns / 10 + MARGIN_NS
+            .map_or(Duration::ZERO, Member::lease)
+            .max(self.lease);
+        lease + lease / 10 + MARGIN
     }
 
-    /// Records a lease that is granted in a response sent at `now_ns`. Returns false if the process
+    /// Records a lease that is granted in a response sent at `now`. Returns false if the process
     /// must not get one.
     #[must_use]
-    pub fn grant(&mut self, member: &Member, now_ns: u64) -> bool {
+    pub fn grant(&mut self, member: &Member, now: BootTime) -> bool {
         let is_current =
             |grant: &&mut LeaseGrant| grant.joined_at == member.joined_at && !grant.is_expired;
         match self.granted.get_mut(&member.id).filter(is_current) {
             Some(grant) => {
-                grant.granted_at_ns = now_ns;
-                grant.paused_ns = self.paused_ns;
-                if grant.inherited_ns.take().is_some() {
+                grant.granted_at = now;
+                grant.paused_for = self.paused_for;
+                if grant.inherited_at.take().is_some() {
                     self.backdate_last_inherited();
                 }
                 true
@@ -200,38 +202,38 @@ impl LeaseTable {
         }
     }
 
-    /// The members whose leases have certainly expired at `now_ns`.
-    pub fn expired(&self, now_ns: u64) -> impl Iterator<Item = &Member> {
-        self.without_grant(now_ns, 2)
+    /// The members whose leases have certainly expired at `now`.
+    pub fn expired(&self, now: BootTime) -> impl Iterator<Item = &Member> {
+        self.without_grant(now, 2)
     }
 
-    /// Whether [`Self::expire`] would declare a member dead at `now_ns`.
+    /// Whether [`Self::expire`] would declare a member dead at `now`.
     ///
     /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail
     /// together are then declared dead together, and none of them takes over the slots of another.
-    pub fn has_expired(&self, now_ns: u64) -> bool {
-        let expired = self.expired(now_ns).count();
+    pub fn has_expired(&self, now: BootTime) -> bool {
+        let expired = self.expired(now).count();
         expired > 0
-            && (self.without_grant(now_ns, 1).count() == expired
-                || self.without_grant(now_ns, 3).count() > 0)
+            && (self.without_grant(now, 1).count() == expired
+                || self.without_grant(now, 3).count() > 0)
     }
 
-    /// The first end of a member's timeout after `after_ns`.
-    pub fn next_expiry_ns(&self, after_ns: u64) -> Option<u64> {
+    /// The first end of a member's timeout after `after`.
+    pub fn next_expiry(&self, after: BootTime) -> Option<BootTime> {
         self.deadlines(2)
-            .map(|(_, at_ns)| at_ns)
-            .filter(|at_ns| *at_ns > after_ns)
+            .map(|(_, at)| at)
+            .filter(|at| *at > after)
             .min()
     }
 
-    /// Declares the members dead whose leases have certainly expired at `now_ns`. They get no lease
+    /// Declares the members dead whose leases have certainly expired at `now`. They get no lease
     /// until the slot table shows their absence and their return.
-    pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
-        let expired: Vec<Member> = self.expired(now_ns).cloned().collect();
+    pub fn expire(&mut self, now: BootTime) -> Vec<Member> {
+        let expired: Vec<Member> = self.expired(now).cloned().collect();
         for member in &expired {
             if let Some(grant) = self.granted.get_mut(&member.id) {
                 invariant::check(
-                    now_ns > grant.granted_at_ns + member.lease_ns(),
+                    now > grant.granted_at + member.lease(),
                     "a node is declared dead only after its lease (R4)",
                 );
                 grant.is_expired = true;
@@ -242,21 +244,21 @@ impl LeaseTable {
 
     /// Switches to a later table: adds new members as if granted a lease now, and forgets absent
     /// ones. Ignores earlier tables.
-    pub fn update_table(&mut self, table: &Arc<SlotTable>, now_ns: u64) {
+    pub fn update_table(&mut self, table: &Arc<SlotTable>, now: BootTime) {
         if table.full_version() > self.table.full_version() {
             self.table = Arc::clone(table);
-            self.sync_members(now_ns);
+            self.sync_members(now);
         }
     }
 
-    fn sync_members(&mut self, now_ns: u64) {
+    fn sync_members(&mut self, now: BootTime) {
         let known = std::mem::take(&mut self.granted);
         for &Member { id, joined_at, .. } in self.table.present() {
             let new = LeaseGrant {
                 joined_at,
-                granted_at_ns: now_ns,
-                paused_ns: self.paused_ns,
-                inherited_ns: None,
+                granted_at: now,
+                paused_for: self.paused_for,
+                inherited_at: None,
                 is_expired: false,
             };
             let known = known.get(&id).filter(|grant| grant.joined_at == joined_at);
@@ -265,23 +267,20 @@ impl LeaseTable {
     }
 
     /// Members without a grant for this many halves of their timeout.
-    fn without_grant(&self, now_ns: u64, halves: u64) -> impl Iterator<Item = &Member> {
+    fn without_grant(&self, now: BootTime, halves: u32) -> impl Iterator<Item = &Member> {
         self.deadlines(halves)
-            .filter(move |(_, at_ns)| now_ns >= *at_ns)
+            .filter(move |(_, at)| now >= *at)
             .filter_map(|(id, _)| self.table.member(id))
     }
 
     /// For each member, the end of this many halves of its timeout. Pauses of the leader at most
     /// double that time, or a leader with too little processor time would never declare a node
     /// dead.
-    fn deadlines(&self, halves: u64) -> impl Iterator<Item = (NodeId, u64)> {
+    fn deadlines(&self, halves: u32) -> impl Iterator<Item = (NodeId, BootTime)> {
         self.granted.iter().map(move |(id, grant)| {
-            let timeout_ns = self.failure_timeout_ns(*id) * halves / 2;
-            let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
-            (
-                *id,
-                grant.granted_at_ns.saturating_add(timeout_ns + paused_ns),
-            )
+            let timeout = self.failure_timeout(*id) * halves / 2;
+            let paused_for = (self.paused_for - grant.paused_for).min(timeout);
+            (*id, grant.granted_at + timeout + paused_for)
         })
     }
 }
@@ -289,8 +288,9 @@ impl LeaseTable {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
-    use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable, takes_nothing_from};
+    use super::{BootTime, LeaseTable, MARGIN, Member, NodeId, SlotTable, takes_nothing_from};
     use crate::slot_table::examples::{
         absent, commit, fail, member, new_cluster, replicated, settle,
     };
@@ -300,12 +300,8 @@ mod tests {
         Arc::new(new_cluster(count, 0))
     }
 
-    fn expire(leases: &mut LeaseTable, now_ns: u64) -> Vec<NodeId> {
-        leases
-            .expire(now_ns)
-            .iter()
-            .map(|member| member.id)
-            .collect()
+    fn expire(leases: &mut LeaseTable, now: BootTime) -> Vec<NodeId> {
+        leases.expire(now).iter().map(|member| member.id).collect()
     }
 
     /// Applies a change to the table and updates the grants.
@@ -313,17 +309,19 @@ mod tests {
         leases: &mut LeaseTable,
         table: &Arc<SlotTable>,
         change: &TableChange,
-        now_ns: u64,
+        now: BootTime,
     ) -> Arc<SlotTable> {
         let mut next = SlotTable::clone(table);
         next.apply(change).expect("a valid change");
         let next = Arc::new(next);
-        leases.update_table(&next, now_ns);
+        leases.update_table(&next, now);
         next
     }
 
-    const LEASE_NS: u64 = 2_000_000_000;
-    const TIMEOUT_NS: u64 = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
+    const START: BootTime = BootTime::ZERO;
+    const NANO: Duration = Duration::from_nanos(1);
+    const LEASE: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_millis(2_200).saturating_add(MARGIN);
 
     #[test]
     fn a_failover_takes_something_only_from_the_node_that_has_failed() {
@@ -352,60 +350,60 @@ mod tests {
     #[test]
     fn a_lease_expires_only_after_its_duration_and_the_margin() {
         let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE_NS, 100);
+        let begun = START + 100 * NANO;
+        let granted = START + 1_000 * NANO;
+        let mut leases = LeaseTable::begin(&table, LEASE, begun);
         assert_eq!(
-            leases.expire(99 + TIMEOUT_NS).len(),
+            leases.expire(begun + TIMEOUT - NANO).len(),
             0,
             "a new leader waits for all members"
         );
-        assert!(leases.grant(&table.members[1], 1_000));
-        assert_eq!(leases.next_expiry_ns(1_000), Some(100 + TIMEOUT_NS));
-        assert_eq!(
-            leases.next_expiry_ns(100 + TIMEOUT_NS),
-            Some(1_000 + TIMEOUT_NS)
-        );
-        let expired = expire(&mut leases, 100 + TIMEOUT_NS);
+        assert!(leases.grant(&table.members[1], granted));
+        assert_eq!(leases.next_expiry(granted), Some(begun + TIMEOUT));
+        assert_eq!(leases.next_expiry(begun + TIMEOUT), Some(granted + TIMEOUT));
+        let expired = expire(&mut leases, begun + TIMEOUT);
         assert_eq!(expired, [member(0).id]);
-        assert_eq!(leases.expire(1_000 + TIMEOUT_NS).len(), 2);
+        assert_eq!(leases.expire(granted + TIMEOUT).len(), 2);
     }
 
     #[test]
     fn the_last_member_without_a_new_lease_expires_with_its_old_one() {
         let table = table_of(3);
-        let elected = |now_ns: u64, renewals: usize| {
-            let mut leases = LeaseTable::begin(&table, LEASE_NS, now_ns);
-            leases.inherit(100, now_ns);
+        let earlier = START + 100 * NANO;
+        let elected = |now: BootTime, renewals: usize| {
+            let mut leases = LeaseTable::begin(&table, LEASE, now);
+            leases.inherit(earlier, now);
             assert!(
                 table.members[..renewals]
                     .iter()
-                    .all(|member| leases.grant(member, now_ns))
+                    .all(|member| leases.grant(member, now))
             );
             leases
         };
-        let soon_ns = LEASE_NS * 3 / 4;
-        let end_ns = 100 + TIMEOUT_NS;
-        assert_eq!(expire(&mut elected(soon_ns, 2), end_ns - 1), []);
-        assert_eq!(expire(&mut elected(soon_ns, 2), end_ns), [member(2).id]);
+        let soon = START + LEASE * 3 / 4;
+        let end = earlier + TIMEOUT;
+        assert_eq!(expire(&mut elected(soon, 2), end - NANO), []);
+        assert_eq!(expire(&mut elected(soon, 2), end), [member(2).id]);
         assert_eq!(
-            expire(&mut elected(soon_ns, 3), end_ns),
+            expire(&mut elected(soon, 3), end),
             [],
             "all have new leases"
         );
         assert_eq!(
-            expire(&mut elected(soon_ns, 1), end_ns),
+            expire(&mut elected(soon, 1), end),
             [],
             "one of the two may only be slow"
         );
         assert_eq!(
-            expire(&mut elected(100 + LEASE_NS, 2), end_ns),
+            expire(&mut elected(earlier + LEASE, 2), end),
             [],
             "there was no leader for long"
         );
-        let mut interrupted = elected(soon_ns, 1);
-        interrupted.restart_timeouts(LEASE_NS);
-        assert!(interrupted.grant(&table.members[1], LEASE_NS));
+        let mut interrupted = elected(soon, 1);
+        interrupted.restart_timeouts(START + LEASE);
+        assert!(interrupted.grant(&table.members[1], START + LEASE));
         assert_eq!(
-            expire(&mut interrupted, end_ns),
+            expire(&mut interrupted, end),
             [],
             "all timeouts have started again"
         );
@@ -415,33 +413,36 @@ mod tests {
     #[test]
     fn members_that_fail_together_are_declared_dead_together() {
         let table = table_of(3);
-        let after_grant_at = |second_ns: u64| {
-            let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
+        let after_grant_at = |second: BootTime| {
+            let mut leases = LeaseTable::begin(&table, LEASE, START);
             assert!(
-                leases.grant(&table.members[1], second_ns)
-                    && leases.grant(&table.members[2], TIMEOUT_NS - 1)
+                leases.grant(&table.members[1], second)
+                    && leases.grant(&table.members[2], START + TIMEOUT - NANO)
             );
             leases
         };
-        let later_ns = TIMEOUT_NS / 4;
-        let mut leases = after_grant_at(later_ns);
+        let later = TIMEOUT / 4;
+        let mut leases = after_grant_at(START + later);
         assert!(
-            !leases.has_expired(TIMEOUT_NS + later_ns - 1)
-                && leases.has_expired(TIMEOUT_NS + later_ns)
+            !leases.has_expired(START + TIMEOUT + later - NANO)
+                && leases.has_expired(START + TIMEOUT + later)
         );
         assert_eq!(
-            expire(&mut leases, TIMEOUT_NS + later_ns),
+            expire(&mut leases, START + TIMEOUT + later),
             [member(0).id, member(1).id]
         );
 
-        let mut leases = after_grant_at(TIMEOUT_NS * 3 / 4);
-        assert!(leases.has_expired(TIMEOUT_NS), "the others are not overdue");
-        assert!(!leases.has_expired(TIMEOUT_NS * 3 / 2 - 1));
+        let mut leases = after_grant_at(START + TIMEOUT * 3 / 4);
         assert!(
-            leases.has_expired(TIMEOUT_NS * 3 / 2),
+            leases.has_expired(START + TIMEOUT),
+            "the others are not overdue"
+        );
+        assert!(!leases.has_expired(START + TIMEOUT * 3 / 2 - NANO));
+        assert!(
+            leases.has_expired(START + TIMEOUT * 3 / 2),
             "it waits for half a timeout at most"
         );
-        assert_eq!(expire(&mut leases, TIMEOUT_NS * 3 / 2), [member(0).id]);
+        assert_eq!(expire(&mut leases, START + TIMEOUT * 3 / 2), [member(0).id]);
     }
 
     /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is
@@ -449,23 +450,23 @@ mod tests {
     #[test]
     fn the_leader_does_not_count_its_own_pauses() {
         let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        let second_ns = 1_000_000_000;
-        for second in 1..=4 {
-            leases.record_pause(second_ns / 10 * 9);
+        let mut leases = LeaseTable::begin(&table, LEASE, START);
+        let second = Duration::from_secs(1);
+        for count in 1..=4 {
+            leases.record_pause(second / 10 * 9);
             assert!(
-                !leases.has_expired(second * second_ns),
+                !leases.has_expired(START + count * second),
                 "no member could renew its lease"
             );
         }
-        assert!(leases.grant(&table.members[0], 4 * second_ns));
+        assert!(leases.grant(&table.members[0], START + 4 * second));
         assert_eq!(
-            expire(&mut leases, 2 * TIMEOUT_NS),
+            expire(&mut leases, START + 2 * TIMEOUT),
             [member(1).id],
             "a dead member is still found"
         );
         assert_eq!(
-            leases.expire(4 * second_ns + TIMEOUT_NS).len(),
+            leases.expire(START + 4 * second + TIMEOUT).len(),
             2,
             "earlier pauses do not count"
         );
@@ -477,61 +478,62 @@ mod tests {
     fn a_lease_of_an_earlier_leader_keeps_its_duration() {
         let mut table = SlotTable::clone(&table_of(2));
         table.members[1].lease_ms = 5_000;
-        let mut leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
-        assert_eq!(leases.expire(LEASE_NS).len(), 0);
-        let expired = expire(&mut leases, 5_500_000_000);
+        let mut leases = LeaseTable::begin(&Arc::new(table), LEASE / 4, START);
+        assert_eq!(leases.expire(START + LEASE).len(), 0);
+        let end = START + Duration::from_millis(5_500);
+        let expired = expire(&mut leases, end);
         assert_eq!(
             expired,
             [member(0).id],
             "the other lease may still be valid on a slow clock"
         );
-        assert_eq!(leases.expire(5_500_000_000 + MARGIN_NS).len(), 2);
+        assert_eq!(leases.expire(end + MARGIN).len(), 2);
     }
 
     #[test]
     fn a_process_declared_dead_gets_no_lease() {
         let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&table.members[0], LEASE_NS));
-        assert_eq!(expire(&mut leases, 2 * LEASE_NS), [member(1).id]);
+        let mut leases = LeaseTable::begin(&table, LEASE, START);
+        assert!(leases.grant(&table.members[0], START + LEASE));
+        assert_eq!(expire(&mut leases, START + 2 * LEASE), [member(1).id]);
         assert!(
-            !leases.grant(&table.members[1], 2 * LEASE_NS),
+            !leases.grant(&table.members[1], START + 2 * LEASE),
             "its slots may be reassigned"
         );
         let failure = absent(&table, &[1], MembershipState::Active, 10);
-        let without = change(&mut leases, &table, &failure, 2 * LEASE_NS);
+        let without = change(&mut leases, &table, &failure, START + 2 * LEASE);
         assert!(
-            !leases.grant(&table.members[1], 2 * LEASE_NS),
+            !leases.grant(&table.members[1], START + 2 * LEASE),
             "it is absent"
         );
         let returned = change(
             &mut leases,
             &without,
             &TableChange::Join(member(1)),
-            2 * LEASE_NS,
+            START + 2 * LEASE,
         );
         assert!(
-            !leases.grant(&table.members[1], 2 * LEASE_NS),
+            !leases.grant(&table.members[1], START + 2 * LEASE),
             "that table is from before its absence"
         );
-        assert!(leases.grant(&returned.members[1], 2 * LEASE_NS));
+        assert!(leases.grant(&returned.members[1], START + 2 * LEASE));
     }
 
     #[test]
     fn a_process_that_joins_again_at_once_gets_a_lease() {
         let mut table = SlotTable::clone(&table_of(2));
-        let mut leases = LeaseTable::begin(&Arc::new(table.clone()), LEASE_NS, 0);
-        assert_eq!(leases.expire(2 * LEASE_NS).len(), 2);
+        let mut leases = LeaseTable::begin(&Arc::new(table.clone()), LEASE, START);
+        assert_eq!(leases.expire(START + 2 * LEASE).len(), 2);
         table
             .apply(&absent(&table, &[1], MembershipState::Active, 10))
             .expect("a member");
         table
             .apply(&TableChange::Join(member(1)))
             .expect("the same process");
-        leases.update_table(&Arc::new(table.clone()), 2 * LEASE_NS);
-        assert!(leases.grant(&table.members[1], 2 * LEASE_NS));
+        leases.update_table(&Arc::new(table.clone()), START + 2 * LEASE);
+        assert!(leases.grant(&table.members[1], START + 2 * LEASE));
         assert_eq!(
-            expire(&mut leases, 2 * LEASE_NS),
+            expire(&mut leases, START + 2 * LEASE),
             [member(0).id],
             "only its absence is missing"
         );
@@ -542,18 +544,18 @@ mod tests {
     #[test]
     fn an_interrupted_leadership_remembers_dead_processes() {
         let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&table.members[0], 2 * LEASE_NS));
-        let late_ns = 2 * LEASE_NS + LEASE_NS / 2;
-        assert_eq!(expire(&mut leases, late_ns), [member(1).id]);
-        leases.restart_timeouts(4 * LEASE_NS);
-        leases.update_table(&table, 4 * LEASE_NS);
+        let mut leases = LeaseTable::begin(&table, LEASE, START);
+        assert!(leases.grant(&table.members[0], START + 2 * LEASE));
+        let late = START + 2 * LEASE + LEASE / 2;
+        assert_eq!(expire(&mut leases, late), [member(1).id]);
+        leases.restart_timeouts(START + 4 * LEASE);
+        leases.update_table(&table, START + 4 * LEASE);
         assert!(
-            !leases.grant(&table.members[1], 4 * LEASE_NS),
+            !leases.grant(&table.members[1], START + 4 * LEASE),
             "its slots may be reassigned at any moment"
         );
         assert_eq!(
-            expire(&mut leases, 4 * LEASE_NS),
+            expire(&mut leases, START + 4 * LEASE),
             [member(1).id],
             "only its absence is proposed again"
         );
@@ -562,13 +564,13 @@ mod tests {
     #[test]
     fn a_restarted_process_gets_a_full_timeout() {
         let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
+        let mut leases = LeaseTable::begin(&table, LEASE, START);
         let restarted = Member {
             incarnation: 2,
             ..member(1)
         };
-        let late_ns = 2 * LEASE_NS;
-        change(&mut leases, &table, &TableChange::Join(restarted), late_ns);
-        assert_eq!(expire(&mut leases, late_ns + LEASE_NS), [member(0).id]);
+        let late = START + 2 * LEASE;
+        change(&mut leases, &table, &TableChange::Join(restarted), late);
+        assert_eq!(expire(&mut leases, late + LEASE), [member(0).id]);
     }
 }

@@ -13,11 +13,13 @@
 //! know it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::id::NodeId;
 use crate::slot_table::{Member, SlotTable};
+use larder_base::clock::BootTime;
 
-/// Times since which members own slots, in milliseconds of any monotonic clock.
+/// Times since which members own slots.
 #[derive(Debug, Default)]
 pub struct OwnerAges {
     owners: BTreeMap<NodeId, Age>,
@@ -25,17 +27,17 @@ pub struct OwnerAges {
 
 #[derive(Clone, Copy, Debug)]
 struct Age {
-    since_ms: u64,
+    since: BootTime,
     /// The time from which the member has no slots.
-    until_ms: Option<u64>,
+    until: Option<BootTime>,
 }
 
 impl OwnerAges {
     /// Records the owners of the current table. Clients forget a node without slots after
-    /// `delay_ms`.
-    pub fn update(&mut self, table: &SlotTable, delay_ms: u64, now_ms: u64) {
+    /// `delay`.
+    pub fn update(&mut self, table: &SlotTable, delay: Duration, now: BootTime) {
         self.owners
-            .retain(|_, age| now_ms <= age.until_ms.get_or_insert(now_ms).saturating_add(delay_ms));
+            .retain(|_, age| now <= *age.until.get_or_insert(now) + delay);
         for (member, _) in table
             .members
             .iter()
@@ -45,22 +47,22 @@ impl OwnerAges {
             self.owners
                 .entry(member.id)
                 .or_insert(Age {
-                    since_ms: now_ms,
-                    until_ms: None,
+                    since: now,
+                    until: None,
                 })
-                .until_ms = None;
+                .until = None;
         }
     }
 
     /// Members that clients may not know yet, because they have owned slots for less than
-    /// `delay_ms`. None if there is no older member that can own slots.
-    pub fn newcomers(&self, table: &SlotTable, delay_ms: u64, now_ms: u64) -> BTreeSet<NodeId> {
-        if delay_ms == 0 {
+    /// `delay`. None if there is no older member that can own slots.
+    pub fn newcomers(&self, table: &SlotTable, delay: Duration, now: BootTime) -> BTreeSet<NodeId> {
+        if delay.is_zero() {
             return BTreeSet::new();
         }
         let is_new = |member: &&Member| {
             let age = self.owners.get(&member.id);
-            age.is_none_or(|age| now_ms < age.since_ms.saturating_add(delay_ms))
+            age.is_none_or(|age| now < age.since + delay)
         };
         let (new, known): (Vec<&Member>, Vec<&Member>) = table
             .members
@@ -77,22 +79,24 @@ impl OwnerAges {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::collection::vec;
     use proptest::proptest as property;
 
-    use super::OwnerAges;
+    use super::{BootTime, OwnerAges};
     use crate::slot_table::examples::{commit, lose, member, new_state, run_primaries, table_of};
     use crate::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
-    const DELAY_MS: u64 = 6_000;
+    const DELAY: Duration = Duration::from_secs(6);
     /// Period of the primaries' rounds.
-    const ROUND_MS: u64 = 500;
+    const ROUND: Duration = Duration::from_millis(500);
 
     /// A cluster that executes its plans at once.
     struct Cluster {
         table: SlotTable,
         ages: OwnerAges,
-        now_ms: u64,
+        now: BootTime,
     }
 
     impl Cluster {
@@ -101,9 +105,9 @@ mod tests {
             let mut cluster = Self {
                 table: table_of(count),
                 ages: OwnerAges::default(),
-                now_ms: 0,
+                now: BootTime::ZERO,
             };
-            cluster.pass(DELAY_MS + ROUND_MS);
+            cluster.pass(DELAY + ROUND);
             cluster
         }
 
@@ -117,12 +121,12 @@ mod tests {
 
         /// Advances the time. No member may get a second slot from an active node before clients
         /// know it.
-        fn pass(&mut self, ms: u64) {
-            let until_ms = self.now_ms + ms;
-            while self.now_ms < until_ms {
-                self.now_ms += ROUND_MS;
-                self.ages.update(&self.table, DELAY_MS, self.now_ms);
-                let newcomers = self.ages.newcomers(&self.table, DELAY_MS, self.now_ms);
+        fn pass(&mut self, time: Duration) {
+            let until = self.now + time;
+            while self.now < until {
+                self.now += ROUND;
+                self.ages.update(&self.table, DELAY, self.now);
+                let newcomers = self.ages.newcomers(&self.table, DELAY, self.now);
                 let before = self.table.clone();
                 run_primaries(&mut self.table, &newcomers);
                 let of_active = before
@@ -152,15 +156,15 @@ mod tests {
     fn a_new_member_has_one_slot_until_clients_know_it() {
         let mut cluster = Cluster::of(3);
         cluster.apply(&TableChange::Join(member(3)));
-        cluster.pass(ROUND_MS);
+        cluster.pass(ROUND);
         assert_eq!(cluster.slots_of(3), 1);
         // Another new member does not wait for the first one, and the other way round.
         cluster.apply(&TableChange::Join(member(4)));
-        cluster.pass(DELAY_MS);
+        cluster.pass(DELAY);
         assert_eq!((cluster.slots_of(3), cluster.slots_of(4)), (1, 1));
-        cluster.pass(ROUND_MS);
+        cluster.pass(ROUND);
         assert!(cluster.slots_of(3) >= 3276 && cluster.slots_of(4) == 1);
-        cluster.pass(ROUND_MS);
+        cluster.pass(ROUND);
         assert_eq!(cluster.table.misplaced_slots().len(), 0);
     }
 
@@ -169,27 +173,27 @@ mod tests {
         let mut cluster = Cluster {
             table: table_of(1),
             ages: OwnerAges::default(),
-            now_ms: 0,
+            now: BootTime::ZERO,
         };
-        cluster.pass(ROUND_MS);
+        cluster.pass(ROUND);
         cluster.apply(&TableChange::Join(member(1)));
         cluster.apply(&TableChange::Join(member(2)));
-        cluster.pass(ROUND_MS);
+        cluster.pass(ROUND);
         assert_eq!(cluster.table.misplaced_slots().len(), 0);
     }
 
     #[test]
     fn a_member_that_was_absent_briefly_gets_its_slots_back_at_once() {
-        for (absent_ms, slots) in [(DELAY_MS - ROUND_MS, 5461), (DELAY_MS + ROUND_MS, 1)] {
+        for (absent_for, slots) in [(DELAY - ROUND, 5461), (DELAY + ROUND, 1)] {
             let mut cluster = Cluster::of(3);
             lose(&mut cluster.table, 1);
-            cluster.pass(absent_ms);
+            cluster.pass(absent_for);
             cluster.apply(&TableChange::Join(member(1)));
-            cluster.pass(ROUND_MS);
+            cluster.pass(ROUND);
             let returned = cluster.slots_of(1);
             assert!(
                 (slots..=slots + 1).contains(&returned),
-                "{returned} slots after {absent_ms} ms"
+                "{returned} slots after {absent_for:?}"
             );
         }
     }
@@ -199,10 +203,10 @@ mod tests {
         for count in [1, 3] {
             let mut cluster = Cluster::of(count);
             cluster.apply(&TableChange::Join(member(count)));
-            cluster.pass(ROUND_MS);
+            cluster.pass(ROUND);
             assert_eq!(cluster.slots_of(count), 1);
             cluster.drain(0);
-            cluster.pass(ROUND_MS);
+            cluster.pass(ROUND);
             assert_eq!(cluster.slots_of(0), 0, "{count} members before the join");
         }
     }
@@ -210,7 +214,7 @@ mod tests {
     property! {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(16))]
         #[test]
-        fn all_members_get_their_share_in_the_end(events in vec((0..3u8, 0..8u8, 0..20u64), 1..12)) {
+        fn all_members_get_their_share_in_the_end(events in vec((0..3u8, 0..8u8, 0..20u32), 1..12)) {
             let mut cluster = Cluster::of(2);
             for (kind, number, rounds) in events {
                 let listed = cluster.table.current_member(member(number).id, 1);
@@ -222,9 +226,9 @@ mod tests {
                     2 if may_go && listed.is_some_and(Member::is_active) => cluster.drain(number),
                     _ => {}
                 }
-                cluster.pass(rounds * ROUND_MS);
+                cluster.pass(rounds * ROUND);
             }
-            cluster.pass(DELAY_MS + 2 * ROUND_MS);
+            cluster.pass(DELAY + 2 * ROUND);
             assert_eq!(cluster.table.misplaced_slots().len(), 0);
         }
     }

@@ -14,6 +14,7 @@ use crate::databases;
 use crate::placement::{self, Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
 use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
+use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
 
 /// Chooses the target of each slot, and new owners for the slots that no node serves and that need
@@ -54,7 +55,7 @@ pub fn place(table: &SlotTable) -> Placement {
         targets: assignments(&targets),
         owners: assignments(&owners),
         known: table.version,
-        now_ms: 0,
+        now: UnixTime::ZERO,
     };
     databases::extend_placement(table, &mut placement);
     placement

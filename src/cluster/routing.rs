@@ -21,7 +21,8 @@ use bytes::Bytes;
 use super::id::NodeId;
 use crate::slot_set::{SharedSlotSet, SlotSet, WORDS};
 use crate::slot_table::{ClientAddress, Member, SlotTable};
-use larder_base::limits::GATEWAY_LEASE_MARGIN_MS;
+use larder_base::clock::BootTime;
+use larder_base::limits::GATEWAY_LEASE_MARGIN;
 use larder_base::lock::RwLock;
 use larder_base::slot::Slot;
 
@@ -129,7 +130,7 @@ pub struct SlotRouter {
     arriving: Box<[AtomicU64]>,
     /// Slots of which this node is an in-sync replica.
     copied: SharedSlotSet,
-    /// `CLOCK_BOOTTIME`, which includes suspension; `u64::MAX` without a cluster.
+    /// A [`BootTime`], which includes suspension; `u64::MAX` without a cluster.
     lease_until_ns: AtomicU64,
     /// Whether some slots of this node are paused.
     has_paused_slots: AtomicBool,
@@ -201,17 +202,17 @@ impl SlotRouter {
         self.copied.retain(slots);
     }
 
-    /// Whether the lease is valid at `boot_ns` (`CLOCK_BOOTTIME`).
+    /// Whether the lease is valid at `now`.
     #[inline]
-    pub fn is_leased(&self, boot_ns: u64) -> bool {
-        boot_ns < self.lease_until_ns.load(Ordering::Acquire)
+    pub fn is_leased(&self, now: BootTime) -> bool {
+        now < self.lease_until()
     }
 
-    /// Whether the lease is valid for long enough after `boot_ns` to execute a request of a
+    /// Whether the lease is valid for long enough after `now` to execute a request of a
     /// gateway.
     #[inline]
-    pub fn has_lasting_lease(&self, boot_ns: u64) -> bool {
-        self.is_leased(boot_ns + GATEWAY_LEASE_MARGIN_MS * 1_000_000)
+    pub fn has_lasting_lease(&self, now: BootTime) -> bool {
+        self.is_leased(now + GATEWAY_LEASE_MARGIN)
     }
 
     /// Whether slots are changing their owner: a migration from this node is paused, or slots are
@@ -245,14 +246,16 @@ impl SlotRouter {
         self.is_stopped.store(true, Ordering::Release);
     }
 
-    /// End of the lease on `CLOCK_BOOTTIME`.
-    pub fn lease_until_ns(&self) -> u64 {
-        self.lease_until_ns.load(Ordering::Acquire)
+    /// End of the lease.
+    #[inline]
+    pub fn lease_until(&self) -> BootTime {
+        BootTime::from_nanos(self.lease_until_ns.load(Ordering::Acquire))
     }
 
     /// Extends the lease. Only [`Self::end_lease`] shortens it.
-    pub fn extend_lease(&self, until_ns: u64) {
-        self.lease_until_ns.fetch_max(until_ns, Ordering::AcqRel);
+    pub fn extend_lease(&self, until: BootTime) {
+        self.lease_until_ns
+            .fetch_max(until.as_nanos(), Ordering::AcqRel);
     }
 
     /// Ends the lease at once.
@@ -347,7 +350,7 @@ impl SlotRouter {
 mod tests {
     use std::sync::Arc;
 
-    use super::{RoutingView, SlotLocation, SlotRouter, SlotSet, ViewReader};
+    use super::{BootTime, RoutingView, SlotLocation, SlotRouter, SlotSet, ViewReader};
     use crate::slot_table::examples::{member, table_of};
     use larder_base::slot::{SLOT_COUNT, Slot};
 
@@ -359,7 +362,7 @@ mod tests {
     fn a_standalone_server_serves_all_slots_forever() {
         let router = SlotRouter::standalone();
         assert!(router.serves(slot(0)) && router.serves(slot(16383)));
-        assert!(router.is_leased(u64::MAX - 1));
+        assert!(router.is_leased(BootTime::from_nanos(u64::MAX - 1)));
         assert_eq!(router.served().len(), SLOT_COUNT);
     }
 
@@ -425,10 +428,13 @@ mod tests {
             router.locate(views.current(&router), slot(local)),
             SlotLocation::Paused
         );
-        assert!(!router.is_leased(0), "no lease was granted");
-        router.extend_lease(10);
-        router.extend_lease(5);
-        assert!(router.is_leased(9) && !router.is_leased(10));
+        assert!(!router.is_leased(BootTime::ZERO), "no lease was granted");
+        router.extend_lease(BootTime::from_nanos(10));
+        router.extend_lease(BootTime::from_nanos(5));
+        assert!(
+            router.is_leased(BootTime::from_nanos(9))
+                && !router.is_leased(BootTime::from_nanos(10))
+        );
     }
 
     #[test]

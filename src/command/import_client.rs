@@ -26,7 +26,7 @@ pub struct ImportClient {
 
 impl ImportClient {
     pub fn new(hub: Arc<Hub>) -> Self {
-        let mut session = Session::new(Client::detached(hub.clock.wall_ms()), true);
+        let mut session = Session::new(Client::detached(hub.clock.unix_time()), true);
         session.origin = Origin::Internal;
         Self {
             worker: WorkerLocal::for_import_thread(hub),

@@ -5,6 +5,8 @@
 //! exists only because clients and tools use it with CONFIG GET and SET. One that is `.unlisted()`
 //! works, but only tests and special cases need it.
 
+use std::time::Duration;
+
 use crate::buffer_limits::{ClientsLimit, ScriptsLimit};
 use crate::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, Compression, EvictionPolicy,
@@ -609,12 +611,12 @@ impl Config {
 
     /// `gateway-hold-timeout` in effect. A failover takes several node timeouts if an election
     /// fails, and seconds if the disks are slow.
-    pub fn gateway_hold_ms(&self) -> u64 {
+    pub fn gateway_hold(&self) -> Duration {
         const DEFAULT_HOLD_MIN_MS: u64 = 10_000;
-        match self.gateway_hold_timeout {
+        Duration::from_millis(match self.gateway_hold_timeout {
             0 => (5 * self.cluster_node_timeout).max(DEFAULT_HOLD_MIN_MS),
             timeout_ms => timeout_ms,
-        }
+        })
     }
 
     /// Whether the cluster and the log name `tls-port`, and not `port`, as the port for clients.

@@ -4,13 +4,12 @@
 //! One worker opens them when a client caches a key of another node or tracks prefixes, and closes
 //! them when no client tracks. `hub::tracking::other_nodes` explains why no invalidation is missed.
 //!
-//! Bound: two feeds from each other node. A lost one is opened again after [`GATEWAY_TICK_MS`].
+//! Bound: two feeds from each other node. A lost one is opened again after [`GATEWAY_TICK`].
 
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::{JoinHandle, spawn_local, yield_now};
@@ -20,7 +19,7 @@ use tracing::debug;
 use crate::link::connect;
 use crate::plan::{read_bulk, read_integer};
 use larder_base::limits::{
-    GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
+    GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT, GATEWAY_TICK,
 };
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
@@ -40,7 +39,7 @@ pub(crate) async fn maintain_feeds(hub: Arc<Hub>) {
             .any(|kind| hub.tracking.needs_feeds(kind))
         {
             // The tick finds new nodes and lost feeds.
-            drop(timeout(Duration::from_millis(GATEWAY_TICK_MS), requested).await);
+            drop(timeout(GATEWAY_TICK, requested).await);
         } else {
             requested.await;
         }
@@ -122,23 +121,22 @@ impl Feed {
         stream.write_all(&self.handshake()).await?;
         stream.flush().await?;
         let mut input = Vec::with_capacity(GATEWAY_READ_BYTES);
-        let mut ticks = interval(Duration::from_millis(GATEWAY_TICK_MS));
-        let mut heard_ns = self.hub.clock.mono_ns();
+        let mut ticks = interval(GATEWAY_TICK);
+        let mut heard_at = self.hub.clock.mono_time();
         loop {
             tokio::select! {
                 read = stream.read_buf(&mut input) => {
                     if read? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
-                    heard_ns = self.hub.clock.mono_ns();
+                    heard_at = self.hub.clock.mono_time();
                     self.receive(&mut input).await?;
                 }
                 _ = ticks.tick() => {
                     if !self.is_needed() {
                         return Ok(());
                     }
-                    let silent_ns = self.hub.clock.mono_ns().saturating_sub(heard_ns);
-                    if silent_ns / 1_000_000 > GATEWAY_RESPONSE_TIMEOUT_MS {
+                    if self.hub.clock.mono_time() > heard_at + GATEWAY_RESPONSE_TIMEOUT {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     if self.is_open && self.kind == FeedKind::ReadKeys

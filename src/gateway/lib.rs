@@ -56,7 +56,6 @@ mod transfer;
 mod upstream;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -68,7 +67,7 @@ pub use crate::pipeline::Pipeline;
 pub use crate::plan::RemoteBlockingCommand;
 pub use crate::pool::UpstreamPool;
 pub use crate::remote_blocking::reservation::{give_back, reserve};
-use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
+use larder_base::limits::{GATEWAY_RETRY, GATEWAY_TICK};
 
 /// Does the background work of a worker, as long as that runs. One worker of a node with a gateway
 /// also receives the invalidations of other nodes.
@@ -80,12 +79,12 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     loop {
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.
-        let pause_ms = if pool.has_silent_upstream() {
-            GATEWAY_RETRY_MS
+        let pause = if pool.has_silent_upstream() {
+            GATEWAY_RETRY
         } else {
-            GATEWAY_TICK_MS
+            GATEWAY_TICK
         };
-        sleep(Duration::from_millis(pause_ms)).await;
+        sleep(pause).await;
         pool.close_stale();
     }
 }

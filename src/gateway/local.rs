@@ -115,6 +115,10 @@ fn queue_messages(worker: &mut WorkerLocal, client: &Client, output: &mut Vec<u8
         && length < output.len()
     {
         let limit = client.output_limit(&worker.state.config().client_output_buffer_limit);
-        client.push(output.split_off(length).into(), limit, worker.state.now_ms);
+        client.push(
+            output.split_off(length).into(),
+            limit,
+            worker.state.unix_time(),
+        );
     }
 }

@@ -13,6 +13,7 @@ use crate::link::Caller;
 use crate::plan::{Coverage, MergeRule, PlannedPart};
 use crate::retry::check_hold;
 use crate::upstream::Upstream;
+use larder_base::clock::MonoTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
@@ -76,11 +77,11 @@ pub(crate) struct RequestPart {
     pub may_have_written: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
-    /// Monotonic time of the last attempt to send or run it.
-    pub tried_ms: Option<u64>,
-    /// Monotonic time since which it waits for a node that executes it. Its deadline is
+    /// Time of the last attempt to send or run it.
+    pub tried_at: Option<MonoTime>,
+    /// Time since which it waits for a node that executes it. Its deadline is
     /// `gateway-hold-timeout` later.
-    pub held_since_ms: Option<u64>,
+    pub held_since: Option<MonoTime>,
 }
 
 impl From<PlannedPart> for RequestPart {
@@ -111,8 +112,8 @@ impl RequestPart {
             has_met_outage: false,
             may_have_written: false,
             redirects: 0,
-            tried_ms: None,
-            held_since_ms: None,
+            tried_at: None,
+            held_since: None,
         }
     }
 
@@ -354,9 +355,9 @@ impl PendingRequest {
         );
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        let now_ms = worker.state.clock.mono_ms();
-        let is_missing_slots = coverage.end_round(replies.clone(), &view, now_ms, |hold| {
-            check_hold(&worker.hub, hold, now_ms)
+        let now = worker.state.clock.mono_time();
+        let is_missing_slots = coverage.end_round(replies.clone(), &view, now, |hold| {
+            check_hold(&worker.hub, hold, now)
         });
         // The coverage has copied the results.
         self.charge.add(account, replies.map(<[u8]>::len).sum());

@@ -108,10 +108,10 @@ impl UpstreamPool {
         let mut upstreams = self.for_scripts.borrow_mut();
         let upstreams = upstreams.entry(key).or_default();
         upstreams.retain(|upstream| !upstream.is_closed());
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         if let Some(upstream) = upstreams
             .iter()
-            .find(|upstream| upstream.is_responsive(now_ns))
+            .find(|upstream| upstream.is_responsive(now))
         {
             return Rc::clone(upstream);
         }
@@ -180,13 +180,13 @@ impl UpstreamPool {
 
     /// Whether a shared upstream is silent.
     pub(crate) fn has_silent_upstream(&self) -> bool {
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         self.shared().iter().any(|shared| {
             shared
                 .borrow()
                 .by_key
                 .values()
-                .any(|upstream| upstream.is_silent(now_ns))
+                .any(|upstream| upstream.is_silent(now))
         })
     }
 
@@ -194,7 +194,7 @@ impl UpstreamPool {
     /// cluster.
     pub(crate) fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         let is_usable = |upstream: &Upstream| {
             // A member behind a broken link answers no more than one that has left.
             let is_reachable = !self
@@ -205,12 +205,10 @@ impl UpstreamPool {
             let is_peer = |member: &Member| is_reachable && upstream.leads_to(member);
             let is_member = view.table.present().any(is_peer);
             let is_unusable = match upstream.awaited_slot() {
-                Some(slot) => upstream.is_wait_overdue(
-                    now_ns,
-                    view.owner(slot).is_some_and(is_peer),
-                    is_member,
-                ),
-                None => upstream.is_stale(now_ns, is_member),
+                Some(slot) => {
+                    upstream.is_wait_overdue(now, view.owner(slot).is_some_and(is_peer), is_member)
+                }
+                None => upstream.is_stale(now, is_member),
             };
             // A node that has left gets some time to redirect its requests, but a dead one will
             // not.
@@ -218,7 +216,7 @@ impl UpstreamPool {
                 upstream.leads_to(member) && view.table.lists_as_dead(member.process())
             };
             let waits_for_dead = !is_member
-                && (upstream.is_silent(now_ns) || !upstream.is_connected())
+                && (upstream.is_silent(now) || !upstream.is_connected())
                 && view.table.members.iter().any(is_dead);
             if is_unusable || waits_for_dead {
                 upstream.close();

@@ -9,6 +9,7 @@ use crate::context::GatewayContext;
 use crate::failure::{Action, Failure, RequestClass, action};
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::plan::MergeRule;
+use larder_base::clock::MonoTime;
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
@@ -71,7 +72,7 @@ impl RetryPolicy<'_> {
             Action::AwaitScript => {
                 // This is no outage. The other node ends the wait with an error if it takes too
                 // long.
-                part.held_since_ms = None;
+                part.held_since = None;
                 PartState::Unsent
             }
             Action::Redirect(owner) => {
@@ -85,11 +86,11 @@ impl RetryPolicy<'_> {
                     .map(|member| member.peer_address);
                 // The part may wait long behind earlier ones of its slot, and the slot may move
                 // again in that time.
-                part.held_since_ms = None;
+                part.held_since = None;
                 PartState::Unsent
             }
             // The parts of a new round have had no attempt yet.
-            Action::NextRound if part.tried_ms.is_none() => PartState::Unsent,
+            Action::NextRound if part.tried_at.is_none() => PartState::Unsent,
             Action::NextRound => PartState::failed(&Error::ClusterDown),
             Action::Hold => self.hold(worker, part, outcome)?,
         })
@@ -101,7 +102,7 @@ impl RetryPolicy<'_> {
         part: &mut RequestPart,
         outcome: &CallOutcome,
     ) -> Result<PartState, MustClose> {
-        let now_ms = worker.state.mono_ms();
+        let now = worker.state.mono_time();
         let has_link_failed =
             matches!(part.state, PartState::Sent(_)) && !matches!(outcome, CallOutcome::Refused(_));
         part.has_met_outage |=
@@ -109,19 +110,17 @@ impl RetryPolicy<'_> {
         part.may_have_written |= outcome.is_unknown() && self.class != RequestClass::Read;
         // An ordinary request is answered at once, so its time in a silent link belongs to the
         // outage.
-        let waits_since_ms = part
-            .tried_ms
+        let waits_since = part
+            .tried_at
             .filter(|_| self.kind.is_shared() && has_link_failed);
-        let since_ms = *part
-            .held_since_ms
-            .get_or_insert(waits_since_ms.unwrap_or(now_ms));
+        let since = *part.held_since.get_or_insert(waits_since.unwrap_or(now));
         match check_hold(
             &worker.hub,
             Hold {
                 target: part.target,
-                since_ms,
+                since,
             },
-            now_ms,
+            now,
         ) {
             Ok(()) => Ok(PartState::Unsent),
             Err(error) => refuse(part, &error),
@@ -152,8 +151,8 @@ pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Op
 }
 
 /// As [`Hold::check`], and counts the error.
-pub(crate) fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
-    let checked = hold.check(hub, now_ms);
+pub(crate) fn check_hold(hub: &Hub, hold: Hold, now: MonoTime) -> Result<(), Error> {
+    let checked = hold.check(hub, now);
     if checked.is_err() {
         increment(&hub.cluster.gateway.errors);
     }
@@ -181,7 +180,7 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
             // The other nodes have taken its keys over since they have answered.
             for part in &mut request.parts {
                 part.state = PartState::Unsent;
-                part.held_since_ms = None;
+                part.held_since = None;
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Runs RENAME, RENAMENX, COPY and MOVE between two slots.
 //!
 //! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects.
-//! Attempts end [`CHANGES_MAX_MS`] after the first change of the source, or with the hold of a
+//! Attempts end [`CHANGES_MAX`] after the first change of the source, or with the hold of a
 //! slot. After a lost connection the result of a write is unknown, so the client's connection
 //! closes.
 //!
@@ -23,7 +23,7 @@ use crate::plan::{KeyTransfer, SourceValue, TIME_REQUEST, read_integer, read_tim
 use crate::pool::{UpstreamPool, Watcher};
 use crate::retry::check_hold;
 use crate::upstream::{Upstream, UpstreamKey};
-use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
+use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
@@ -32,7 +32,7 @@ use larder_hub::cluster::fencing::Fence;
 use larder_resp::reply::Proto;
 
 /// Time for which the copy is repeated while other clients change the source.
-const CHANGES_MAX_MS: u64 = 500;
+const CHANGES_MAX: Duration = Duration::from_millis(500);
 
 const NOT_COMPLETED: &[u8] = b"-TRYAGAIN The gateway could not complete the command, because a node is \
     unreachable or the source key changes too often. The source key still exists, and the destination may be a copy \
@@ -111,27 +111,27 @@ impl TransferRun<'_> {
     /// connection must close. `has_left` asks about the client.
     async fn finish(&mut self, has_left: impl Fn() -> bool) -> Option<Vec<u8>> {
         let hub = &self.pool.hub;
-        let mut held_since_ms = None;
+        let mut held_since = None;
         let mut has_met_outage = false;
-        let mut first_change_ms = None;
+        let mut first_change = None;
         loop {
             let attempt = self.attempt().await;
-            let now_ms = hub.clock.mono_ms();
+            let now = hub.clock.mono_time();
             match attempt {
                 Ok(reply) | Err(StepError::Failed(reply)) => return Some(reply),
                 Err(StepError::Lost) => return None,
                 Err(error @ (StepError::Retry | StepError::Outage)) => {
                     has_met_outage |= matches!(error, StepError::Outage);
-                    let since_ms = *held_since_ms.get_or_insert(now_ms);
+                    let since = *held_since.get_or_insert(now);
                     match check_hold(
                         hub,
                         Hold {
                             target: PartTarget::Slot(self.slot),
-                            since_ms,
+                            since,
                         },
-                        now_ms,
+                        now,
                     ) {
-                        Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
+                        Ok(()) => sleep(GATEWAY_RETRY).await,
                         // The usual error would tell the client that the command has had no effect.
                         Err(_) if self.has_written => return Some(NOT_COMPLETED.to_vec()),
                         Err(error) => return Some(format!("-{error}\r\n").into_bytes()),
@@ -140,7 +140,7 @@ impl TransferRun<'_> {
                 // There is no pause, because the next attempt must fit between two writes of the
                 // source.
                 Err(StepError::Changed) => {
-                    if now_ms >= *first_change_ms.get_or_insert(now_ms) + CHANGES_MAX_MS {
+                    if now >= *first_change.get_or_insert(now) + CHANGES_MAX {
                         increment(&hub.cluster.gateway.errors);
                         return Some(NOT_COMPLETED.to_vec());
                     }
@@ -270,7 +270,7 @@ pub(crate) fn upstream_key(
     let cluster = &pool.hub.cluster;
     if !pool
         .hub
-        .may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_ns()))
+        .may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_time()))
     {
         return Err(StepError::Outage);
     }

@@ -35,7 +35,7 @@ impl Hub {
 
         if health.status != HealthStatus::Down {
             let progress = self.cluster.copy_progress();
-            progress.append_to(&mut health.reason, self.clock.wall_ms());
+            progress.append_to(&mut health.reason, self.clock.unix_time());
         }
         if let Some((name, advice)) = &self.cluster.status().timeout_advice {
             advice.append_to(&mut health.reason, name);
@@ -51,13 +51,13 @@ impl Hub {
             return Health::new(HealthStatus::Down, "this node is starting", "wait");
         }
         let view = self.cluster.router.view();
-        let missing_lease = match status.state(self.cluster.router.is_leased(self.clock.boot_ns()))
-        {
-            (NodeState::Serving | NodeState::Draining, _) => None,
-            (NodeState::LeaseExpired, "") => Some("its lease has expired"),
-            (state, "") => Some(state.name()),
-            (_, reason) => Some(reason),
-        };
+        let missing_lease =
+            match status.state(self.cluster.router.is_leased(self.clock.boot_time())) {
+                (NodeState::Serving | NodeState::Draining, _) => None,
+                (NodeState::LeaseExpired, "") => Some("its lease has expired"),
+                (state, "") => Some(state.name()),
+                (_, reason) => Some(reason),
+            };
         let mut unreachable = status.unreachable(&view.table);
         // The ends of a broken link are known to run, although this node may not hear them.
         let links = view.table.diagnosis().broken;
@@ -100,7 +100,7 @@ impl Hub {
         let degraded = |reason: String, next_step: &str| {
             Some(Health::new(HealthStatus::Degraded, reason, next_step))
         };
-        if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {
+        if let Some(progress) = self.persistence.load_progress(self.clock.unix_time()) {
             return Some(Health::new(
                 HealthStatus::Down,
                 format!("{subject} is {progress}"),

@@ -7,14 +7,14 @@ use crate::Hub;
 use crate::memory::grants::Grants;
 use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 /// Identity of this process, and settings that end with it.
 pub struct ProcessState {
     /// 40 hex digits, random at each start.
     pub run_id: String,
-    /// Unix time.
-    pub started_ms: u64,
+    pub started_at: UnixTime,
     /// The first port for clients, once it is bound.
     pub client_port: OnceLock<u16>,
     pub resident: ResidentMemory,
@@ -28,10 +28,10 @@ pub struct ProcessState {
 
 impl ProcessState {
     /// State of a process that starts now.
-    pub fn new(run_id: String, started_ms: u64) -> Self {
+    pub fn new(run_id: String, started_at: UnixTime) -> Self {
         Self {
             run_id,
-            started_ms,
+            started_at,
             client_port: OnceLock::new(),
             resident: ResidentMemory::with_current_baseline(),
             checked_evictions: AtomicU64::new(0),

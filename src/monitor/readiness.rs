@@ -19,7 +19,7 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {
         return Err(NotReady("stopping".to_owned()));
     }
-    if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
+    if let Some(progress) = hub.persistence.load_progress(hub.clock.unix_time()) {
         return Err(NotReady(progress));
     }
     if !hub.cluster.is_enabled() {
@@ -35,7 +35,7 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
         .member(view.node_id)
         .is_some_and(|own| own.is_slow());
     let vitals = hub.cluster.status();
-    match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
+    match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_time())) {
         (NodeState::Serving, _) if is_slow || hub.cluster.is_gateway_cut_off() => {
             Err(NotReady(hub.health().reason))
         }

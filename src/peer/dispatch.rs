@@ -211,7 +211,7 @@ async fn handle_request(
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
         RpcRequest::RenewLease(request) => {
             if request.id == from {
-                node.signs_of_life().record(process, node.clock().boot_ns());
+                node.signs_of_life().record(process, node.now());
             }
             return relay_or_grant_lease(node, from, request).await;
         }
@@ -242,8 +242,8 @@ async fn handle_request(
             RpcResponse::Done
         }
         RpcRequest::GetAlive { within_ns } => {
-            let since_ns = node.clock().boot_ns().saturating_sub(within_ns);
-            let mut alive = node.signs_of_life().since(since_ns);
+            let since = node.now() - Duration::from_nanos(within_ns);
+            let mut alive = node.signs_of_life().since(since);
             alive.push(node.process());
             RpcResponse::Alive(alive)
         }
@@ -307,7 +307,7 @@ async fn relay_or_grant_lease(
     let leader = node.consensus().status().borrow().leader;
     match leader {
         Some(leader) if leader != node.id() && from == request.id && leader != from => {
-            let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
+            let timeout = node.local().lease() / 4;
             match node
                 .rpc()
                 .call(leader, &RpcRequest::RenewLease(request), &[], timeout)
@@ -327,7 +327,7 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     let Some(leader) = leader.filter(|leader| *leader != node.id()) else {
         return propose(node, change).await;
     };
-    let timeout = Duration::from_millis(node.local().patience_ms() / 2);
+    let timeout = node.local().patience() / 2;
     let reply = node
         .rpc()
         .call(leader, &RpcRequest::Propose(change), &[], timeout)

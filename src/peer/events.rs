@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::gossip::metadata::NodeMetadata;
 use crate::node::Node;
 use crate::tick;
+use larder_base::clock::millis;
 use larder_base::text::duration;
 use larder_cluster::forecast::KeyCount;
 use larder_cluster::slot_set::SlotSet;
@@ -20,13 +22,13 @@ use larder_hub::events::slots::SlotWatch;
 use larder_hub::events::{Event, EventKind, links, members};
 
 /// Time between two counts of this node's keys.
-const COUNT_PERIOD_MS: u64 = 1_000;
+const COUNT_PERIOD: Duration = Duration::from_secs(1);
 /// Longest time between two checks of this node's state.
-const STATE_PERIOD_MS: u64 = tick::TICK_MS;
+const STATE_PERIOD: Duration = tick::TICK;
 /// Time after which a node that does not serve yet logs the reason, and the time between further
 /// such lines.
-const FIRST_REMINDER_MS: u64 = 5_000;
-const REMINDER_PERIOD_MS: u64 = 60_000;
+const FIRST_REMINDER: Duration = Duration::from_secs(5);
+const REMINDER_PERIOD: Duration = Duration::from_secs(60);
 
 /// The end of the description of lost slots without an estimate.
 const UNKNOWN_KEYS: &str = " with an unknown number of keys";
@@ -38,7 +40,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
     let mut slots = SlotWatch::default();
     let mut losses = LossWatch::default();
     let mut keys = KeyEstimates::from_runs(&node.hub().events.subscribe_to_losses().borrow().keys);
-    let mut next_count = pin!(tick::within_ms(0));
+    let mut next_count = pin!(tick::within(Duration::ZERO));
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         if table.full_version() != before.full_version() {
@@ -54,7 +56,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
                 );
                 let event = Event::new(
                     format!("lost-{version}"),
-                    node.clock().wall_ms(),
+                    node.clock().unix_time(),
                     EventKind::KeysLost,
                     text,
                 );
@@ -68,7 +70,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
             changed = tables.changed() => if changed.is_err() { return },
             () = &mut next_count => {
                 exchange_key_counts(&node, &before, &mut keys);
-                next_count.set(tick::within_ms(COUNT_PERIOD_MS));
+                next_count.set(tick::within(COUNT_PERIOD));
             }
         }
     }
@@ -134,16 +136,16 @@ fn changes(
     before: &SlotTable,
     table: &SlotTable,
 ) -> Vec<Event> {
-    let now_ms = node.clock().wall_ms();
+    let now = node.clock().unix_time();
     let lists_this_process = |table: &SlotTable| {
         table
             .member(node.id())
             .is_some_and(|own| own.process() == node.process())
     };
-    let mut events = members::changes(before, table, now_ms);
+    let mut events = members::changes(before, table, now);
     if lists_this_process(before) {
-        events.extend(links::changes(before, table, now_ms));
-        events.extend(slots.change(before, table, keys, now_ms));
+        events.extend(links::changes(before, table, now));
+        events.extend(slots.change(before, table, keys, now));
         return events;
     }
     slots.start_at(table);
@@ -250,9 +252,9 @@ impl OwnKeys {
 pub(crate) async fn follow_state(node: Arc<Node>) {
     let hub = node.hub();
     let is_serving = |state| matches!(state, NodeState::Serving | NodeState::Draining);
-    let mut reminder_at_ms = node.now_ms() + FIRST_REMINDER_MS;
+    let mut reminder_at = node.now() + FIRST_REMINDER;
     while !is_serving(hub.cluster.status().state) {
-        if node.now_ms() >= reminder_at_ms {
+        if node.now() >= reminder_at {
             let status = hub.cluster.status();
             let reason = if status.reason.is_empty() {
                 status.state.name()
@@ -260,20 +262,20 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
                 &status.reason
             };
             tracing::info!("this node does not serve yet: {reason}");
-            reminder_at_ms = node.now_ms() + REMINDER_PERIOD_MS;
+            reminder_at = node.now() + REMINDER_PERIOD;
         }
-        tick::within_ms(STATE_PERIOD_MS).await;
+        tick::within(STATE_PERIOD).await;
     }
     tracing::info!("ready to serve");
-    let mut lost_ms = None;
+    let mut lost_at = None;
     loop {
         let status = hub.cluster.status();
         // The nodes of a cluster that stops as a whole lose their quorum, which is no fault.
         if status.state == NodeState::LeaseExpired
-            && lost_ms.is_none()
+            && lost_at.is_none()
             && hub.shutdown_signal.requested().is_none()
         {
-            lost_ms = Some(node.now_ms());
+            lost_at = Some(node.now());
             let text = |name: &str| {
                 format!(
                     "{name} serves no keys, because its lease has expired: {}",
@@ -285,13 +287,13 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
                 ..hub.own_event(EventKind::QuorumLost, text)
             });
         } else if is_serving(status.state)
-            && let Some(lost_ms) = lost_ms.take()
+            && let Some(lost_at) = lost_at.take()
         {
-            let took = duration(node.now_ms() - lost_ms);
+            let took = duration(millis(node.now().since(lost_at)));
             let text = |name: &str| format!("{name} serves again after {took} without a lease");
             hub.events
                 .record(hub.own_event(EventKind::QuorumBack, text));
         }
-        tick::within_ms(STATE_PERIOD_MS).await;
+        tick::within(STATE_PERIOD).await;
     }
 }

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
@@ -60,15 +61,15 @@ impl LocalMember {
     }
 
     /// Length of this node's leases.
-    pub(crate) fn lease_ns(&self) -> u64 {
-        self.properties.read().lease_ns()
+    pub(crate) fn lease(&self) -> Duration {
+        self.properties.read().lease()
     }
 
     /// The longest delay to expect of a node that is busy but alive. It grows with a long lease,
     /// but a short lease makes no node faster.
-    pub(crate) fn patience_ms(&self) -> u64 {
-        const PATIENCE_MIN_MS: u64 = 2_000;
-        (self.lease_ns() / 1_000_000).max(PATIENCE_MIN_MS)
+    pub(crate) fn patience(&self) -> Duration {
+        const PATIENCE_MIN: Duration = Duration::from_secs(2);
+        self.lease().max(PATIENCE_MIN)
     }
 
     /// Sets the state with which the node registers if the slot table does not list it.

@@ -26,7 +26,7 @@ use crate::suspicions::Suspicions;
 use crate::table_client::TableClient;
 use crate::transport::pool::Identity;
 use crate::transport::threads::NodeThreads;
-use larder_base::clock::Clock;
+use larder_base::clock::{BootTime, Clock};
 use larder_base::lock::{Mutex, OuterMutex};
 use larder_base::rng::Rng;
 use larder_cluster::absences::SnapshotProgress;
@@ -158,7 +158,7 @@ impl Node {
 
     /// The limits for slow and stalled streams.
     pub(crate) fn limits(&self) -> Limits {
-        Limits::of(self.local.lease_ns())
+        Limits::of(self.local.lease())
     }
 
     /// The id of this node.
@@ -254,7 +254,7 @@ impl Node {
 
     /// Whether this node has a valid lease.
     pub fn is_leased(&self) -> bool {
-        self.hub.cluster.router.is_leased(self.clock().boot_ns())
+        self.hub.cluster.router.is_leased(self.now())
     }
 
     /// Waits for the response of another process; `None` once the slot table no longer lists that
@@ -272,9 +272,9 @@ impl Node {
         }
     }
 
-    /// Monotonic time that includes suspension, in ms.
-    pub fn now_ms(&self) -> u64 {
-        self.clock().boot_ns() / 1_000_000
+    /// Monotonic time that includes suspension.
+    pub fn now(&self) -> BootTime {
+        self.clock().boot_time()
     }
 
     /// Changes the share of the slots relative to other nodes.

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::node::Node;
 use crate::rpc::message::{LinkReport, RpcRequest, RpcResponse};
 use crate::tick;
+use larder_base::clock::BootTime;
 use larder_base::rng::Rng;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::sickness::{Finding, Measurement};
@@ -22,9 +23,9 @@ use larder_cluster::slot_table::{Member, SlotTable, TableChange};
 use larder_store::value::digest::of_bytes;
 
 /// Length of a round of probes, unless the last one is slow.
-const ROUND_MS: u64 = 500;
+const ROUND: Duration = Duration::from_millis(500);
 /// Pause between two probes. It does not divide the 100 ms in which Linux grants a CPU quota.
-const PAUSE_MS: u64 = 30;
+const PAUSE: Duration = Duration::from_millis(30);
 /// Peers that get a series of probes in one round. The others get a single probe. Without this
 /// bound, the probes of a large cluster are a load that makes its streams slow, and so never end.
 const SERIES_MAX: usize = 4;
@@ -38,13 +39,13 @@ const LOAD_BYTES: usize = 40 * 1024;
 pub(crate) async fn run(node: Arc<Node>) {
     let mut prober = Prober {
         node: &node,
-        failing_since_ms: BTreeMap::new(),
+        failing_since: BTreeMap::new(),
         named: Vec::new(),
         rng: Rng::seeded(of_bytes(0, 0, &node.id().0)),
     };
     loop {
         if !prober.run_round().await {
-            tick::wait_for(ROUND_MS, node.suspicions().added()).await;
+            tick::wait_for(ROUND, node.suspicions().added()).await;
         }
     }
 }
@@ -53,7 +54,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 pub(crate) async fn diagnose(node: Arc<Node>) {
     let mut has_resigned = false;
     loop {
-        tick::within_ms(ROUND_MS).await;
+        tick::within(ROUND).await;
         let is_leader = node.consensus().status().borrow().is_leader;
         if !node.consensus().is_too_distant_to_lead() {
             has_resigned = false;
@@ -66,15 +67,15 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
         }
 
         // A slow leader has short gaps between its leases, and must still find itself sick.
-        let lease_end_ns = node.hub().cluster.router.lease_until_ns();
-        let has_quorum = node.clock().boot_ns() < lease_end_ns + node.local().lease_ns();
+        let lease_end = node.hub().cluster.router.lease_until();
+        let has_quorum = node.now() < lease_end + node.local().lease();
         if !is_leader || !has_quorum {
-            node.judge().lock().adjourn(node.now_ms());
+            node.judge().lock().adjourn(node.now());
             continue;
         }
 
         let table = Arc::clone(&node.consensus().table().borrow());
-        let diagnosis = node.judge().lock().diagnose(&table, node.now_ms());
+        let diagnosis = node.judge().lock().diagnose(&table, node.now());
         if let Some(diagnosis) = diagnosis {
             // The next round repeats it if it fails.
             let _ = node
@@ -101,7 +102,7 @@ async fn send_report(node: &Node, to: NodeId, report: LinkReport) -> Option<Find
     if to == node.id() {
         let table = Arc::clone(&node.consensus().table().borrow());
         let mut judge = node.judge().lock();
-        return Some(judge.report(&table, report.from, &report.measurements, node.now_ms()));
+        return Some(judge.report(&table, report.from, &report.measurements, node.now()));
     }
 
     let request = RpcRequest::ReportLinks(report);
@@ -116,7 +117,7 @@ struct Prober<'a> {
     node: &'a Node,
     /// The members whose last probes or connection attempts have failed, with the time of the
     /// first.
-    failing_since_ms: BTreeMap<NodeProcess, u64>,
+    failing_since: BTreeMap<NodeProcess, BootTime>,
     /// The suspects of the leader's last finding.
     named: Vec<NodeId>,
     /// Chooses the peers that get a series.
@@ -133,7 +134,7 @@ impl Prober<'_> {
         let mut suspects = node.suspicions().take();
         suspects
             .own
-            .extend(self.failing_since_ms.keys().map(|peer| peer.id));
+            .extend(self.failing_since.keys().map(|peer| peer.id));
         let mut wanted = &suspects.own | &suspects.of_others;
         wanted.extend(self.named.drain(..));
         let diagnosis = table.diagnosis();
@@ -154,23 +155,23 @@ impl Prober<'_> {
         let first = self.rng.below(peers.len() as u64) as usize;
         peers.rotate_left(first);
 
-        let began_ns = node.clock().boot_ns();
+        let began = node.now();
         let measuring = join_all(peers.iter().enumerate().map(|(index, peer)| {
             let is_series = index < SERIES_MAX;
             self.measure(&table, peer, &suspects.own, is_series)
         }));
-        let (measurements, ()) = tokio::join!(measuring, sleep(Duration::from_millis(ROUND_MS)));
+        let (measurements, ()) = tokio::join!(measuring, sleep(ROUND));
         for Measurement { to, has_failed, .. } in &measurements {
             if *has_failed {
-                self.failing_since_ms.entry(*to).or_insert(node.now_ms());
+                self.failing_since.entry(*to).or_insert(node.now());
             } else {
-                self.failing_since_ms.remove(to);
+                self.failing_since.remove(to);
             }
         }
 
         let finding = self.report(measurements).await.unwrap_or_default();
         node.suspicions()
-            .set_well_since(finding.is_well.then_some(began_ns));
+            .set_well_since(finding.is_well.then_some(began));
         self.named = finding.suspects;
         true
     }
@@ -178,16 +179,16 @@ impl Prober<'_> {
     /// Adds the failed connection attempts, and tells the gateway which members stay unreachable.
     fn follow_failures(&mut self, table: &SlotTable) {
         let node = self.node;
-        let now_ms = node.now_ms();
+        let now = node.now();
         let failed = node.rpc().pool().take_failed_addresses();
-        let before = std::mem::take(&mut self.failing_since_ms);
+        let before = std::mem::take(&mut self.failing_since);
 
         let mut unreachable = Vec::new();
         for peer in table.present().filter(|peer| peer.id != node.id()) {
-            let new = failed.contains(&peer.peer_address).then_some(now_ms);
-            if let Some(since_ms) = before.get(&peer.process()).copied().or(new) {
-                self.failing_since_ms.insert(peer.process(), since_ms);
-                if now_ms >= since_ms + node.limits().observation_ms {
+            let new = failed.contains(&peer.peer_address).then_some(now);
+            if let Some(since) = before.get(&peer.process()).copied().or(new) {
+                self.failing_since.insert(peer.process(), since);
+                if now >= since + node.limits().observation {
                     unreachable.push(peer.peer_address);
                 }
             }
@@ -211,19 +212,19 @@ impl Prober<'_> {
             suspects: suspects.iter().copied().collect(),
         };
         // A firewall may let the established connections pass, and refuse new ones.
-        let needs_connection = self.failing_since_ms.contains_key(&peer.process());
+        let needs_connection = self.failing_since.contains_key(&peer.process());
         let needs_load =
             peer.is_sick() || table.member(self.node.id()).is_some_and(Member::is_sick);
 
-        let end_ns = clock.boot_ns() + ROUND_MS * 1_000_000;
+        let end = clock.boot_time() + ROUND;
         let mut measurement = Measurement {
             to: peer.process(),
             answers: 0,
             total_ns: 0,
             has_failed: false,
         };
-        while clock.boot_ns() < end_ns {
-            let sent_ns = clock.boot_ns();
+        while clock.boot_time() < end {
+            let sent_at = clock.boot_time();
             measurement.has_failed = if needs_connection {
                 // A connection takes two round trips.
                 timeout(2 * RESPONSE_TIMEOUT, rpc.pool().probe(peer.peer_address)).await != Ok(true)
@@ -242,11 +243,11 @@ impl Prober<'_> {
             }
 
             measurement.answers += 1;
-            measurement.total_ns += clock.boot_ns().saturating_sub(sent_ns);
+            measurement.total_ns += clock.boot_time().since(sent_at).as_nanos() as u64;
             if needs_connection || needs_load || !is_series {
                 break;
             }
-            sleep(Duration::from_millis(PAUSE_MS)).await;
+            sleep(PAUSE).await;
         }
         measurement
     }
@@ -254,7 +255,7 @@ impl Prober<'_> {
     /// Sends the measurements to the leader, or through a voter if the leader does not answer.
     async fn report(&self, measurements: Vec<Measurement>) -> Option<Finding> {
         let tables = self.node.tables();
-        let answers = |id: &NodeId| !self.failing_since_ms.keys().any(|peer| peer.id == *id);
+        let answers = |id: &NodeId| !self.failing_since.keys().any(|peer| peer.id == *id);
         let voters = tables.leader_hint().voters().into_iter();
         let relays = voters.filter(|voter| *voter != self.node.id());
         let to = tables

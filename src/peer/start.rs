@@ -38,6 +38,7 @@ use crate::transport::net::{Net, PeerListener};
 use crate::transport::noise::Secrets;
 use crate::transport::pool::{ConnectionPool, Identity};
 use crate::transport::threads::{NodeThreads, run_on};
+use larder_base::clock::millis;
 use larder_base::format::FormatLevels;
 use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
 use larder_base::rng::Rng;
@@ -67,7 +68,7 @@ pub struct NodeConfig {
     /// Number of nodes that create a cluster.
     pub expected_nodes: usize,
     /// Length of a lease: `cluster-node-timeout`.
-    pub node_timeout_ms: u64,
+    pub node_timeout: Duration,
     /// Addresses on which the node accepts other nodes.
     pub listen: Vec<SocketAddr>,
     /// The advertised address for other nodes.
@@ -114,7 +115,7 @@ impl NodeConfig {
             client_address: self.client_address.clone(),
             zone: self.zone.clone(),
             weight: self.weight,
-            lease_ms: u32::try_from(self.node_timeout_ms).unwrap_or(u32::MAX),
+            lease_ms: u32::try_from(self.node_timeout.as_millis()).unwrap_or(u32::MAX),
             has_dir: self.dir.is_some(),
             levels,
             ..Member::new(NodeProcess { id, incarnation }, self.peer_address)
@@ -222,7 +223,7 @@ async fn start_tasks(
         dir,
         config.write_mode.clone(),
         levels,
-        hub.clock.wall_ms(),
+        hub.clock.unix_time(),
         &mut rng,
     )
     .map_err(StartError::StateFile)?;
@@ -258,8 +259,8 @@ async fn start_tasks(
         )
     };
     let timing = Timing {
-        node_timeout_ms: config.node_timeout_ms,
-        align_pause: crate::tick::time_within_ms,
+        node_timeout: config.node_timeout,
+        align_pause: crate::tick::time_within,
     };
     let transport = Arc::new(RpcRaftTransport {
         rpc: Arc::clone(&rpc),
@@ -276,7 +277,7 @@ async fn start_tasks(
         .map_err(StartError::Consensus)?;
     let lease_grantor = {
         let _runtime = raft.enter();
-        LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns())
+        LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease())
     };
     let ownership = Arc::new(SlotOwnership::new(
         Arc::clone(&hub),
@@ -371,7 +372,8 @@ async fn listen(
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
     let hub = Arc::clone(node.hub());
     let ownership = Arc::clone(node.ownership());
-    hub.keyspace.set_expiry_delay_ms(node.local().patience_ms());
+    hub.keyspace
+        .set_expiry_delay_ms(millis(node.local().patience()));
     let threads = node.threads();
     threads
         .sealing()

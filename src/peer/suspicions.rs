@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::sync::Notify;
 
+use larder_base::clock::BootTime;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
@@ -22,7 +23,7 @@ pub(crate) struct Suspects {
 pub(crate) struct Suspicions {
     suspects: Mutex<Suspects>,
     added: Notify,
-    well_since_ns: Mutex<Option<u64>>,
+    well_since: Mutex<Option<BootTime>>,
 }
 
 impl Suspicions {
@@ -51,12 +52,12 @@ impl Suspicions {
         std::mem::take(&mut self.suspects.lock())
     }
 
-    /// The begin of the last round on the boot clock, if the leader has found this node well in it.
-    pub(crate) fn well_since_ns(&self) -> Option<u64> {
-        *self.well_since_ns.lock()
+    /// The begin of the last round, if the leader has found this node well in it.
+    pub(crate) fn well_since(&self) -> Option<BootTime> {
+        *self.well_since.lock()
     }
 
-    pub(crate) fn set_well_since(&self, began_ns: Option<u64>) {
-        *self.well_since_ns.lock() = began_ns;
+    pub(crate) fn set_well_since(&self, began: Option<BootTime>) {
+        *self.well_since.lock() = began;
     }
 }

@@ -24,13 +24,13 @@ use larder_cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersi
 use larder_raft::{Consensus, ProposeError};
 
 /// Time limit for finding the leader.
-const SUBMIT_TIMEOUT_MS: u64 = 3_000;
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for a response.
-const RESPONSE_TIMEOUT_MS: u64 = 2_000;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a retry.
-const RETRY_MS: u64 = 20;
+const RETRY: Duration = Duration::from_millis(20);
 /// Time for a committed table to arrive, before this node asks for it.
-const ARRIVAL_MS: u64 = 10 * RETRY_MS;
+const ARRIVAL: Duration = RETRY.saturating_mul(10);
 
 /// Reason that a submitted change has no new table version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,8 +100,8 @@ impl TableClient {
     ///
     /// # Errors The change was rejected, or its outcome is unknown.
     pub async fn submit(&self, change: TableChange) -> Result<u64, SubmitError> {
-        let deadline_ns = self.clock.boot_ns() + SUBMIT_TIMEOUT_MS * 1_000_000;
-        while self.clock.boot_ns() < deadline_ns {
+        let deadline = self.clock.boot_time() + SUBMIT_TIMEOUT;
+        while self.clock.boot_time() < deadline {
             // A former voter may campaign for ever without knowing it. So this node proposes only
             // as the leader.
             if self.consensus.status().borrow().is_leader {
@@ -125,7 +125,7 @@ impl TableClient {
                     None => self.leader_hint.set_leader(leader, None),
                 }
             }
-            sleep(Duration::from_millis(RETRY_MS)).await;
+            sleep(RETRY).await;
         }
         Err(SubmitError::NoLeader)
     }
@@ -134,7 +134,7 @@ impl TableClient {
     /// primary keeps its lease in that case, and its replies would wait for the leader's replicas
     /// until the link is back.
     async fn send_proposal(&self, leader: NodeId, change: &TableChange) -> Option<RpcResponse> {
-        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        let timeout = RESPONSE_TIMEOUT;
         match self
             .rpc
             .call(leader, &RpcRequest::Propose(change.clone()), &[], timeout)
@@ -161,10 +161,7 @@ impl TableClient {
     pub(crate) async fn wait_for_version(&self, version: u64) {
         let mut tables = self.ownership.subscribe();
         let wait = tables.wait_for(|table| table.version >= version);
-        if timeout(Duration::from_millis(ARRIVAL_MS), wait)
-            .await
-            .is_err()
-        {
+        if timeout(ARRIVAL, wait).await.is_err() {
             self.refresh().await;
         }
     }
@@ -174,7 +171,7 @@ impl TableClient {
     pub(crate) async fn share(&self) {
         let table = self.ownership.table();
         let encoded: Arc<[u8]> = abridged::encode(&table, Some(table.full_version())).into();
-        let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        let limit = RESPONSE_TIMEOUT;
         let mut requests = JoinSet::new();
         for id in table
             .present()
@@ -202,12 +199,12 @@ impl TableClient {
             self.fetch(leader, self.ownership.newest().full_version())
                 .await;
         }
-        sleep(Duration::from_millis(RETRY_MS)).await;
+        sleep(RETRY).await;
     }
 
     /// Asks a node for a table later than `version`, and [receives](Self::receive) it.
     pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
-        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        let timeout = RESPONSE_TIMEOUT;
         match self
             .rpc
             .call(

@@ -150,7 +150,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     } else {
         &paths.rdb
     };
-    let started_ms = hub.clock.wall_ms();
+    let started_at = hub.clock.unix_time();
     let changes = hub.stats.changes();
     let total_keys = (0..hub.config.load().databases as usize)
         .map(|db| hub.keyspace.entries(db) as u64)
@@ -192,11 +192,11 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         }
         result => result,
     };
-    let ended_ms = hub.clock.wall_ms();
+    let ended_at = hub.clock.unix_time();
     let shown = path.display();
     let result = result.with_context(|| format!("cannot save the snapshot {shown}"));
     if let Ok(saved) = &result {
-        let seconds = ended_ms.saturating_sub(started_ms) as f64 / 1e3;
+        let seconds = ended_at.since(started_at).as_secs_f64();
         tracing::info!(
             "saved {} ({}) in {shown} in {seconds:.2} s",
             counted(saved.keys, "key"),
@@ -205,11 +205,11 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     }
     let save = &mut hub.persistence.status().save;
     save.running = None;
-    save.last_attempt = Some((started_ms, ended_ms));
+    save.last_attempt = Some((started_at, ended_at));
     save.error = result.as_ref().err().map(|error| format!("{error:#}"));
     save.failures += u64::from(result.is_err());
     let saved = result?;
-    save.succeeded_ms = ended_ms;
+    save.succeeded_at = ended_at;
     save.saved_changes = changes;
     save.file_bytes = saved.bytes;
     save.successes += 1;

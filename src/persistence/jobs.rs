@@ -15,6 +15,7 @@ use crate::file;
 use crate::redis::follow::local;
 use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
+use larder_base::clock::UnixTime;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
 use larder_hub::memory::allocator;
@@ -24,7 +25,7 @@ const CHECK: Duration = Duration::from_secs(1);
 /// The same while a request may wait for the end of a thread, which sends no notification.
 const THREAD_CHECK: Duration = Duration::from_millis(100);
 /// Pause after a failed snapshot before `save` starts another, as in Redis.
-const RETRY_MS: u64 = 5_000;
+const RETRY: Duration = Duration::from_secs(5);
 
 /// The thread that starts the work.
 pub struct JobRunner {
@@ -123,19 +124,20 @@ impl Jobs {
 
     /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that
     /// a crash does not bring the keys back.
-    fn needs_snapshot(&self, now_ms: u64) -> bool {
+    fn needs_snapshot(&self, now: UnixTime) -> bool {
         let config = self.hub.config.load();
         let save = self.hub.persistence.status().save.clone();
         let is_resting = save.error.is_some()
             && save
                 .last_attempt
-                .is_some_and(|(_, ended_ms)| now_ms < ended_ms + RETRY_MS);
+                .is_some_and(|(_, ended_at)| now < ended_at + RETRY);
         if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading)
         {
             return false;
         }
-        let seconds =
-            now_ms.saturating_sub(save.succeeded_ms.max(self.hub.process.started_ms)) / 1000;
+        let seconds = now
+            .since(save.succeeded_at.max(self.hub.process.started_at))
+            .as_secs();
         save.is_flushed
             || config.save.is_reached(
                 seconds,
@@ -147,7 +149,7 @@ impl Jobs {
         if self.hub.config.load().dir.is_empty() {
             return;
         }
-        let now_ms = self.hub.clock.wall_ms();
+        let now = self.hub.clock.unix_time();
         if self
             .save
             .as_ref()
@@ -158,10 +160,8 @@ impl Jobs {
         self.save = None;
         // CONFIG SET may have turned `save` off since the start.
         self.hub.retire_restart_file();
-        if self.needs_snapshot(now_ms) {
-            self.hub
-                .persistence
-                .request_save(SavePace::Background, now_ms);
+        if self.needs_snapshot(now) {
+            self.hub.persistence.request_save(SavePace::Background, now);
         }
         let Some((_, pace)) = self.hub.persistence.status().save.running else {
             return;

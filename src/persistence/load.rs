@@ -13,6 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::save::{JOURNAL_FIELD, KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
+use larder_base::clock::UnixTime;
 use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
@@ -194,7 +195,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
 
 /// The wall clock minus the boot clock.
 fn wall_offset_ms(hub: &Hub) -> i64 {
-    hub.clock.wall_ms().cast_signed() - (hub.clock.boot_ns() / 1_000_000).cast_signed()
+    hub.clock.wall_ms().cast_signed() - (hub.clock.boot_time().as_nanos() / 1_000_000).cast_signed()
 }
 
 /// Continues the journals of a cluster node, unless the load has lost keys, which they do not name.
@@ -493,7 +494,7 @@ impl Loader<'_> {
         let now_ms = self.hub.clock.wall_ms();
         if now_ms >= order.logged_ms + LOG_MS {
             order.logged_ms = now_ms;
-            if let Some(progress) = &persistence.load_progress(now_ms) {
+            if let Some(progress) = &persistence.load_progress(UnixTime::from_millis(now_ms)) {
                 tracing::info!("{progress}");
             }
         }

@@ -154,7 +154,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     };
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence
-        .begin_load(bytes.max(1), hub.clock.wall_ms());
+        .begin_load(bytes.max(1), hub.clock.unix_time());
     Ok(Some(Snapshot { file, bytes, path }))
 }
 
@@ -214,11 +214,11 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     }
     let status = hub.persistence.status().load;
     if !is_outdated {
-        let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
+        let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
         let evicted = hub.keyspace.removals().evicted;
         let age = saved_seconds.map_or_else(
             || "unknown".to_owned(),
-            |saved| duration((status.started_ms / 1000).saturating_sub(saved) * 1000),
+            |saved| duration((status.started_at.as_millis() / 1000).saturating_sub(saved) * 1000),
         );
         info!(
             "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted; the snapshot's age is {age}",

@@ -88,7 +88,7 @@ pub(crate) fn write_snapshot(
         Recipient::Successor => None,
         Recipient::Anyone => Some(
             hub.persistence
-                .lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms()),
+                .lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.unix_time()),
         ),
         Recipient::Other(rdb_version) => Some(rdb_version),
     };
@@ -198,9 +198,9 @@ fn write_keys(
     };
     let mut longest_step_ns = 0;
     loop {
-        let now_ms = hub.clock.wall_ms();
+        let now = hub.clock.unix_time();
         let is_wanted = |slot| {
-            let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_ns());
+            let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_time());
             let is_wanted = options
                 .node
                 .map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
@@ -211,23 +211,25 @@ fn write_keys(
         };
         // The system call is too slow for a snapshot at full speed.
         let began_ns = (options.pace == SavePace::Background).then(thread_cpu_ns);
-        let step = walk.step(now_ms, is_wanted, records).map_err(|_| {
-            let reason = "clients flushed or rewrote the keys of a slot while it was saved";
-            io::Error::new(io::ErrorKind::Interrupted, reason)
-        })?;
+        let step = walk
+            .step(now.as_millis(), is_wanted, records)
+            .map_err(|_| {
+                let reason = "clients flushed or rewrote the keys of a slot while it was saved";
+                io::Error::new(io::ErrorKind::Interrupted, reason)
+            })?;
         if let Some(version) = version {
             hub.persistence.check_version(
                 version,
                 &records.field_ttl_keys,
                 &hub.config.load(),
-                now_ms,
+                now,
             )?;
         }
         longest_step_ns =
             longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
             WalkStep::Done => {
-                hub.persistence.status().save.longest_step_ns = longest_step_ns;
+                hub.persistence.status().save.longest_step = Duration::from_nanos(longest_step_ns);
                 // They follow the keys, so that they also have the evictions during the walk.
                 for slot in options.node.iter().flat_map(|(_, saved)| saved.iter()) {
                     if let Some(journal) = hub.keyspace.saved_journal(slot) {

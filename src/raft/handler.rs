@@ -50,7 +50,7 @@ impl Consensus {
         }
         let vote_reply = |response| RaftReply::Vote {
             response,
-            contact_age_ns: contacts.age_except(leadership),
+            contact_age_ns: contacts.age_except(leadership).as_nanos() as u64,
         };
         let reply = match message.request {
             RaftRequest::Append(append) => {

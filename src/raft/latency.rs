@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use larder_base::clock::millis;
 use larder_base::lock::Mutex;
 use larder_cluster::health::{Bottleneck, TimeoutAdvice};
 
@@ -48,7 +49,7 @@ impl Consensus {
     /// Whether all recent answers of other voters were too slow for a leader. A lease takes up to
     /// three round trips, and is requested when three quarters of the last one are left.
     pub fn is_too_distant_to_lead(&self) -> bool {
-        self.shared.round_trips.shortest_ms() > self.shared.timing.node_timeout_ms / 4
+        self.shared.round_trips.shortest_ms() > millis(self.shared.timing.node_timeout) / 4
     }
 
     /// A longer node timeout, if this voter's disk or network is too slow for the present one.
@@ -69,7 +70,7 @@ impl Consensus {
         };
         let needed_ms = LATENCIES_PER_TIMEOUT * (write_ms + round_trip_ms);
         let has_elections = status.is_voter && status.voters.len() > 1;
-        (has_elections && needed_ms > shared.timing.node_timeout_ms).then(|| TimeoutAdvice {
+        (has_elections && needed_ms > millis(shared.timing.node_timeout)).then(|| TimeoutAdvice {
             bottleneck,
             timeout_ms: needed_ms.next_multiple_of(ADVICE_STEP_MS),
         })

@@ -8,7 +8,9 @@
 //! A contact is recorded before openraft sees it, and read after openraft has voted, so no vote
 //! misses one. A time that is too late only makes a failover slower.
 
-use larder_base::clock::Clock;
+use std::time::Duration;
+
+use larder_base::clock::{BootTime, Clock};
 use larder_base::lock::Mutex;
 use larder_cluster::generation::Term;
 use larder_cluster::id::NodeId;
@@ -17,7 +19,7 @@ use larder_cluster::id::NodeId;
 /// term.
 pub(super) type Leadership = (Term, NodeId);
 
-/// The contacts of one node with leaders, including itself. Times are those of [`Clock::boot_ns`].
+/// The contacts of one node with leaders, including itself.
 pub(super) struct LeaderContacts {
     clock: Clock,
     times: Mutex<Times>,
@@ -26,9 +28,9 @@ pub(super) struct LeaderContacts {
 struct Times {
     /// The last contact. It is kept apart, because a new leader asks only for the contacts with
     /// others.
-    last: Option<(Leadership, u64)>,
+    last: Option<(Leadership, BootTime)>,
     /// No contact with any other leadership was later.
-    others_ns: u64,
+    others: BootTime,
 }
 
 impl LeaderContacts {
@@ -38,7 +40,7 @@ impl LeaderContacts {
         Self {
             times: Mutex::new(Times {
                 last: None,
-                others_ns: clock.boot_ns(),
+                others: clock.boot_time(),
             }),
             clock,
         }
@@ -47,36 +49,32 @@ impl LeaderContacts {
     /// Records that this node is about to answer a leader, or to confirm its own leadership.
     pub(super) fn record(&self, leadership: Leadership) {
         let mut times = self.times.lock();
-        times.others_ns = times.latest_except(leadership);
-        times.last = Some((leadership, self.clock.boot_ns()));
+        times.others = times.latest_except(leadership);
+        times.last = Some((leadership, self.clock.boot_time()));
     }
 
-    /// Records a contact of another node, which was at least `age_ns` ago.
-    pub(super) fn record_age(&self, age_ns: u64) {
+    /// Records a contact of another node, which was at least `age` ago.
+    pub(super) fn record_age(&self, age: Duration) {
         let mut times = self.times.lock();
-        times.others_ns = times
-            .others_ns
-            .max(self.clock.boot_ns().saturating_sub(age_ns));
+        times.others = times.others.max(self.clock.boot_time() - age);
     }
 
     /// The time of the last contact with any other leadership.
-    pub(super) fn latest_except(&self, leadership: Leadership) -> u64 {
+    pub(super) fn latest_except(&self, leadership: Leadership) -> BootTime {
         self.times.lock().latest_except(leadership)
     }
 
     /// The age of that contact, which means the same on the clock of another node.
-    pub(super) fn age_except(&self, leadership: Leadership) -> u64 {
-        self.clock
-            .boot_ns()
-            .saturating_sub(self.latest_except(leadership))
+    pub(super) fn age_except(&self, leadership: Leadership) -> Duration {
+        self.clock.boot_time().since(self.latest_except(leadership))
     }
 }
 
 impl Times {
-    fn latest_except(&self, leadership: Leadership) -> u64 {
+    fn latest_except(&self, leadership: Leadership) -> BootTime {
         match self.last {
-            Some((last, at_ns)) if last != leadership => self.others_ns.max(at_ns),
-            _ => self.others_ns,
+            Some((last, at)) if last != leadership => self.others.max(at),
+            _ => self.others,
         }
     }
 }

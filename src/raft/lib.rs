@@ -42,7 +42,7 @@ use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError,
 use openraft::{Config, LinearizerOption, ReadPolicy, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
-use larder_base::clock::Clock;
+use larder_base::clock::{BootTime, Clock, millis};
 use larder_base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
@@ -70,20 +70,20 @@ pub use storage::{RaftStorage, WriteMode};
 /// Election timing, derived from the node timeout.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// `cluster-node-timeout`; at least [`Timing::MIN_MS`].
-    pub node_timeout_ms: u64,
-    /// Shortens a pause of these milliseconds so that it ends when the node wakes for other work.
-    pub align_pause: fn(u64) -> Duration,
+    /// `cluster-node-timeout`; at least [`Timing::MIN`].
+    pub node_timeout: Duration,
+    /// Shortens a pause so that it ends when the node wakes for other work.
+    pub align_pause: fn(Duration) -> Duration,
 }
 
 impl Timing {
     /// Shortest node timeout with which elections work.
-    const MIN_MS: u64 = 100;
+    const MIN: Duration = Duration::from_millis(100);
     /// A short node timeout makes no disk faster.
     const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
     fn node_timeout(self) -> Duration {
-        Duration::from_millis(self.node_timeout_ms.max(Self::MIN_MS))
+        self.node_timeout.max(Self::MIN)
     }
 
     /// Time limit of a step that waits for the disks of the voters.
@@ -92,12 +92,12 @@ impl Timing {
     }
 
     /// Longest time between two messages of a leader to each follower.
-    fn heartbeat_ms(self) -> u64 {
-        self.node_timeout().as_millis() as u64 / 10
+    fn heartbeat(self) -> Duration {
+        self.node_timeout() / 10
     }
 
     fn heartbeat_pause(self) -> Duration {
-        (self.align_pause)(self.heartbeat_ms())
+        (self.align_pause)(self.heartbeat())
     }
 
     /// Time after its last message during which followers trust a leader and refuse other
@@ -114,12 +114,12 @@ impl Timing {
     /// and one election timeout. That is 1/2 to 2/3 of a node timeout after the last heartbeat. A
     /// lease has 3/4 of it left at any time, so the other nodes get their next one without a gap.
     fn config(self) -> Config {
-        let total = self.node_timeout().as_millis() as u64;
+        let total = millis(self.node_timeout());
         Config {
             cluster_name: "larder".to_owned(),
-            heartbeat_interval: self.heartbeat_ms(),
-            election_timeout_min: self.election_timeout_min().as_millis() as u64,
-            election_timeout_max: self.leader_stickiness().as_millis() as u64,
+            heartbeat_interval: millis(self.heartbeat()),
+            election_timeout_min: millis(self.election_timeout_min()),
+            election_timeout_max: millis(self.leader_stickiness()),
             install_snapshot_timeout: total,
             max_payload_entries: RAFT_LOG_BATCH as u64,
             replication_lag_threshold: 4 * RAFT_SNAPSHOT_ENTRIES,
@@ -401,16 +401,15 @@ impl Consensus {
         })
     }
 
-    /// For the leader of `term`: no lease of an earlier leader began after this time of
-    /// [`Clock::boot_ns`] (rule R4).
-    pub fn earlier_leases_ns(&self, term: Term) -> u64 {
+    /// For the leader of `term`: no lease of an earlier leader began after this time (rule R4).
+    pub fn earlier_leases(&self, term: Term) -> BootTime {
         self.shared.leader_contacts.latest_except((term, self.id()))
     }
 
-    /// Moves [that time](Self::earlier_leases_ns) to the present, because no vote tells of the
+    /// Moves [that time](Self::earlier_leases) to the present, because no vote tells of the
     /// leases of another generation.
     pub fn assume_earlier_leases(&self) {
-        self.shared.leader_contacts.record_age(0);
+        self.shared.leader_contacts.record_age(Duration::ZERO);
     }
 
     /// Transfers leadership to the most up-to-date of these voters, and waits until another node

@@ -362,7 +362,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Only the voters of the quorum matter. One that refuses may still hear a leader
                 // that has no quorum.
                 if response.vote_granted {
-                    self.leader_contacts.record_age(contact_age_ns);
+                    self.leader_contacts
+                        .record_age(Duration::from_nanos(contact_age_ns));
                 }
                 Ok(response)
             }

@@ -11,6 +11,7 @@
 
 use std::path::Path;
 
+use larder_base::clock::UnixTime;
 use larder_base::format::FormatLevels;
 use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
@@ -28,12 +29,12 @@ pub fn open(
     dir: Option<&Path>,
     mode: WriteMode,
     known: FormatLevels,
-    wall_ms: u64,
+    now: UnixTime,
     rng: &mut Rng,
 ) -> Result<RaftStorage, StateFileError> {
     let new_id = NodeId::random(rng);
     match dir {
-        Some(dir) => RaftStorage::open_directory(dir, mode, known, new_id, wall_ms),
+        Some(dir) => RaftStorage::open_directory(dir, mode, known, new_id, now.as_millis()),
         None => Ok(RaftStorage::in_memory(new_id)),
     }
 }

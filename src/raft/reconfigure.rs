@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 
-use larder_base::limits::DEMOTION_NOTICE_MAX_MS;
+use larder_base::limits::DEMOTION_NOTICE_MAX;
 use larder_cluster::id::NodeId;
 use larder_cluster::voters::VoterCandidate;
 
@@ -171,8 +171,8 @@ impl Consensus {
                 .all(|id| replicated_index(metrics, *id) >= goal)
         };
         // A former voter may have stopped already. It is removed all the same.
-        let limit = Duration::from_millis(DEMOTION_NOTICE_MAX_MS);
-        let _ = tokio::time::timeout(limit, self.wait_for_metrics(are_informed)).await;
+        let _ =
+            tokio::time::timeout(DEMOTION_NOTICE_MAX, self.wait_for_metrics(are_informed)).await;
         self.change_membership(MembershipChange::RemoveNodes(unwanted), false)
             .await
     }

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
@@ -102,7 +101,7 @@ pub(super) fn watch_metrics(
                     silence.set(sleep(timing.leader_stickiness()));
                     // A confirmation was a heartbeat to each voter.
                     if !has_learners {
-                        period.set(sleep(Duration::from_millis(timing.heartbeat_ms())));
+                        period.set(sleep(timing.heartbeat()));
                     }
                 }
                 () = &mut silence, if is_heard => is_heard = false,

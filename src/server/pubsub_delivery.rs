@@ -41,7 +41,7 @@ pub(crate) async fn deliver(context: Rc<WorkerContext>) {
 /// Delivers one batch. Returns whether more messages may be left.
 fn deliver_some(hub: &Hub, scope: Scope, records: &mut Records<'_>) -> bool {
     let limits = hub.config.load().client_output_buffer_limit;
-    let now_ms = hub.clock.wall_ms();
+    let now = hub.clock.unix_time();
     let mut receivers = 0;
     for _ in 0..PUBSUB_DELIVERY_MESSAGES {
         // An invalid record also ends the batch.
@@ -53,16 +53,16 @@ fn deliver_some(hub: &Hub, scope: Scope, records: &mut Records<'_>) -> bool {
                 hub.persistence
                     .replica_feed
                     .publish("PUBLISH", channel, message);
-                hub.pubsub.publish(channel, message, &limits, now_ms)
+                hub.pubsub.publish(channel, message, &limits, now)
             }
             Scope::Events => hub.pubsub.publish_to(
                 |client| client.has(flag::GATEWAY),
                 channel,
                 message,
                 &limits,
-                now_ms,
+                now,
             ),
-            Scope::Shard => hub.pubsub.publish_shard(channel, message, &limits, now_ms),
+            Scope::Shard => hub.pubsub.publish_shard(channel, message, &limits, now),
         };
         if receivers >= PUBSUB_DELIVERY_SUBSCRIBERS {
             break;

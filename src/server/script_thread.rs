@@ -9,11 +9,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::thread;
-use std::time::Duration;
 
 use tracing::error;
 
-use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
+use larder_base::limits::MIGRATION_PAUSE_RETRY;
 use larder_cluster::routing::SlotLocation;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::RunMode;
@@ -89,7 +88,7 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
             is_done = false;
             break;
         }
-        thread::sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS));
+        thread::sleep(MIGRATION_PAUSE_RETRY);
         worker.refresh_now();
     }
     if !worker.state.ready_keys.is_empty() {

@@ -11,7 +11,6 @@
 use std::io;
 use std::process;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -109,10 +108,7 @@ pub async fn leave_cluster(hub: &Hub) {
     } else {
         MembershipState::Draining
     };
-    let now_ms = hub.clock.boot_ns() / 1_000_000;
-    hub.shutdown_signal
-        .progress_ms
-        .store(now_ms, Ordering::Relaxed);
+    hub.shutdown_signal.record_progress(hub.clock.boot_time());
     let outcome = match hub.cluster.request(AdminRequest::ShutDown(state)) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
@@ -135,10 +131,10 @@ pub async fn leave_cluster(hub: &Hub) {
 
 async fn until_drain_stalls(hub: &Hub) {
     loop {
-        let deadline_ms = hub.shutdown_signal.drain_deadline_ms(&hub.config.load());
-        match deadline_ms.saturating_sub(hub.clock.boot_ns() / 1_000_000) {
-            0 => return,
-            left_ms => sleep(Duration::from_millis(left_ms)).await,
+        let deadline = hub.shutdown_signal.drain_deadline(&hub.config.load());
+        match deadline.since(hub.clock.boot_time()) {
+            Duration::ZERO => return,
+            left => sleep(left).await,
         }
     }
 }

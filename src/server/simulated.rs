@@ -55,7 +55,7 @@ pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream
         let Some(stream) = accepted else { return };
 
         let new = NewClient {
-            now_ms: hub.clock.wall_ms(),
+            now: hub.clock.unix_time(),
             ..NewClient::default()
         };
         let Some(client) = hub

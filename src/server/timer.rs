@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::worker::WorkerHandle;
+use larder_base::clock::UnixTime;
 use larder_hub::Hub;
 use larder_hub::stats::rates::Throughput;
 use larder_store::maintenance;
@@ -54,7 +55,9 @@ pub(crate) fn run(
             hub.process.resident.tick(&hub.keyspace);
             hub.record_floods(false);
         }
-        hub.stats.rates.sample(now_ms, || throughput(hub));
+        hub.stats
+            .rates
+            .sample(UnixTime::from_millis(now_ms), || throughput(hub));
         // Replication, the load of a snapshot and maintenance change the memory usage without any
         // worker.
         let memory = (
@@ -83,14 +86,15 @@ fn maintain(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> bool {
     if hub.process.background_paused.load(Ordering::Relaxed) {
         return false;
     }
-    let may_remove = || hub.clients.paused(now_ms).is_none();
+    let now = UnixTime::from_millis(now_ms);
+    let may_remove = || hub.clients.paused(now).is_none();
     let mut has_backlog = false;
     for (index, worker) in workers.iter().enumerate() {
         if maintenance::visit_shards(&hub.keyspace, index, workers.len(), now_ms, may_remove) {
             worker.backlog.notify_one();
             has_backlog = true;
         }
-        hub.finish_maintenance(index, now_ms);
+        hub.finish_maintenance(index, now);
     }
     has_backlog
 }

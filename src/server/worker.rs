@@ -33,8 +33,9 @@ use crate::pubsub_delivery;
 use crate::replacement::InheritedState;
 use crate::threads::Threads;
 use crate::timer::Rest;
+use larder_base::clock::UnixTime;
 use larder_base::limits::{
-    CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER_MS, WAKE_BATCH, YIELDS_PER_TICK,
+    CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH, YIELDS_PER_TICK,
 };
 use larder_base::lock::Mutex;
 use larder_command::core::context::WorkerLocal;
@@ -246,13 +247,13 @@ impl WorkerContext {
     /// Checks the next `count` connections. Closes those that are idle, closing, unauthenticated or
     /// over their output limit for too long. Returns the time until which those connections need no
     /// further check, unless they are polled.
-    fn enforce_client_limits(&self, count: usize, now_ms: u64) -> u64 {
+    fn enforce_client_limits(&self, count: usize, now: UnixTime) -> UnixTime {
         let config = self.hub.config.load();
-        let timeout_ms = config.timeout.saturating_mul(1000);
-        let auth_ms = config.auth_timeout * 1000;
+        let timeout = Duration::from_secs(config.timeout);
+        let auth_timeout = Duration::from_secs(config.auth_timeout);
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
-        let mut due_ms = u64::MAX;
+        let mut due = UnixTime::MAX;
         for _ in 0..count.min(connections.len()) {
             let Some(entry) = connections.pop_front() else {
                 break;
@@ -261,15 +262,16 @@ impl WorkerContext {
                 continue;
             };
             let client = &slot.client;
-            let idle_ms = client.idle_ms(now_ms);
+            let idle = client.idle_time(now);
             let may_be_idle = client.has(
                 flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE,
             );
-            let can_time_out = timeout_ms > 0 && !may_be_idle;
+            let can_time_out = !timeout.is_zero() && !may_be_idle;
             let needs_password =
                 client.has(flag::AWAITS_AUTH) && !self.hub.allows_anonymous_discovery(client);
-            let must_log_in = auth_ms > 0 && (needs_password || client.has(flag::HANDSHAKE));
-            let is_late = must_log_in && now_ms > client.connected_ms + auth_ms;
+            let must_log_in =
+                !auth_timeout.is_zero() && (needs_password || client.has(flag::HANDSHAKE));
+            let is_late = must_log_in && now > client.connected_at + auth_timeout;
             self.hub.count_client_memory(client, &config);
             if is_late {
                 self.hub.audit(
@@ -278,29 +280,29 @@ impl WorkerContext {
                     "did not authenticate within auth-timeout",
                 );
             }
-            if is_late || client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
+            if is_late || client.has(flag::CLOSING) && idle > CLOSE_LINGER {
                 client.kill();
-            } else if can_time_out && idle_ms > timeout_ms {
+            } else if can_time_out && idle > timeout {
                 client.signal(signal::IDLE);
             } else if client.exceeds_output_limit(
                 client.unsent_bytes(),
                 client.output_limit(limits),
-                now_ms,
+                now,
             ) {
                 client.kill_for_output_limit();
             }
             if client.has(flag::CLOSING) || client.unsent_bytes() > 0 {
-                due_ms = now_ms;
+                due = now;
             }
             if must_log_in {
-                due_ms = due_ms.min(client.connected_ms + auth_ms);
+                due = due.min(client.connected_at + auth_timeout);
             }
             if can_time_out {
-                due_ms = due_ms.min(now_ms.saturating_add(timeout_ms.saturating_sub(idle_ms)));
+                due = due.min(now + timeout.saturating_sub(idle));
             }
             connections.push_back(entry);
         }
-        due_ms
+        due
     }
 }
 
@@ -330,9 +332,11 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
             .div_ceil(CLIENT_CHECK_SLICES);
         for _ in 0..CLIENT_CHECK_SLICES {
             sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-            rest.until_ms = rest
-                .until_ms
-                .min(context.enforce_client_limits(count, hub.clock.wall_ms()));
+            rest.until_ms = rest.until_ms.min(
+                context
+                    .enforce_client_limits(count, hub.clock.unix_time())
+                    .as_millis(),
+            );
             context.end_remaining_subscriptions().await;
         }
         balancer.balance(&context);
@@ -361,17 +365,21 @@ async fn run_maintenance(context: Rc<WorkerContext>) {
     loop {
         context.handle().backlog.notified().await;
         while !hub.process.background_paused.load(Ordering::Relaxed) {
-            let now_ms = hub.clock.wall_ms();
+            let now = hub.clock.unix_time();
             let started_ns = hub.clock.mono_ns();
-            let may_remove = || hub.clients.paused(now_ms).is_none();
-            let pause_ms =
-                maintenance.tick(&hub.keyspace, now_ms, || hub.clock.mono_ns(), may_remove);
-            hub.finish_maintenance(context.index, now_ms);
+            let may_remove = || hub.clients.paused(now).is_none();
+            let pause_ms = maintenance.tick(
+                &hub.keyspace,
+                now.as_millis(),
+                || hub.clock.mono_ns(),
+                may_remove,
+            );
+            hub.finish_maintenance(context.index, now);
             let elapsed_ns = hub.clock.mono_ns().saturating_sub(started_ns);
             let threshold_ms = hub.config.load().latency_monitor_threshold;
             hub.stats
                 .latency
-                .record("expire-cycle", threshold_ms, elapsed_ns, now_ms);
+                .record("expire-cycle", threshold_ms, elapsed_ns, now);
             match pause_ms {
                 None => break,
                 // The runtime polls the sockets in between.

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use larder::app;
+use larder::base::clock::UnixTime;
 use larder::base::slot::slot_of;
 use larder::base::text::counted;
 use larder::config::Config;
@@ -184,7 +185,7 @@ fn only_loaded_keys_are_served_during_a_load() {
     let mut fails =
         |line: &str| server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' '))));
     assert!(slot_of(b"b") < slot_of(b"c") && slot_of(b"c") < slot_of(b"a") && !fails("SET a 1"));
-    hub.persistence.begin_load(1_000, 0);
+    hub.persistence.begin_load(1_000, UnixTime::ZERO);
     hub.persistence.set_loaded_slots(slot_of(b"c").number());
     for line in ["INFO", "GET b", "SET b 1", "GET a", "MGET a b"] {
         assert!(!fails(line), "{line}");

@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use larder::base::clock::UnixTime;
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
@@ -109,11 +111,11 @@ fn cluster_node() -> Arc<Hub> {
         .install_view(Arc::new(RoutingView::new(Arc::new(table), ids[0])));
     hub.cluster
         .router
-        .extend_lease(hub.clock.boot_ns() + 1_500_000_000);
+        .extend_lease(hub.clock.boot_time() + Duration::from_millis(1500));
     let peer = |&id| PeerStatus {
         id,
         alive: true,
-        last_heard_ms: 0,
+        last_heard: UnixTime::ZERO,
         table_version: 0,
     };
     hub.cluster.set_status(NodeStatus {
@@ -125,7 +127,7 @@ fn cluster_node() -> Arc<Hub> {
         term: 7,
         peers: ids[2..].iter().map(peer).collect(),
         reachable: ids[2..].to_vec(),
-        replica_lag_ms: 250,
+        replica_lag: Duration::from_millis(250),
         dropped: vec![("wrong_secret", 6), ("unknown_protocol", 0)],
         ..NodeStatus::default()
     });
@@ -138,7 +140,7 @@ fn cluster_node() -> Arc<Hub> {
     ] {
         counter.store(count, Ordering::Relaxed);
     }
-    hub.cluster.record_pause(20_000);
+    hub.cluster.record_pause(Duration::from_micros(20));
     hub.stats.workers[0].redirects.add(17);
     hub.stats.workers[0].gateway_remote.add(23);
     hub

@@ -32,7 +32,7 @@ pub fn client_of(hub: &Hub) -> Arc<Client> {
         unix: false,
         worker: 0,
         descriptor: 0,
-        now_ms: hub.clock.wall_ms(),
+        now: hub.clock.unix_time(),
     };
     hub.clients
         .register(new, CLIENTS_MAX)

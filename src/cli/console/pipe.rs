@@ -12,7 +12,7 @@ use anyhow::Context;
 use crate::console::render::{contents, error_text};
 use crate::console::session::SessionOptions;
 use crate::output::{complain, print};
-use larder_base::clock::system_boot_ns;
+use larder_base::clock::system_boot_time;
 use larder_base::rng::Rng;
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -36,7 +36,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
     let mut is_all_sent = false;
     let mut replies = 0u64;
     let mut errors = 0u64;
-    let mut active_ns = system_boot_ns();
+    let mut active_at = system_boot_time();
     let mut has_last_reply = false;
     while !(has_last_reply && is_all_sent) {
         if sent == chunk.len() && !is_all_sent {
@@ -67,10 +67,8 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
         let written = written?;
         sent += written;
         if written > 0 || replies > replies_before {
-            active_ns = system_boot_ns();
-        } else if is_all_sent
-            && !timeout.is_zero()
-            && Duration::from_nanos(system_boot_ns() - active_ns) > timeout
+            active_at = system_boot_time();
+        } else if is_all_sent && !timeout.is_zero() && system_boot_time().since(active_at) > timeout
         {
             complain(&format!(
                 "No replies for {} seconds: exiting.",

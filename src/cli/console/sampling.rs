@@ -8,7 +8,7 @@ use anyhow::bail;
 use crate::console::render::{Style, contents, error_text};
 use crate::console::session::SessionOptions;
 use crate::output::{complain, print, print_raw};
-use larder_base::clock::system_boot_ns;
+use larder_base::clock::system_boot_time;
 use larder_base::text::human_memory;
 use larder_client::connection::{ServerConnection, fields_of};
 
@@ -145,14 +145,14 @@ pub(super) fn latency(
         DEFAULT_INTERVAL
     });
     let mut latencies = Latencies::default();
-    let mut start_ns = system_boot_ns();
+    let mut start = system_boot_time();
     loop {
-        let sent_ns = system_boot_ns();
+        let sent_at = system_boot_time();
         ask(&mut connection, options, "PING");
-        let now_ns = system_boot_ns();
+        let now = system_boot_time();
         // Whole milliseconds of the clock, so that the mean of many short times is right.
-        latencies.add(now_ns / 1_000_000 - sent_ns / 1_000_000);
-        let elapsed = Duration::from_nanos(now_ns - start_ns);
+        latencies.add(now.as_nanos() / 1_000_000 - sent_at.as_nanos() / 1_000_000);
+        let elapsed = now.since(start);
         if has_history || style == Style::Typed {
             print_raw(latencies.text(style).as_bytes())?;
         } else if elapsed > interval {
@@ -161,7 +161,7 @@ pub(super) fn latency(
         if has_history && elapsed > interval {
             print(format!(" -- {:.2} seconds range\n", elapsed.as_secs_f64()).as_bytes())?;
             latencies = Latencies::default();
-            start_ns = now_ns;
+            start = now;
         }
         thread::sleep(PING_PAUSE);
     }

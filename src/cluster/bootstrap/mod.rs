@@ -8,7 +8,7 @@
 //! - A later process of the proposer with the same data directory reports that no cluster was
 //!   created.
 //! - The proposer has no data directory, is not visible, and another process has its address. Or
-//!   that address has been no seed's for [`BootstrapConfig::missing_nodes_timeout_ms`]. The
+//!   that address has been no seed's for [`BootstrapConfig::missing_nodes_timeout`]. The
 //!   proposer's state is lost then, but others may know that it created a cluster. So later
 //!   promises of this node count as not durable.
 //!
@@ -26,7 +26,7 @@
 //!   data directories go on if they are a majority of all seeds. Others wait until the name
 //!   resolves or the operator removes it. If no seed has ever resolved, no cluster is created.
 //! - A node with `expected_nodes` of 1 does not know whether others exist. If it has seeds or sees
-//!   peers, it listens for [`BootstrapConfig::discovery_ms`] first. Members of the cluster of its
+//!   peers, it listens for [`BootstrapConfig::discovery`] first. Members of the cluster of its
 //!   previous process try its address in that time, and it joins them. Without seeds and peers it
 //!   creates the cluster at once.
 //!
@@ -49,20 +49,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::id::{ClusterId, NodeId};
 use super::voters::voter_count;
-use larder_base::limits::{GOSSIP_SEED_PERIOD_MS, PEER_BACKOFF_MS};
+use larder_base::clock::BootTime;
+use larder_base::limits::{GOSSIP_SEED_PERIOD, PEER_BACKOFF};
 
 /// Time after which a majority goes on without the missing nodes.
-pub const MISSING_NODES_TIMEOUT_MS: u64 = 30_000;
+pub const MISSING_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a node that expects no others listens for them. Each of them tries a seed in the
 /// first part, and again in the second part if the seed was unreachable.
-pub const DISCOVERY_MS: u64 = GOSSIP_SEED_PERIOD_MS + *PEER_BACKOFF_MS.end();
+pub const DISCOVERY: Duration = GOSSIP_SEED_PERIOD.saturating_add(*PEER_BACKOFF.end());
 /// Interval at which unanswered messages are repeated.
-pub const RETRY_MS: u64 = 500;
+pub const RETRY: Duration = Duration::from_millis(500);
 
 /// Identity of this process and parameters of the bootstrap.
 #[derive(Clone, Debug)]
@@ -77,12 +79,12 @@ pub struct BootstrapConfig {
     pub durable: bool,
     /// Number of nodes that create the cluster (`cluster-bootstrap-expect`); 0 means 1.
     pub expected_nodes: usize,
-    /// [`MISSING_NODES_TIMEOUT_MS`], except in tests.
-    pub missing_nodes_timeout_ms: u64,
-    /// [`DISCOVERY_MS`], except in tests.
-    pub discovery_ms: u64,
-    /// [`RETRY_MS`], except in tests.
-    pub retry_ms: u64,
+    /// [`MISSING_NODES_TIMEOUT`], except in tests.
+    pub missing_nodes_timeout: Duration,
+    /// [`DISCOVERY`], except in tests.
+    pub discovery: Duration,
+    /// [`RETRY`], except in tests.
+    pub retry: Duration,
 }
 
 /// Another live node, as gossip reports it.
@@ -201,11 +203,11 @@ pub enum BootstrapAction {
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     config: BootstrapConfig,
-    started_ms: u64,
+    started_at: BootTime,
     /// Next time at which unanswered messages are repeated.
-    retry_at_ms: u64,
+    retry_at: BootTime,
     /// When the proposer that holds this node's promise was last visible.
-    proposer_seen_ms: u64,
+    proposer_seen_at: BootTime,
     /// Number of rounds that this process has started.
     rounds: u64,
     persisted: PersistedState,
@@ -218,12 +220,12 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     /// Starts the bootstrap of a process with the state that its predecessor persisted last.
-    pub fn new(config: BootstrapConfig, persisted: PersistedState, now_ms: u64) -> Self {
+    pub fn new(config: BootstrapConfig, persisted: PersistedState, now: BootTime) -> Self {
         Self {
             config,
-            started_ms: now_ms,
-            retry_at_ms: now_ms,
-            proposer_seen_ms: now_ms,
+            started_at: now,
+            retry_at: now,
+            proposer_seen_at: now,
             rounds: 0,
             persisted,
             promises: None,
@@ -257,8 +259,8 @@ impl Bootstrap {
         Some(out)
     }
 
-    /// Evaluates the view. Call it when the view changes, and every [`BootstrapConfig::retry_ms`].
-    pub fn tick(&mut self, now_ms: u64, view: BootstrapView<'_>) -> Vec<BootstrapAction> {
+    /// Evaluates the view. Call it when the view changes, and every [`BootstrapConfig::retry`].
+    pub fn tick(&mut self, now: BootTime, view: BootstrapView<'_>) -> Vec<BootstrapAction> {
         let mut out = Vec::new();
         if self.done {
             return out;
@@ -269,22 +271,22 @@ impl Bootstrap {
             out.push(BootstrapAction::Join { cluster });
             return out;
         }
-        self.release_if_proposer_lost(now_ms, view, &mut out);
+        self.release_if_proposer_lost(now, view, &mut out);
         let is_lowest = self.is_lowest_seed(view);
         if self.promises.is_some() && !is_lowest {
             self.abort_round(view, &mut out);
         } else if self.promises.is_none() && is_lowest && self.persisted.promise.is_none() {
-            self.start_round(now_ms, &mut out);
+            self.start_round(now, &mut out);
         }
-        self.resend(now_ms, view, &mut out);
-        self.bootstrap_if_ready(now_ms, view, &mut out);
+        self.resend(now, view, &mut out);
+        self.bootstrap_if_ready(now, view, &mut out);
         out
     }
 
     /// Handles a message from another node.
     pub fn receive(
         &mut self,
-        now_ms: u64,
+        now: BootTime,
         view: BootstrapView<'_>,
         from: SenderIdentity,
         message: BootstrapMessage,
@@ -307,7 +309,7 @@ impl Bootstrap {
                     address,
                     durable,
                 };
-                self.handle_request(now_ms, view, request, &mut out);
+                self.handle_request(now, view, request, &mut out);
             }
             BootstrapMessage::Promise {
                 incarnation,
@@ -318,7 +320,7 @@ impl Bootstrap {
                 match &mut self.promises {
                     Some(promises) if current => {
                         promises.insert(from.id, durable);
-                        self.bootstrap_if_ready(now_ms, view, &mut out);
+                        self.bootstrap_if_ready(now, view, &mut out);
                     }
                     // The round was aborted. This process does not know the rounds of a later
                     // process with the same id.
@@ -423,7 +425,7 @@ impl Bootstrap {
     }
 
     /// Starts a round with a promise to itself.
-    fn start_round(&mut self, now_ms: u64, out: &mut Vec<BootstrapAction>) {
+    fn start_round(&mut self, now: BootTime, out: &mut Vec<BootstrapAction>) {
         self.rounds += 1;
         let BootstrapConfig {
             id,
@@ -443,7 +445,7 @@ impl Bootstrap {
             out,
         );
         self.promises = Some(BTreeMap::new());
-        self.retry_at_ms = now_ms;
+        self.retry_at = now;
     }
 
     /// Ends the round, so that its promises never count, and releases them. A node that this
@@ -472,7 +474,7 @@ impl Bootstrap {
 
     fn handle_request(
         &mut self,
-        now_ms: u64,
+        now: BootTime,
         view: BootstrapView<'_>,
         request: Promise,
         out: &mut Vec<BootstrapAction>,
@@ -483,7 +485,7 @@ impl Bootstrap {
         if self.promises.is_some() && request.proposer < self.config.id {
             self.abort_round(view, out);
         }
-        self.release_if_proposer_lost(now_ms, view, out);
+        self.release_if_proposer_lost(now, view, out);
         let accept = match self.persisted.promise {
             None => true,
             // It is the same round, or a later one after the proposer aborted this one.
@@ -492,7 +494,7 @@ impl Bootstrap {
             }
         };
         if accept {
-            self.proposer_seen_ms = now_ms;
+            self.proposer_seen_at = now;
             self.set_promise(Some(request), out);
             self.send_promise(request, out);
         }
@@ -522,7 +524,7 @@ impl Bootstrap {
     /// with a data directory is asked instead, by repeating the promise.
     fn release_if_proposer_lost(
         &mut self,
-        now_ms: u64,
+        now: BootTime,
         view: BootstrapView<'_>,
         out: &mut Vec<BootstrapAction>,
     ) {
@@ -534,15 +536,15 @@ impl Bootstrap {
                 self.set_promise(None, out);
             }
         } else if view.peers.iter().any(|peer| peer.id == promise.proposer) {
-            self.proposer_seen_ms = now_ms;
+            self.proposer_seen_at = now;
         } else if !promise.durable {
             let replaced = view
                 .peers
                 .iter()
                 .any(|peer| peer.address == promise.address);
-            let unseen_ms = now_ms.saturating_sub(self.proposer_seen_ms);
+            let unseen_for = now.since(self.proposer_seen_at);
             let address_dropped = !self.seeds(view).contains(&promise.address)
-                && unseen_ms >= self.config.missing_nodes_timeout_ms;
+                && unseen_for >= self.config.missing_nodes_timeout;
             if replaced || address_dropped {
                 self.persisted.has_revoked_promise = true;
                 self.set_promise(None, out);
@@ -552,11 +554,11 @@ impl Bootstrap {
 
     /// Repeats unanswered messages. A proposer asks the nodes that have not promised. Other nodes
     /// repeat their promise, to learn whether it still counts.
-    fn resend(&mut self, now_ms: u64, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
-        if now_ms < self.retry_at_ms {
+    fn resend(&mut self, now: BootTime, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
+        if now < self.retry_at {
             return;
         }
-        self.retry_at_ms = now_ms + self.config.retry_ms;
+        self.retry_at = now + self.config.retry;
         match (&self.promises, self.persisted.promise) {
             (Some(promises), _) => {
                 let message = BootstrapMessage::RequestPromise {
@@ -585,18 +587,18 @@ impl Bootstrap {
     }
 
     /// Time after the start before which this node must not create a cluster.
-    fn bootstrap_delay_ms(&self, view: BootstrapView<'_>) -> u64 {
+    fn bootstrap_delay(&self, view: BootstrapView<'_>) -> Duration {
         let is_alone = view.seeds.is_empty() && view.peers.is_empty();
         match view.unresolved_names {
-            0 if self.config.expected_nodes > 1 || is_alone => 0,
-            0 => self.config.discovery_ms,
-            _ => self.config.missing_nodes_timeout_ms,
+            0 if self.config.expected_nodes > 1 || is_alone => Duration::ZERO,
+            0 => self.config.discovery,
+            _ => self.config.missing_nodes_timeout,
         }
     }
 
     fn bootstrap_if_ready(
         &mut self,
-        now_ms: u64,
+        now: BootTime,
         view: BootstrapView<'_>,
         out: &mut Vec<BootstrapAction>,
     ) {
@@ -617,8 +619,8 @@ impl Bootstrap {
                 .get(&peer.id)
                 .map(|&durable| (peer.id, peer.address, durable))
         }));
-        let waited_ms = now_ms.saturating_sub(self.started_ms);
-        if waited_ms < self.bootstrap_delay_ms(view) {
+        let waited = now.since(self.started_at);
+        if waited < self.bootstrap_delay(view) {
             return;
         }
         let seeds = self.seeds(view);
@@ -629,7 +631,7 @@ impl Bootstrap {
             &seeds,
             all_seeds,
             expected_nodes,
-            waited_ms >= self.config.missing_nodes_timeout_ms,
+            waited >= self.config.missing_nodes_timeout,
         ) {
             return;
         }

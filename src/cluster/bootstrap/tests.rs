@@ -8,14 +8,16 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::super::voters::voter_count;
 use super::{
     Bootstrap, BootstrapAction, BootstrapConfig, BootstrapMessage, BootstrapPeer, BootstrapView,
     PersistedState, SenderIdentity,
 };
-use super::{DISCOVERY_MS, MISSING_NODES_TIMEOUT_MS, RETRY_MS};
+use super::{DISCOVERY, MISSING_NODES_TIMEOUT, RETRY};
 use crate::id::{ClusterId, NodeId};
+use larder_base::clock::{BootTime, millis};
 use larder_base::rng::Rng;
 
 /// Host that runs one process after another.
@@ -36,7 +38,7 @@ struct Node {
 }
 
 struct World {
-    now_ms: u64,
+    now: BootTime,
     rng: Rng,
     expect: usize,
     seeds: Vec<SocketAddr>,
@@ -51,7 +53,7 @@ struct World {
     lost: u64,
     delay_max_ms: u64,
     /// Sender, index of the receiver, and message, by arrival time and sequence number.
-    wire: BTreeMap<(u64, u64), (SenderIdentity, usize, BootstrapMessage)>,
+    wire: BTreeMap<(BootTime, u64), (SenderIdentity, usize, BootstrapMessage)>,
     sent: u64,
     ids: u64,
     /// Voters and members of each creation that was started.
@@ -75,7 +77,7 @@ impl World {
     fn new(durable: &[bool], expect: usize, seed: u64) -> Self {
         let count = durable.len();
         let mut world = Self {
-            now_ms: 1_000,
+            now: BootTime::ZERO + Duration::from_secs(1),
             rng: Rng::seeded(seed),
             expect,
             seeds: (0..count).map(address).collect(),
@@ -134,11 +136,11 @@ impl World {
             address: node.address,
             durable: node.durable,
             expected_nodes: self.expect,
-            missing_nodes_timeout_ms: MISSING_NODES_TIMEOUT_MS,
-            discovery_ms: DISCOVERY_MS,
-            retry_ms: RETRY_MS,
+            missing_nodes_timeout: MISSING_NODES_TIMEOUT,
+            discovery: DISCOVERY,
+            retry: RETRY,
         };
-        node.process = Some(Bootstrap::new(settings, node.persisted, self.now_ms));
+        node.process = Some(Bootstrap::new(settings, node.persisted, self.now));
         self.hidden[place] = self.hidden_at_start;
     }
 
@@ -249,8 +251,9 @@ impl World {
                     for _ in 0..1 + u64::from(self.rng.below(20) == 0) {
                         if self.linked[to][place] && self.rng.below(100) >= self.lost {
                             self.sent += 1;
-                            let at_ms = self.now_ms + 1 + self.rng.below(self.delay_max_ms);
-                            self.wire.insert((at_ms, self.sent), (from, to, message));
+                            let delay_ms = 1 + self.rng.below(self.delay_max_ms);
+                            let at = self.now + Duration::from_millis(delay_ms);
+                            self.wire.insert((at, self.sent), (from, to, message));
                         }
                     }
                 }
@@ -338,13 +341,13 @@ impl World {
     /// Delivers the messages that have arrived, calls `tick` at random nodes, and checks the
     /// invariant.
     fn step(&mut self) {
-        self.now_ms += 10;
+        self.now += Duration::from_millis(10);
         while let Some(entry) = self.wire.first_entry()
-            && entry.key().0 <= self.now_ms
+            && entry.key().0 <= self.now
         {
             let (from, to, message) = entry.remove();
-            self.with(to, |process, now_ms, view| {
-                process.receive(now_ms, view, from, message)
+            self.with(to, |process, now, view| {
+                process.receive(now, view, from, message)
             });
         }
         for place in 0..self.nodes.len() {
@@ -367,7 +370,7 @@ impl World {
     fn with(
         &mut self,
         place: usize,
-        act: impl FnOnce(&mut Bootstrap, u64, BootstrapView<'_>) -> Vec<BootstrapAction>,
+        act: impl FnOnce(&mut Bootstrap, BootTime, BootstrapView<'_>) -> Vec<BootstrapAction>,
     ) {
         let peers = self.peers(place);
         let (seeds, unresolved) = self.seeds(place);
@@ -376,7 +379,7 @@ impl World {
             seeds: &seeds,
             unresolved_names: unresolved,
         };
-        let now_ms = self.now_ms;
+        let now = self.now;
         // A member does not bootstrap, nor does a process that finds its cluster in the data
         // directory.
         let node = &mut self.nodes[place];
@@ -385,14 +388,14 @@ impl World {
         } else if node.cluster.is_none()
             && let Some(process) = &mut node.process
         {
-            let outputs = act(process, now_ms, view);
+            let outputs = act(process, now, view);
             self.execute(place, outputs);
         }
     }
 
     fn run_ms(&mut self, ms: u64) {
-        let end_ms = self.now_ms + ms;
-        while self.now_ms < end_ms {
+        let end = self.now + Duration::from_millis(ms);
+        while self.now < end {
             self.step();
         }
     }
@@ -421,7 +424,7 @@ fn a_single_seed_listens_for_a_cluster_before_it_creates_one() {
     world.seeds.pop();
     world.cut(&[&[0], &[1]]);
     world.nodes[1].cluster = Some(ClusterId(77));
-    world.run_ms(DISCOVERY_MS - 100);
+    world.run_ms(millis(DISCOVERY) - 100);
     assert!(
         world.creations.is_empty(),
         "the other members had no time to contact it"
@@ -430,7 +433,7 @@ fn a_single_seed_listens_for_a_cluster_before_it_creates_one() {
     world.run_ms(500);
     assert_eq!(world.nodes[0].cluster, Some(ClusterId(77)));
     let mut world = World::new(&[false], 1, 1);
-    world.run_ms(DISCOVERY_MS + 1_000);
+    world.run_ms(millis(DISCOVERY) + 1_000);
     assert_eq!(world.created.len(), 1, "there is no other node");
 }
 
@@ -440,7 +443,7 @@ fn no_cluster_is_created_while_no_seed_resolves() {
         for expect in [1, 2] {
             let mut world = World::new(&[durable; 2], expect, 1);
             world.hidden = vec![0b11; 2];
-            world.run_ms(3 * MISSING_NODES_TIMEOUT_MS);
+            world.run_ms(3 * millis(MISSING_NODES_TIMEOUT));
             assert!(world.creations.is_empty());
             let waiting = "unresolved seed names: 2 (no cluster is created without them)";
             assert!(
@@ -460,15 +463,15 @@ fn a_name_that_never_resolves_counts_as_a_missing_seed() {
     for durable in [false, true] {
         let mut world = World::new(&[durable; 3], 1, 1);
         world.hidden = vec![0b100; 3];
-        world.run_ms(MISSING_NODES_TIMEOUT_MS - 100);
+        world.run_ms(millis(MISSING_NODES_TIMEOUT) - 100);
         assert!(world.creations.is_empty(), "the name may still resolve");
-        world.run_ms(MISSING_NODES_TIMEOUT_MS);
+        world.run_ms(millis(MISSING_NODES_TIMEOUT));
         // Two of three seeds are a majority only if their promises are durable.
         assert_eq!(world.created.len(), usize::from(durable));
     }
     let mut world = World::new(&[true; 2], 1, 1);
     world.hidden = vec![0b10, 0b01];
-    world.run_ms(3 * MISSING_NODES_TIMEOUT_MS);
+    world.run_ms(3 * millis(MISSING_NODES_TIMEOUT));
     assert!(
         world.creations.is_empty(),
         "each may see only half of the seeds"
@@ -493,12 +496,12 @@ fn overlapping_views_create_one_cluster() {
     // The views {1,2,3} and {3,4,5} have different lowest ids. Node 3 promises only once.
     let mut world = World::new(&[true; 5], 3, 5);
     world.cut(&[&[0, 1, 2], &[2, 3, 4]]);
-    world.run_ms(MISSING_NODES_TIMEOUT_MS + 5_000);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT) + 5_000);
     assert_eq!(world.created.len(), 1, "{:?}", world.created);
     // Without a data directory node 3 might restart, so no node may be missing.
     let mut world = World::new(&[false; 5], 3, 5);
     world.cut(&[&[0, 1, 2], &[2, 3, 4]]);
-    world.run_ms(MISSING_NODES_TIMEOUT_MS + 5_000);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT) + 5_000);
     assert_eq!(world.created.len(), 0);
     world.heal();
     world.run_ms(5_000);
@@ -511,7 +514,7 @@ fn two_halves_create_a_cluster_only_after_the_partition() {
         for expect in [3, 6] {
             let mut world = World::new(&[durable; 6], expect, 6);
             world.cut(&[&[0, 1, 2], &[3, 4, 5]]);
-            world.run_ms(MISSING_NODES_TIMEOUT_MS + 5_000);
+            world.run_ms(millis(MISSING_NODES_TIMEOUT) + 5_000);
             assert_eq!(world.created.len(), 0);
             world.heal();
             world.run_ms(5_000);
@@ -524,13 +527,13 @@ fn two_halves_create_a_cluster_only_after_the_partition() {
 fn a_majority_with_data_directories_goes_on_after_the_timeout() {
     let mut world = World::new(&[true; 3], 3, 3);
     world.stop(0);
-    world.run_ms(MISSING_NODES_TIMEOUT_MS - 1_000);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT) - 1_000);
     assert_eq!(world.created.len(), 0);
     world.run_ms(3_000);
     assert_eq!(world.created.len(), 1);
     let mut world = World::new(&[false; 3], 3, 3);
     world.stop(0);
-    world.run_ms(MISSING_NODES_TIMEOUT_MS + 3_000);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT) + 3_000);
     assert_eq!(world.created.len(), 0);
     assert_eq!(
         world.describe_progress(1),
@@ -581,13 +584,13 @@ fn the_promise_to_a_moved_proposer_expires() {
     world.seeds[0] = world.nodes[0].address;
     world.start(0);
     world.start(2);
-    world.run_ms(MISSING_NODES_TIMEOUT_MS / 2);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT) / 2);
     assert_eq!(
         world.created.len(),
         0,
         "the proposer may still count its promise"
     );
-    world.run_ms(MISSING_NODES_TIMEOUT_MS);
+    world.run_ms(millis(MISSING_NODES_TIMEOUT));
     assert!(world.all_in_one());
 }
 
@@ -618,7 +621,7 @@ fn a_proposer_aborts_when_its_voters_are_lost() {
         for place in [1, 2] {
             world.stop(place);
         }
-        world.run_ms(MISSING_NODES_TIMEOUT_MS + 1_000);
+        world.run_ms(millis(MISSING_NODES_TIMEOUT) + 1_000);
         assert!(
             world.created.is_empty(),
             "its voters may be unreachable for a while"

@@ -4,17 +4,21 @@
 //! Each change of a weight moves slots. So the load has coarse steps, rises at once, and falls
 //! slowly. It has no influence on the place of a database, so a change cannot cause the next one.
 
+use std::time::Duration;
+
+use larder_base::clock::BootTime;
+
 /// The load counts in eighths of the memory.
 const STEPS: u64 = 8;
 /// Time for which the databases must be half a step below the load, before it falls by one step.
-const FALL_DELAY_MS: u64 = 10 * 60 * 1_000;
+const FALL_DELAY: Duration = Duration::from_secs(10 * 60);
 
-/// The load of one node. Times are milliseconds of any monotonic clock.
+/// The load of one node.
 #[derive(Debug, Default)]
 pub struct DatabaseLoad {
     /// Below `STEPS`, because a node without weight would lose its databases.
     steps: u64,
-    lower_since_ms: Option<u64>,
+    lower_since: Option<BootTime>,
 }
 
 impl DatabaseLoad {
@@ -24,7 +28,7 @@ impl DatabaseLoad {
     pub fn resumed(weight: u64, listed: u64) -> Self {
         let mut loads = (0..STEPS).map(|steps| Self {
             steps,
-            lower_since_ms: None,
+            lower_since: None,
         });
         loads
             .find(|load| load.remaining_weight(weight) == listed)
@@ -33,17 +37,17 @@ impl DatabaseLoad {
 
     /// Records the size of the databases, and the memory limit of the node. Without a limit (0)
     /// there is no load.
-    pub fn update(&mut self, bytes: u64, limit_bytes: u64, now_ms: u64) {
+    pub fn update(&mut self, bytes: u64, limit_bytes: u64, now: BootTime) {
         let Some(half_steps) = bytes.saturating_mul(2 * STEPS).checked_div(limit_bytes) else {
             *self = Self::default();
             return;
         };
         self.steps = self.steps.max(half_steps / 2).min(STEPS - 1);
         if half_steps.saturating_add(1) >= 2 * self.steps {
-            self.lower_since_ms = None;
-        } else if now_ms >= *self.lower_since_ms.get_or_insert(now_ms) + FALL_DELAY_MS {
+            self.lower_since = None;
+        } else if now >= *self.lower_since.get_or_insert(now) + FALL_DELAY {
             self.steps -= 1;
-            self.lower_since_ms = None;
+            self.lower_since = None;
         }
     }
 
@@ -55,13 +59,13 @@ impl DatabaseLoad {
 
 #[cfg(test)]
 mod tests {
-    use super::{DatabaseLoad, FALL_DELAY_MS};
+    use super::{BootTime, DatabaseLoad, FALL_DELAY};
 
     #[test]
     fn the_load_rises_at_once_and_falls_slowly() {
         let mut load = DatabaseLoad::default();
-        let mut weight_after = |bytes: u64, delays: u64| {
-            load.update(bytes, 800, delays * FALL_DELAY_MS);
+        let mut weight_after = |bytes: u64, delays: u32| {
+            load.update(bytes, 800, BootTime::ZERO + delays * FALL_DELAY);
             load.remaining_weight(800)
         };
         assert_eq!([weight_after(99, 0), weight_after(200, 0)], [800, 600]);
@@ -89,7 +93,7 @@ mod tests {
         );
         assert_eq!(weight_after(u64::MAX, 15), 100);
         assert_eq!([0, 1].map(|weight| load.remaining_weight(weight)), [0, 1]);
-        load.update(500, 0, 0);
+        load.update(500, 0, BootTime::ZERO);
         assert_eq!(load.remaining_weight(800), 800, "no limit");
     }
 }

@@ -2,38 +2,40 @@
 //! tables. Hand-overs do not count, because they copy nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::slot_set::SlotSet;
 use crate::slot_table::SlotTable;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{count, counted, duration};
 
-/// The progress since the work began, or since the members last changed. Times are Unix times.
+/// The progress since the work began, or since the members last changed.
 #[derive(Clone, Debug, Default)]
 pub struct CopyProgress {
     table: Arc<SlotTable>,
     /// `None` before the first table.
-    pub started_ms: Option<u64>,
+    pub started_at: Option<UnixTime>,
     /// The number of hash slots that needed a copy at the start.
     total: u64,
     /// The slots that still need one, and the time of their last change.
     pending: SlotSet,
-    changed_ms: u64,
+    changed_at: UnixTime,
 }
 
 impl CopyProgress {
     /// Takes note of the next table.
-    pub fn record(&mut self, table: &Arc<SlotTable>, now_ms: u64) {
+    pub fn record(&mut self, table: &Arc<SlotTable>, now: UnixTime) {
         let pending = slots_to_copy(table);
         let left = pending.hash_part().len() as u64;
         let has_new_work = left > self.total || self.pending.is_empty() && !pending.is_empty();
         if has_new_work || !self.table.is_placed() || self.table.members != table.members {
-            self.started_ms = Some(now_ms);
+            self.started_at = Some(now);
             self.total = left;
         }
 
         if pending != self.pending {
             self.pending = pending;
-            self.changed_ms = now_ms;
+            self.changed_at = now;
         }
         self.table = Arc::clone(table);
     }
@@ -43,25 +45,25 @@ impl CopyProgress {
     ///
     /// It does not count down between two tables, because each change of the health status makes
     /// the nodes collect a new overview.
-    pub fn time_left_ms(&self, now_ms: u64) -> Option<u64> {
+    pub fn time_left(&self, now: UnixTime) -> Option<Duration> {
         let copied = self.copied()?;
-        let elapsed_ms = self.changed_ms.saturating_sub(self.started_ms?);
+        let elapsed_ms = millis(self.changed_at.since(self.started_at?));
         let left_ms = elapsed_ms.saturating_mul(self.total - copied) / copied;
-        let left_ms = left_ms.next_multiple_of(1_000);
-        (now_ms.saturating_sub(self.changed_ms) < left_ms).then_some(left_ms)
+        let left = Duration::from_secs(left_ms.div_ceil(1_000));
+        (now.since(self.changed_at) < left).then_some(left)
     }
 
     /// Extends a line by the progress, if there is any, as in
     /// `; 100 of 400 slots copied, about 3 s left`.
-    pub fn append_to(&self, line: &mut String, now_ms: u64) {
+    pub fn append_to(&self, line: &mut String, now: UnixTime) {
         let Some(copied) = self.copied() else {
             return;
         };
         let total = counted(self.total, "slot");
         line.push_str(&format!("; {} of {total} copied", count(copied)));
 
-        if let Some(left_ms) = self.time_left_ms(now_ms) {
-            line.push_str(&format!(", about {} left", duration(left_ms)));
+        if let Some(left) = self.time_left(now) {
+            line.push_str(&format!(", about {} left", duration(millis(left))));
             // A database is one slot of any size, so the rate says nothing about it.
             if let databases @ 1.. = self.pending.database_part().len() as u64 {
                 let databases = counted(databases, "database");
@@ -89,15 +91,16 @@ fn slots_to_copy(table: &SlotTable) -> SlotSet {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
-    use super::CopyProgress;
+    use super::{CopyProgress, UnixTime};
     use crate::slot_table::examples::{new_cluster, settle};
 
     #[test]
     fn new_replicas_are_progress_without_any_hand_over() {
-        let shown = |progress: &CopyProgress, now_ms| {
+        let shown = |progress: &CopyProgress, now| {
             let mut line = String::new();
-            progress.append_to(&mut line, now_ms);
+            progress.append_to(&mut line, now);
             line
         };
         let bare = new_cluster(2, 1);
@@ -111,22 +114,22 @@ mod tests {
 
         // The second round has the same members, and must not count the time since the first.
         let mut progress = CopyProgress::default();
-        for start_ms in [0, 3_600_000] {
-            progress.record(&bare, start_ms);
-            assert_eq!(shown(&progress, start_ms), "");
+        for start in [0, 3_600_000].map(UnixTime::from_millis) {
+            progress.record(&bare, start);
+            assert_eq!(shown(&progress, start), "");
 
-            progress.record(&half, start_ms + 20_000);
+            progress.record(&half, start + Duration::from_secs(20));
             assert_eq!(
-                shown(&progress, start_ms + 21_000),
+                shown(&progress, start + Duration::from_secs(21)),
                 "; 8,192 of 16,384 slots copied, about 20 s left"
             );
             assert_eq!(
-                shown(&progress, start_ms + 50_000),
+                shown(&progress, start + Duration::from_secs(50)),
                 "; 8,192 of 16,384 slots copied"
             );
 
-            progress.record(&whole, start_ms + 60_000);
-            assert_eq!(shown(&progress, start_ms + 60_000), "");
+            progress.record(&whole, start + Duration::from_secs(60));
+            assert_eq!(shown(&progress, start + Duration::from_secs(60)), "");
         }
     }
 }

@@ -4,14 +4,13 @@
 //! link is *bad* if it does not answer, or is much slower than the others. The member with the most
 //! bad links is the *suspect*, and so on until no bad link is left. One that stays a suspect is
 //! *sick*, and steps aside. If a minority does not explain the bad links, nobody is a suspect.
-//!
-//! Times are monotonic milliseconds unless their names say otherwise.
 
 mod links;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,44 +18,45 @@ use self::links::MeasuredLinks;
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{Diagnosis, Link};
 use crate::slot_table::{Member, Sickness, SlotTable};
+use larder_base::clock::BootTime;
 
 /// Shortest time for which a fault lasts before the leader records it.
-const OBSERVATION_MIN_MS: u64 = 4_000;
+const OBSERVATION_MIN: Duration = Duration::from_secs(4);
 /// Shortest time without progress after which a stream is stalled.
-const STALL_MIN_MS: u64 = 1_000;
+const STALL_MIN: Duration = Duration::from_secs(1);
 /// No round trip below the node timeout divided by this is slow: 25 ms by default.
-const SLOW_DIVISOR: u64 = 28;
+const SLOW_DIVISOR: u32 = 28;
 /// Time for which a sick member must be well before its first return.
-const FIRST_RETURN_MS: u64 = 10_000;
+const FIRST_RETURN: Duration = Duration::from_secs(10);
 /// That time grows by this factor with each relapse. Some faults show only under load.
-const RELAPSE_FACTOR: u64 = 10;
+const RELAPSE_FACTOR: u32 = 10;
 /// Its bound. A member that has been well for this long starts anew.
-const RETURN_MAX_MS: u64 = 3_600_000;
+const RETURN_MAX: Duration = Duration::from_secs(3_600);
 
 /// The limits that follow from `cluster-node-timeout`.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// A longer round trip is slow, unless the others are similar.
-    pub slow_ns: u64,
+    pub slow: Duration,
     /// A stream without progress for this long is stalled.
-    pub stall_ns: u64,
+    pub stall: Duration,
     /// Time for which a fault lasts before the leader records it. A crash looks like a broken link
     /// at first, so this is longer than any failover.
-    pub observation_ms: u64,
+    pub observation: Duration,
 }
 
 impl Limits {
     /// The limits for this node timeout.
-    pub fn of(timeout_ns: u64) -> Self {
+    pub fn of(timeout: Duration) -> Self {
         Self {
-            slow_ns: timeout_ns / SLOW_DIVISOR,
-            stall_ns: (timeout_ns / 2).max(STALL_MIN_MS * 1_000_000),
-            observation_ms: (timeout_ns / 1_000_000 * 5 / 2).max(OBSERVATION_MIN_MS),
+            slow: timeout / SLOW_DIVISOR,
+            stall: (timeout / 2).max(STALL_MIN),
+            observation: (timeout * 5 / 2).max(OBSERVATION_MIN),
         }
     }
 
     fn of_table(table: &SlotTable) -> Self {
-        Self::of(table.present().map(Member::lease_ns).max().unwrap_or(0))
+        Self::of(table.present().map(Member::lease).max().unwrap_or_default())
     }
 }
 
@@ -85,10 +85,10 @@ pub struct Finding {
 struct Case {
     is_suspect: bool,
     /// Time of the last change of `is_suspect`.
-    since_ms: u64,
+    since: BootTime,
     /// Whether the table listed it as sick at the last diagnosis.
     was_sick: bool,
-    return_ms: u64,
+    return_after: Duration,
 }
 
 /// The state of the leader's judgement; see the module.
@@ -105,46 +105,46 @@ impl Judge {
         table: &SlotTable,
         from: NodeProcess,
         measurements: &[Measurement],
-        now_ms: u64,
+        now: BootTime,
     ) -> Finding {
         for measurement in measurements {
-            self.links.record(table, from, *measurement, now_ms);
+            self.links.record(table, from, *measurement, now);
         }
-        self.links.expire(now_ms);
+        self.links.expire(now);
 
-        let slow_ns = Limits::of_table(table).slow_ns;
+        let slow = Limits::of_table(table).slow;
         Finding {
-            is_well: self.links.has_good_link(from.id, slow_ns),
+            is_well: self.links.has_good_link(from.id, slow),
             suspects: self.suspects(table),
         }
     }
 
     /// Drops the measurements. Call it while this node cannot judge: without a quorum, it would
     /// not learn that a silent member is dead.
-    pub fn adjourn(&mut self, now_ms: u64) {
+    pub fn adjourn(&mut self, now: BootTime) {
         self.links = MeasuredLinks::default();
         for case in self.cases.values_mut() {
-            case.since_ms = now_ms;
+            case.since = now;
         }
     }
 
     /// The sick members and broken links that the table should list; `None` if it does.
-    pub fn diagnose(&mut self, table: &SlotTable, now_ms: u64) -> Option<Diagnosis> {
-        self.links.expire(now_ms);
-        self.update_cases(table, now_ms);
+    pub fn diagnose(&mut self, table: &SlotTable, now: BootTime) -> Option<Diagnosis> {
+        self.links.expire(now);
+        self.update_cases(table, now);
 
-        let observation_ms = Limits::of_table(table).observation_ms;
-        let broken = self.links.broken(table, observation_ms);
+        let observation = Limits::of_table(table).observation;
+        let broken = self.links.broken(table, observation);
         let slow = self.links.slow(table);
         let mut sick = Vec::new();
         for member in &table.members {
             let Some(case) = self.cases.get(&member.process()) else {
                 continue;
             };
-            let lasted_ms = now_ms.saturating_sub(case.since_ms);
+            let lasted = now.since(case.since);
             let sickness = match member.sickness {
-                Some(_) if !case.is_suspect && lasted_ms >= case.return_ms => continue,
-                None if !member.is_active() || !case.is_suspect || lasted_ms < observation_ms => {
+                Some(_) if !case.is_suspect && lasted >= case.return_after => continue,
+                None if !member.is_active() || !case.is_suspect || lasted < observation => {
                     continue;
                 }
                 Some(known) => known,
@@ -172,7 +172,7 @@ impl Judge {
         (diagnosis != table.diagnosis()).then_some(diagnosis)
     }
 
-    fn update_cases(&mut self, table: &SlotTable, now_ms: u64) {
+    fn update_cases(&mut self, table: &SlotTable, now: BootTime) {
         let suspects = self.suspects(table);
         for member in &table.members {
             let is_named = suspects.contains(&member.id);
@@ -181,14 +181,14 @@ impl Judge {
             }
             let case = self.cases.entry(member.process()).or_insert(Case {
                 is_suspect: true,
-                since_ms: now_ms,
+                since: now,
                 was_sick: false,
-                return_ms: FIRST_RETURN_MS,
+                return_after: FIRST_RETURN,
             });
 
             if case.was_sick && !member.is_sick() && !case.is_suspect {
-                case.return_ms = (case.return_ms * RELAPSE_FACTOR).min(RETURN_MAX_MS);
-                case.since_ms = now_ms;
+                case.return_after = (case.return_after * RELAPSE_FACTOR).min(RETURN_MAX);
+                case.since = now;
             }
             case.was_sick = member.is_sick();
 
@@ -199,13 +199,13 @@ impl Judge {
                 || case.is_suspect && !member.is_present();
             if is_suspect != case.is_suspect {
                 case.is_suspect = is_suspect;
-                case.since_ms = now_ms;
+                case.since = now;
             }
         }
 
         self.cases.retain(|process, case| {
             let is_open = case.is_suspect || case.was_sick;
-            table.lists(*process) && (is_open || now_ms < case.since_ms + RETURN_MAX_MS)
+            table.lists(*process) && (is_open || now < case.since + RETURN_MAX)
         });
     }
 

@@ -1,17 +1,19 @@
 //! The leader's judgement on clusters in which every member measures every link.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::{Judge, Measurement};
 use crate::slot_table::examples::{commit, emptied_since, fail, member, replicated, run_primaries};
 use crate::slot_table::{SlotTable, TableChange};
+use larder_base::clock::BootTime;
 
 const ROUND_MS: u64 = 500;
 
 struct Scene {
     table: SlotTable,
     judge: Judge,
-    now_ms: u64,
+    now: BootTime,
     /// The members that the last round has found well.
     well: Vec<u8>,
 }
@@ -21,7 +23,7 @@ impl Scene {
         Self {
             table: replicated(members, replicas),
             judge: Judge::default(),
-            now_ms: 0,
+            now: BootTime::ZERO,
             well: Vec::new(),
         }
     }
@@ -30,7 +32,7 @@ impl Scene {
     fn run(&mut self, seconds: u64, round_trip_ms: impl Fn([u8; 2]) -> Option<u64>) -> Vec<u8> {
         let all = 0..self.table.members.len() as u8;
         for _ in 0..seconds * 1_000 / ROUND_MS {
-            self.now_ms += ROUND_MS;
+            self.now += Duration::from_millis(ROUND_MS);
             self.well.clear();
             for from in all.clone() {
                 let measure = |to: u8| {
@@ -46,13 +48,13 @@ impl Scene {
                 let process = member(from).process();
                 if self
                     .judge
-                    .report(&self.table, process, &report, self.now_ms)
+                    .report(&self.table, process, &report, self.now)
                     .is_well
                 {
                     self.well.push(from);
                 }
             }
-            if let Some(diagnosis) = self.judge.diagnose(&self.table, self.now_ms) {
+            if let Some(diagnosis) = self.judge.diagnose(&self.table, self.now) {
                 commit(&mut self.table, &TableChange::Diagnose(diagnosis));
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
 
 use super::in_sync::ReplicaChange;
@@ -95,7 +96,7 @@ pub fn absent(
             id,
             joined_at,
             state,
-            since_ms: 0,
+            since: UnixTime::ZERO,
             wait_s,
             has_failed: state == MembershipState::Active,
         }

@@ -1,10 +1,12 @@
 //! A node as the slot table lists it.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, NodeProcess};
+use larder_base::clock::UnixTime;
 use larder_base::format::FormatLevels;
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
@@ -86,8 +88,9 @@ pub enum MembershipState {
 pub struct Absence {
     /// Table version that began it.
     pub version: u64,
-    /// Unix time of its begin, for operators.
-    pub since_ms: u64,
+    /// Time of its begin, for operators.
+    #[serde(rename = "since_ms")]
+    pub since: UnixTime,
     /// Time for which the slots without another copy wait for the member; 0 after that time (R13).
     pub wait_s: u32,
     /// The table forgets the member after the wait, because another node or an operator has
@@ -96,6 +99,13 @@ pub struct Absence {
     /// The leader has declared the member dead, because its lease had expired. Otherwise it has
     /// announced its stop.
     pub has_failed: bool,
+}
+
+impl Absence {
+    /// [`Self::wait_s`] as a duration.
+    pub fn wait(self) -> Duration {
+        Duration::from_secs(self.wait_s.into())
+    }
 }
 
 /// The reason why the leader has made a member [step aside](crate::sickness).
@@ -184,9 +194,9 @@ impl Member {
         }
     }
 
-    /// Duration of its leases, in ns.
-    pub fn lease_ns(&self) -> u64 {
-        u64::from(self.lease_ms) * 1_000_000
+    /// Duration of its leases.
+    pub fn lease(&self) -> Duration {
+        Duration::from_millis(self.lease_ms.into())
     }
 
     /// Whether it gets leases.

@@ -10,7 +10,8 @@ use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
 use crate::id::{ClusterId, NodeId, NodeProcess};
 use crate::placement::NO_OWNER;
-use larder_base::budget::MISSING_NODE_WAIT_MS;
+use larder_base::budget::MISSING_NODE_WAIT;
+use larder_base::clock::UnixTime;
 use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 
 /// Absent members that the table lists after their wait. It forgets the oldest first.
@@ -25,8 +26,8 @@ pub struct NewAbsence {
     pub joined_at: u64,
     /// Its state from now on.
     pub state: MembershipState,
-    /// Unix time.
-    pub since_ms: u64,
+    #[serde(rename = "since_ms")]
+    pub since: UnixTime,
     /// See [`Absence::wait_s`].
     pub wait_s: u32,
     /// See [`Absence::has_failed`].
@@ -38,24 +39,28 @@ pub struct NewAbsence {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSize {
     active: u16,
-    /// It falls when an operator removes a node, and after [`MISSING_NODE_WAIT_MS`].
+    /// It falls when an operator removes a node, and after [`MISSING_NODE_WAIT`].
     expected: u16,
-    /// Unix time at which the last node went missing, by the leader's clock.
-    missing_since_ms: u64,
+    /// Time at which the last node went missing, by the leader's clock.
+    #[serde(rename = "missing_since_ms")]
+    missing_since: UnixTime,
 }
 
 impl ClusterSize {
-    fn awaits_node(self, now_ms: u64) -> bool {
-        self.active < self.expected && now_ms.abs_diff(self.missing_since_ms) < MISSING_NODE_WAIT_MS
+    fn awaits_node(self, now: UnixTime) -> bool {
+        let distance = now
+            .since(self.missing_since)
+            .max(self.missing_since.since(now));
+        self.active < self.expected && distance < MISSING_NODE_WAIT
     }
 }
 
 impl SlotTable {
     /// Whether a node is missing, sick or about to stop, and is still expected back at
-    /// this Unix time. One that saves or loads its snapshot is expected for as long as that makes
+    /// this time. One that saves or loads its snapshot is expected for as long as that makes
     /// progress.
-    pub fn awaits_node(&self, now_ms: u64) -> bool {
-        self.size.awaits_node(now_ms)
+    pub fn awaits_node(&self, now: UnixTime) -> bool {
+        self.size.awaits_node(now)
             || self.active_members() < self.size.active
             || self.members.iter().any(Member::is_awaited)
     }
@@ -69,16 +74,16 @@ impl SlotTable {
     }
 
     /// Updates the size at a placement.
-    pub(super) fn count_members(&mut self, now_ms: u64) {
+    pub(super) fn count_members(&mut self, now: UnixTime) {
         let active = self.active_members();
         let size = &mut self.size;
-        size.expected = active.max(if size.awaits_node(now_ms) {
+        size.expected = active.max(if size.awaits_node(now) {
             size.expected
         } else {
             size.active
         });
         if active < size.active {
-            size.missing_since_ms = now_ms;
+            size.missing_since = now;
         }
         size.active = active;
     }
@@ -278,7 +283,7 @@ impl SlotTable {
             id,
             joined_at,
             state,
-            since_ms,
+            since,
             wait_s,
             has_failed,
         } in absences
@@ -293,7 +298,7 @@ impl SlotTable {
             self.members[at].state = state;
             self.members[at].absence = Some(Absence {
                 version: self.version + 1,
-                since_ms,
+                since,
                 wait_s,
                 is_replaced,
                 has_failed,

@@ -8,6 +8,7 @@ use super::{ChangeError, Member, SlotTable};
 use crate::id::NodeId;
 use crate::placement::NO_OWNER;
 use crate::slot_set::SlotSet;
+use larder_base::clock::UnixTime;
 
 /// The leader's answer to a change of the members. [`rebalance`](crate::rebalance) computes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +19,9 @@ pub struct Placement {
     pub owners: Vec<Assignment>,
     /// Version of the table on which it is based.
     pub known: u64,
-    /// Unix time at which the leader proposes it.
-    pub now_ms: u64,
+    /// Time at which the leader proposes it.
+    #[serde(rename = "now_ms")]
+    pub now: UnixTime,
 }
 
 /// Consecutive slots, and a member for them.
@@ -151,7 +153,7 @@ impl SlotTable {
             }
         }
         self.set_slots(&slots);
-        self.count_members(placement.now_ms);
+        self.count_members(placement.now);
         self.unplaced_since = None;
         Ok(())
     }
@@ -170,7 +172,7 @@ impl SlotTable {
 
 #[cfg(test)]
 mod tests {
-    use super::{Assignment, ChangeError, Placement, SlotMigration, SlotTable};
+    use super::{Assignment, ChangeError, Placement, SlotMigration, SlotTable, UnixTime};
     use crate::rebalance;
     use crate::slot_table::examples::{absent, commit, fail, member, new_cluster, replicated};
     use crate::slot_table::{MembershipState, TableChange};
@@ -186,7 +188,7 @@ mod tests {
             targets: Vec::new(),
             owners,
             known: table.version,
-            now_ms: 0,
+            now: UnixTime::ZERO,
         })
     }
 

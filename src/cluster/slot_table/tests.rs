@@ -17,6 +17,7 @@ use crate::generation::Generation;
 use crate::rebalance;
 use crate::slot_set::SlotSet;
 use crate::slot_table::in_sync::ReplicaChange;
+use larder_base::clock::UnixTime;
 use larder_base::format::FormatLevels;
 use larder_base::slot::SLOT_COUNT;
 
@@ -444,7 +445,7 @@ fn any_change() -> impl Strategy<Value = TableChange> {
                 targets,
                 owners,
                 known,
-                now_ms: 0,
+                now: UnixTime::ZERO,
             })
         }),
         (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(

@@ -11,6 +11,7 @@ use crate::core::spec::flags::NO_AUTH;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
 use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
 use crate::dispatch::redact::REDACTED;
+use larder_base::clock::UnixTime;
 use larder_base::glob;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, flag};
@@ -250,7 +251,7 @@ fn deny(
     record_denial(
         hub,
         &session.client,
-        worker.now_ms,
+        worker.unix_time(),
         context,
         reason,
         object,
@@ -263,7 +264,7 @@ fn deny(
 pub(super) fn record_denial(
     hub: &Hub,
     client: &Client,
-    now_ms: u64,
+    now: UnixTime,
     context: DenialContext<'_>,
     reason: DenialReason,
     object: &[u8],
@@ -296,10 +297,10 @@ pub(super) fn record_denial(
         ),
     };
     hub.audit(client, AuditEvent::Denial, line);
-    let client = client_line(client, Some(context.command), now_ms);
+    let client = client_line(client, Some(context.command), now);
     hub.security
         .denials
-        .record(denial, client, now_ms, config.acllog_max_len as usize);
+        .record(denial, client, now, config.acllog_max_len as usize);
 }
 
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.

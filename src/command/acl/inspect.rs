@@ -7,6 +7,7 @@ use crate::acl::check::{Denied, denial};
 use crate::core::context::Cx;
 use crate::core::registry;
 use crate::core::spec::category;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_i64;
 use larder_base::rng::fill_secret;
 use larder_hub::security::denials::{DenialEntry, DenialReason};
@@ -201,12 +202,12 @@ pub(super) fn log(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let entries = log.entries.iter().take(count.max(0) as usize);
     cx.reply.array(entries.len());
     for entry in entries {
-        write_entry(cx.reply, entry, cx.now_ms);
+        write_entry(cx.reply, entry, cx.unix_time());
     }
     Ok(())
 }
 
-fn write_entry(reply: &mut Reply, entry: &DenialEntry, now_ms: u64) {
+fn write_entry(reply: &mut Reply, entry: &DenialEntry, now: UnixTime) {
     let denial = &entry.denial;
     reply.map(10);
     reply.bulk_str("count");
@@ -225,10 +226,14 @@ fn write_entry(reply: &mut Reply, entry: &DenialEntry, now_ms: u64) {
         reply.bulk_str(text);
     }
     reply.bulk_str("age-seconds");
-    reply.double(now_ms.saturating_sub(entry.updated_ms) as f64 / 1e3);
+    reply.double(millis(now.since(entry.updated_at)) as f64 / 1e3);
     reply.bulk_str("client-info");
     reply.bulk_str(entry.client.trim_end());
-    let numbers = [entry.id, entry.created_ms, entry.updated_ms];
+    let numbers = [
+        entry.id,
+        entry.created_at.as_millis(),
+        entry.updated_at.as_millis(),
+    ];
     for (name, number) in ["entry-id", "timestamp-created", "timestamp-last-updated"]
         .into_iter()
         .zip(numbers)

@@ -58,7 +58,7 @@ pub fn authenticate_certificate(hub: &Hub, session: &mut Session, name: &str) {
 /// Authenticates the session as a user, if that accepts the credential. Returns whether it does.
 fn log_in(hub: &Hub, session: &mut Session, name: &str, credential: Credential) -> bool {
     let is_unconfirmed =
-        hub.cluster.is_enabled() && !hub.cluster.router.is_leased(hub.clock.boot_ns());
+        hub.cluster.is_enabled() && !hub.cluster.router.is_leased(hub.clock.boot_time());
     let attempt = LoginAttempt {
         client: &session.client,
         name,
@@ -150,7 +150,7 @@ pub fn check_password(hub: &Hub, session: &mut Session, attempt: PasswordAttempt
         record_denial(
             hub,
             &session.client,
-            hub.clock.wall_ms(),
+            hub.clock.unix_time(),
             context,
             DenialReason::Auth,
             b"AUTH",

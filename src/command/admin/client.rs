@@ -14,6 +14,7 @@ use crate::core::spec::category::CONNECTION;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::rules::SentinelRule;
 use crate::core::spec::{CommandGroup, Spec};
+use larder_base::clock::UnixTime;
 use larder_base::num::parse_i64;
 use larder_hub::clients::blocked::{UnblockReason, Waiter};
 use larder_hub::clients::{Client, PauseKind, flag};
@@ -346,7 +347,7 @@ impl ClientType {
 
 fn describe(cx: &Cx<'_>, client: &Client, text: &mut String) {
     let running = (client.id == cx.session.client.id).then_some(cx.command);
-    text.push_str(&client_line(client, running, cx.now_ms));
+    text.push_str(&client_line(client, running, cx.unix_time()));
 }
 
 /// Filters of CLIENT KILL. A client must match all that are set.
@@ -400,8 +401,8 @@ impl KillFilter {
         Ok(filter)
     }
 
-    fn matches(&self, client: &Client, now_ms: u64) -> bool {
-        let age_s = now_ms.saturating_sub(client.connected_ms) / 1000;
+    fn matches(&self, client: &Client, now: UnixTime) -> bool {
+        let age_s = now.since(client.connected_at).as_secs();
         self.id.is_none_or(|id| client.id == id)
             && self
                 .client_type
@@ -474,7 +475,7 @@ fn matching_clients(cx: &Cx<'_>, filter: &KillFilter) -> Vec<Arc<Client>> {
         Some(id) => cx.hub.clients.get(id).into_iter().collect(),
         None => cx.hub.clients.list(),
     };
-    clients.retain(|client| is_in_view(cx, client) && filter.matches(client, cx.now_ms));
+    clients.retain(|client| is_in_view(cx, client) && filter.matches(client, cx.unix_time()));
     clients
 }
 
@@ -574,10 +575,11 @@ fn pause(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let until_ms = cx
         .now_ms
         .checked_add(timeout_ms)
-        .filter(|&until_ms| until_ms <= i64::MAX as u64);
+        .filter(|&until_ms| until_ms <= i64::MAX as u64)
+        .ok_or(Error::TimeoutNotAnInteger)?;
     cx.hub
         .clients
-        .pause(kind, until_ms.ok_or(Error::TimeoutNotAnInteger)?, cx.now_ms);
+        .pause(kind, UnixTime::from_millis(until_ms), cx.unix_time());
     cx.reply.ok();
     Ok(())
 }

@@ -114,7 +114,7 @@ fn is_lazy(cx: &Cx<'_>, args: Args<'_>) -> Result<bool, Error> {
 
 fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazily: bool) {
     let cover = Cover::begin(cx);
-    let began_ms = cx.hub.clock.wall_ms();
+    let began = cx.hub.clock.unix_time();
     let dirty_before = cx.data.dirty;
     let mut detached = Vec::new();
     let mut removed_in_place = 0;
@@ -158,7 +158,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
                 request: args,
                 db: cx.session.db,
                 keys,
-                began_ms,
+                began,
             },
         );
         cx.reply.ok();

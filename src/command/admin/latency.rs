@@ -143,7 +143,7 @@ pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
         cx.hub
             .stats
             .latency
-            .record(event, threshold_ms, took_ns, cx.now_ms);
+            .record(event, threshold_ms, took_ns, cx.unix_time());
     }
 }
 

@@ -11,6 +11,7 @@ use crate::core::session::Session;
 use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::redact::{REDACTED, is_secret};
+use larder_base::clock::UnixTime;
 use larder_hub::Hub;
 use larder_hub::clients::OutputBufferLimit;
 use larder_resp::args::Args;
@@ -65,8 +66,11 @@ pub(crate) fn feed(
         }
     }
     line.push_str("\r\n");
-    hub.clients
-        .feed_monitors(&Bytes::from(line), limit, now_us / 1000);
+    hub.clients.feed_monitors(
+        &Bytes::from(line),
+        limit,
+        UnixTime::from_millis(now_us / 1000),
+    );
 }
 
 /// Appends a quoted argument, with unprintable bytes escaped as in redis-cli.

@@ -3,6 +3,8 @@
 //! There is no append-only file, and there are no modules. The replies say so in the format that
 //! clients expect.
 
+use std::time::Duration;
+
 use crate::admin::introspect::help_row;
 use crate::cluster::fewest_replicas;
 use crate::core::context::Cx;
@@ -122,7 +124,7 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // A gateway's client may have written over any link. The in-sync count caps the replicas
         // wanted, so that WAIT cannot block a pooled link forever.
         Origin::Link(link) if !cx.data.keeps_locks => {
-            if session.retrying_since_ms == 0 {
+            if session.retrying_since.is_none() {
                 link.awaited_writes = None;
                 acks::note_all_writes(cx.hub, &mut link.awaited_writes);
             }
@@ -169,8 +171,8 @@ fn reply_or_retry(
     wanted: i64,
     timeout_ms: u64,
 ) -> Result<(), Error> {
-    let waited_ms = cx.session.note_retry(cx.worker.mono_ms());
-    let has_expired = timeout_ms != 0 && waited_ms >= timeout_ms;
+    let waited = cx.session.note_retry(cx.worker.mono_time());
+    let has_expired = timeout_ms != 0 && waited >= Duration::from_millis(timeout_ms);
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {
         cx.must_retry = true;

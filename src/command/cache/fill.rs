@@ -5,8 +5,9 @@
 //! lock stores none.
 
 use crate::core::context::Cx;
+use larder_base::clock::millis;
 use larder_base::rules::lookup::Rule;
-use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX_MS};
+use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX};
 use larder_resp::args::Args;
 use larder_store::db::Db;
 use larder_store::key::Key;
@@ -194,7 +195,7 @@ fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, fill_lease: &FillLease, cost
             .record_fill(cx.key_at(key, fill_lease.terms.user), cost_ms, is_contended);
     }
     let evidence = match fill_lease.evidence {
-        Evidence::SecondMiss if fill_lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {
+        Evidence::SecondMiss if fill_lease.is_unfilled_miss() && cost_ms < millis(WAIT_MAX) => {
             Evidence::FilledBy(writer)
         }
         Evidence::FilledBy(first) if first != writer && fill_lease.last_load.lasts(cx.now_ms) => {
@@ -232,7 +233,7 @@ impl<'a> Cx<'a> {
             db: self.data.db,
             user,
             key: key.bytes,
-            now_ms: self.now_ms,
+            now: self.unix_time(),
         }
     }
 

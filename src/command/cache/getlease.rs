@@ -16,8 +16,9 @@ use crate::core::spec::rules::{AckRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::string::{get_string, write_value};
 use crate::dispatch::wait::{self, FillOutcome};
+use larder_base::clock::millis;
 use larder_base::num::parse_u64;
-use larder_hub::cache::key_shapes::WAIT_MAX_MS;
+use larder_hub::cache::key_shapes::WAIT_MAX;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -181,7 +182,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         &key,
         Grant::Token(token),
         options.fill_lease_ms,
-        WAIT_MAX_MS,
+        millis(WAIT_MAX),
     );
     cx.reply
         .bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));

@@ -15,9 +15,10 @@ use crate::core::context::Cx;
 use crate::core::pending_wait::FillWait;
 use crate::data::string::{require_string, write_value};
 use crate::dispatch::wait::{self, FillOutcome};
+use larder_base::clock::millis;
 use larder_base::rules::counts::cost_percentile_ms;
 use larder_base::rules::lookup::Rule;
-use larder_hub::cache::key_shapes::{EndedWait, WAIT_MAX_MS};
+use larder_hub::cache::key_shapes::{EndedWait, WAIT_MAX};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::Found;
@@ -148,7 +149,7 @@ fn wait_for_keys<'k>(
     let outcome = wait::wait_for_fill(
         cx,
         &awaited,
-        WAIT_MAX_MS,
+        millis(WAIT_MAX),
         FillWait {
             recheck_ms,
             ends_at_input: true,

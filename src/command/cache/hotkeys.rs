@@ -57,11 +57,7 @@ const SUBCOMMANDS: &[Spec] = &[
 
 fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let may_read = key_reader(cx.hub, cx.session);
-    let all = cx
-        .hub
-        .stats
-        .usage
-        .hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    let all = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_time());
     let shown: Vec<_> = all
         .iter()
         .filter(|key| may_read(&key.name))
@@ -82,10 +78,7 @@ fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.hub
-        .stats
-        .usage
-        .reset_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    cx.hub.stats.usage.reset_keys(cx.worker.clock.mono_time());
     cx.reply.ok();
     Ok(())
 }

@@ -130,7 +130,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         report.add(rule.scope.clone(), true, rule.stats.counts_since_reset());
     }
-    let mut waiting = cx.hub.key_shapes.prefixes(cx.now_ms);
+    let mut waiting = cx.hub.key_shapes.prefixes(cx.unix_time());
     // A prefix is a part of the names of keys.
     let is_shown = |prefix: &[u8]| prefix.starts_with(wanted) && may_read(prefix);
     waiting.retain(|waits| is_shown(&waits.prefix));
@@ -195,11 +195,7 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
         });
     });
     // A sample misses most of the few very large keys, but those that are in use matter most.
-    let hot_keys = cx
-        .hub
-        .stats
-        .usage
-        .hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    let hot_keys = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_time());
     for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
         let size = keyspace.with_key(hot.db, &hot.name, |db, key| {
             let found = db

@@ -143,7 +143,7 @@ fn start(
     Ok(Box::new(RunningPurge {
         purge: Arc::new(purge),
         table_version,
-        began_ms: cx.now_ms,
+        began: cx.unix_time(),
         is_audited: false,
     }))
 }
@@ -154,7 +154,7 @@ fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), 
     let RunningPurge {
         purge,
         table_version,
-        began_ms,
+        began,
         ..
     } = running;
     cx.data.dirty += purge.removed();
@@ -186,7 +186,7 @@ fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), 
             request: args,
             db: cx.session.db,
             keys: purge.removed(),
-            began_ms,
+            began,
         };
         cx.hub.record_removal(&cx.session.client, removal);
     }

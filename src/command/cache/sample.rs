@@ -18,8 +18,8 @@ const SAMPLED_ARGS_MAX: usize = 32;
 /// Records the keys of a sampled command that is about to run under its locks. Returns the recorder
 /// of its reads.
 pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<ReadSample<'a>> {
-    let now_ns = cx.worker.last_end_ns;
-    let weight = cx.worker.sampler.restart(&mut cx.worker.rng, now_ns);
+    let now = cx.worker.mono_time();
+    let weight = cx.worker.sampler.restart(&mut cx.worker.rng, now);
     // The commands of a script or transaction are sampled on their own.
     if spec.script.is_some() || !spec.has_keys() || cx.session.is_internal() {
         return None;
@@ -52,7 +52,7 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
             weight,
             is_repeated_fill,
         };
-        hub.stats.usage.record(used, shard_map, now_ns / 1_000_000);
+        hub.stats.usage.record(used, shard_map, now);
     });
     Some(ReadSample {
         usage: &hub.stats.usage,

@@ -62,7 +62,7 @@ fn require_lease(cx: &Cx<'_>) -> Result<(), Error> {
 }
 
 fn is_leased(cx: &Cx<'_>) -> bool {
-    cx.hub.cluster.router.is_leased(cx.worker.clock.boot_ns())
+    cx.hub.cluster.router.is_leased(cx.worker.clock.boot_time())
 }
 
 /// Returns this node's ID from the slot table, or from the node's tasks before the first table

@@ -3,10 +3,12 @@
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::topology::{digest, epoch_of, is_fully_assigned, replica_lines, unreachable_members};
 use super::{is_leased, my_id as id_of, require_cluster};
 use crate::core::context::Cx;
+use larder_base::clock::millis;
 use larder_base::slot::SLOT_COUNT;
 use larder_cluster::forecast::{SlotCounts, Step};
 use larder_cluster::id::NodeId;
@@ -96,9 +98,7 @@ fn write_larder_fields(
     let table = &*view.table;
     let routes = &cx.hub.cluster.router;
     let name = sanitize_value(&cx.worker.config().cluster_name);
-    let left_ns = routes
-        .lease_until_ns()
-        .saturating_sub(cx.worker.clock.boot_ns());
+    let left = routes.lease_until().since(cx.worker.clock.boot_time());
     let cluster = if table.cluster.is_bootstrapped() {
         table.cluster
     } else {
@@ -106,8 +106,8 @@ fn write_larder_fields(
     };
     lines.field("cluster_name", name);
     lines.field("cluster_id", cluster);
-    let (state, reason) = status.state(left_ns > 0);
-    let loading = cx.hub.persistence.load_progress(cx.now_ms);
+    let (state, reason) = status.state(!left.is_zero());
+    let loading = cx.hub.persistence.load_progress(cx.unix_time());
     lines.field("cluster_node_state", state.name());
     lines.field(
         "cluster_node_state_reason",
@@ -131,7 +131,7 @@ fn write_larder_fields(
         "cluster_members_alive",
         reachable_member_count(table, status),
     );
-    lines.field("cluster_lease_ms", left_ns / 1_000_000);
+    lines.field("cluster_lease_ms", millis(left));
     lines.field(
         "cluster_slots_owned",
         owned_slot_count(table, id_of(cx.hub, view)),
@@ -147,24 +147,24 @@ fn write_larder_fields(
     lines.field("cluster_slots_replicated", slots.owned - slots.unreplicated);
     lines.field("cluster_slots_copied", slots.copied);
     lines.field("cluster_slots_under_replicated", table.under_replicated());
-    lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
+    lines.field("cluster_replica_lag_ms", millis(status.replica_lag));
     let situation = status.situation(table);
     lines.field(
         "cluster_drain_free_bytes",
         situation.drain_free_bytes(status.node_id),
     );
     let mut unfinished = String::new();
-    let mut left_ms = Some(0);
+    let mut left = Some(Duration::ZERO);
     if let Some(obstacle) = situation.forecast(Step::Proceed(None)) {
         let progress = cx.hub.cluster.copy_progress();
         unfinished = obstacle.reason;
-        progress.append_to(&mut unfinished, cx.now_ms);
-        left_ms = progress.time_left_ms(cx.now_ms);
+        progress.append_to(&mut unfinished, cx.unix_time());
+        left = progress.time_left(cx.unix_time());
     }
     lines.field("cluster_unfinished_work", unfinished);
     lines.field(
         "cluster_rebalance_eta_ms",
-        left_ms.map_or_else(String::new, |ms| ms.to_string()),
+        left.map_or_else(String::new, |left| millis(left).to_string()),
     );
     lines.field("cluster_migrations_active", table.migrations().len());
     lines.field("cluster_stats_redirects", cx.hub.stats.redirects());
@@ -217,7 +217,7 @@ pub(super) fn links(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         cx.reply.map(6);
         write_text_field(cx, "direction", if link.outgoing { "to" } else { "from" });
         write_text_field(cx, "node", link.node);
-        write_integer_field(cx, "create-time", link.opened_ms);
+        write_integer_field(cx, "create-time", link.opened.as_millis());
         // As in Redis: always readable, writable while output is pending.
         write_text_field(cx, "events", if link.queued_bytes > 0 { "rw" } else { "r" });
         write_integer_field(cx, "send-buffer-allocated", link.allocated_bytes);
@@ -268,12 +268,12 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
     let view = cx.hub.cluster.router.view();
     let me = id_of(cx.hub, &view);
-    let started_ms = cx
+    let started_at = cx
         .hub
         .cluster
         .copy_progress()
-        .started_ms
-        .unwrap_or(cx.now_ms);
+        .started_at
+        .unwrap_or(cx.unix_time());
     let mut own = view.table.migrations();
     own.retain(|migration| migration.source == me || migration.target == me);
     // CLUSTER DATABASES shows the others.
@@ -311,7 +311,7 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         write_text_field(cx, "slot_ranges", ranges);
         write_text_field(cx, "source_node", migration.source);
         write_text_field(cx, "target_node", migration.target);
-        write_integer_field(cx, "create_time", started_ms / 1000);
+        write_integer_field(cx, "create_time", started_at.as_millis() / 1000);
         write_text_field(
             cx,
             "state",
@@ -321,7 +321,7 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
                 "in_progress"
             },
         );
-        write_integer_field(cx, "elapsed_ms", cx.now_ms.saturating_sub(started_ms));
+        write_integer_field(cx, "elapsed_ms", millis(cx.unix_time().since(started_at)));
         write_integer_field(cx, "keys", keys);
         write_integer_field(cx, "keys_total", keys_total);
     }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::core::registry;
+use larder_base::clock::UnixTime;
 use larder_hub::clients::{Client, NO_COMMAND, flag};
 
 /// Estimated memory of a connection without its buffers: task, registry entry and socket.
@@ -13,12 +14,12 @@ const CONNECTION_BYTES: usize = 2048;
 pub(crate) fn client_line(
     client: &Client,
     running: Option<&registry::Command>,
-    now_ms: u64,
+    now: UnixTime,
 ) -> String {
     let read = |value: &std::sync::atomic::AtomicUsize| value.load(Ordering::Relaxed);
     let labels = client.labels();
-    let idle_s = client.idle_ms(now_ms) / 1000;
-    let age_s = now_ms.saturating_sub(client.connected_ms) / 1000;
+    let idle_s = client.idle_time(now).as_secs();
+    let age_s = now.since(client.connected_at).as_secs();
     let [channels, patterns, shard_channels] = &client.subscriptions;
     let query = read(&client.query_bytes);
     let query_free = read(&client.query_free_bytes);

@@ -13,7 +13,7 @@ use crate::core::pending_wait::PendingWait;
 use crate::core::registry::{Command, LastCommand};
 use crate::core::session::Session;
 use crate::dispatch::prefetch::Lookahead;
-use larder_base::clock::Clock;
+use larder_base::clock::{Clock, MonoTime, UnixTime};
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_cluster::routing::ViewReader;
@@ -201,7 +201,7 @@ impl WorkerLocal {
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
             let router = &self.hub.cluster.router;
-            self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_ns());
+            self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_time());
             self.state.has_lease = self.state.has_lasting_lease || self.is_leased();
             self.state.is_restricted |= self.state.config().required_replicas() > 0
                 || self.hub.replication.lacks_room()
@@ -223,9 +223,9 @@ impl WorkerLocal {
     /// ago.
     pub fn awaits_lease(&self) -> bool {
         let router = &self.hub.cluster.router;
-        let now_ns = self.state.clock.boot_ns();
-        let timeout_ns = self.state.config().gateway_hold_ms() * 1_000_000;
-        !router.has_lasting_lease(now_ns) && router.is_leased(now_ns.saturating_sub(timeout_ns))
+        let now = self.state.clock.boot_time();
+        let timeout = self.state.config().gateway_hold();
+        !router.has_lasting_lease(now) && router.is_leased(now - timeout)
     }
 
     /// Returns whether the node holds its lease now.
@@ -234,7 +234,7 @@ impl WorkerLocal {
         self.hub
             .cluster
             .router
-            .is_leased(self.state.clock.boot_ns())
+            .is_leased(self.state.clock.boot_time())
     }
 }
 
@@ -245,10 +245,16 @@ impl WorkerState {
         self.config.snapshot()
     }
 
-    /// The time of the monotonic clock at which the last command ended, or the batch began.
+    /// [`Self::now_ms`] with the type of its clock.
     #[inline]
-    pub fn mono_ms(&self) -> u64 {
-        self.last_end_ns / 1_000_000
+    pub fn unix_time(&self) -> UnixTime {
+        UnixTime::from_millis(self.now_ms)
+    }
+
+    /// The time at which the last command ended, or the batch began.
+    #[inline]
+    pub fn mono_time(&self) -> MonoTime {
+        MonoTime::from_nanos(self.last_end_ns)
     }
 
     /// Time in ms after which a command that still runs must call [`Self::release_clients`].
@@ -298,6 +304,12 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
+    /// [`Self::now_ms`] with the type of its clock.
+    #[inline]
+    pub fn unix_time(&self) -> UnixTime {
+        UnixTime::from_millis(self.now_ms)
+    }
+
     /// Returns whether this connection sees a cluster. Clients of the gateway see a single server,
     /// also when another node runs their transaction or script.
     pub(crate) fn shows_cluster(&self) -> bool {

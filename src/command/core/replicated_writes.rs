@@ -153,6 +153,7 @@ impl ReplicatedWrites {
 #[cfg(test)]
 mod tests {
     use super::{PRUNED_WRITES_MIN, ReplicatedWrites};
+    use larder_base::clock::UnixTime;
     use larder_base::slot::Slot;
     use larder_cluster::id::NodeId;
     use larder_hub::clients::{Client, signal};
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn applied_writes_are_dropped_and_still_counted() {
         let replication = replication(100);
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let mut writes = ReplicatedWrites::default();
         for changeset in 1..1000 {
             writes.add(&replication, write(changeset as u16 % 100, changeset));
@@ -238,7 +239,7 @@ mod tests {
     #[test]
     fn a_write_without_replicas_counts_once_the_slot_has_one() {
         let replication = replication(1);
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let mut writes = ReplicatedWrites::default();
         replication.record_applied(NODE, 0, 9);
         for slot in [0, 1] {
@@ -262,7 +263,7 @@ mod tests {
     #[test]
     fn writes_before_a_failover_do_not_count() {
         let replication = replication(2);
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let mut writes = ReplicatedWrites::default();
         writes.add(&replication, write(0, 1));
         writes.end_command(false, true);

@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -11,6 +12,7 @@ use crate::core::link::LinkSession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
+use larder_base::clock::{MonoTime, UnixTime};
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::ClientNetwork;
@@ -150,8 +152,7 @@ pub struct RunningPurge {
     pub purge: Arc<Purge>,
     /// Version of the slot table at the start, if the reply must name the covered slots.
     pub table_version: Option<u64>,
-    /// Unix time.
-    pub began_ms: u64,
+    pub began: UnixTime,
     /// The audit log has its beginning.
     pub is_audited: bool,
 }
@@ -258,9 +259,8 @@ pub struct Session {
     /// Present between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
-    /// Monotonic time since when the next command retries, because its slot is paused; 0 if it does
-    /// not.
-    pub retrying_since_ms: u64,
+    /// Time since when the next command retries, because its slot is paused.
+    pub retrying_since: Option<MonoTime>,
     /// The next command retries only for a moment, until the store is ready for it. It runs even if
     /// the client has closed its sending side by then.
     pub awaits_store: bool,
@@ -316,7 +316,7 @@ impl Session {
             reads_replicas: false,
             transaction: None,
             watched: Vec::new(),
-            retrying_since_ms: 0,
+            retrying_since: None,
             awaits_store: false,
             reply_memory: ReplyMemory::Unasked,
             origin: Origin::Client,
@@ -362,13 +362,9 @@ impl Session {
         self.listing = None;
     }
 
-    /// Records that the next command retries. Returns the time since its first attempt. `now_ms` is
-    /// on the monotonic clock.
-    pub(crate) fn note_retry(&mut self, now_ms: u64) -> u64 {
-        if self.retrying_since_ms == 0 {
-            self.retrying_since_ms = now_ms.max(1);
-        }
-        now_ms.saturating_sub(self.retrying_since_ms)
+    /// Records that the next command retries. Returns the time since its first attempt.
+    pub(crate) fn note_retry(&mut self, now: MonoTime) -> Duration {
+        now.since(*self.retrying_since.get_or_insert(now))
     }
 
     /// Selects an existing database.

@@ -68,7 +68,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.session.listing = Some(listing);
         cx.session.must_yield = true;
         // Each wait between two slices has a time limit of its own.
-        cx.session.retrying_since_ms = 0;
+        cx.session.retrying_since = None;
         // The slice counts as busy time of the worker.
         cx.worker.last_end_ns = cx.worker.clock.mono_ns();
         cx.must_retry = true;

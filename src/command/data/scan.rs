@@ -348,7 +348,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let is_from_gateway = cx.session.link().is_some() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
     let database_slot = cx.data.shard_map().database_slot();
-    let own_epoch = cx.hub.process.started_ms / EPOCH_STEP_MS;
+    let own_epoch = cx.hub.process.started_at.as_millis() / EPOCH_STEP_MS;
     let epoch = |slot| {
         epoch_of(
             &view,

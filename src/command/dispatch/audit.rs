@@ -88,7 +88,7 @@ fn write(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, stage: Stage) {
     };
     cx.hub.security.audit.record(
         true,
-        cx.now_ms,
+        cx.unix_time(),
         &cx.session.client,
         event,
         format_args!("{verb} {request}"),

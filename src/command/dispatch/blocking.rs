@@ -126,7 +126,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
     };
     let outcome = run(worker, session, reply, request);
     if outcome != CommandOutcome::Retry {
-        session.retrying_since_ms = 0;
+        session.retrying_since = None;
     }
     worker.state.pending_wait = None;
     outcome

@@ -225,11 +225,12 @@ fn evict(
         .before_write(wanted_bytes)
         .map_err(|_| Error::OutOfMemory.into());
     let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
-    worker
-        .hub
-        .stats
-        .latency
-        .record("eviction-cycle", threshold_ms, took_ns, worker.state.now_ms);
+    worker.hub.stats.latency.record(
+        "eviction-cycle",
+        threshold_ms,
+        took_ns,
+        worker.state.unix_time(),
+    );
     outcome
 }
 

@@ -52,7 +52,7 @@ pub fn execute_inline(
     }
     deliver_queued(session, reply, outcome);
     if outcome != CommandOutcome::Retry {
-        session.retrying_since_ms = 0;
+        session.retrying_since = None;
     }
     if session.caching.has_override {
         end_caching_override(session, *args, outcome);
@@ -119,7 +119,7 @@ fn end_caching_override(session: &mut Session, args: Args<'_>, outcome: CommandO
 
 /// Returns whether CLIENT PAUSE blocks this request.
 pub fn paused_by(worker: &WorkerLocal, session: &Session, args: Args<'_>) -> Option<PauseKind> {
-    let (kind, _) = worker.hub.clients.paused(worker.state.now_ms)?;
+    let (kind, _) = worker.hub.clients.paused(worker.state.unix_time())?;
     let command = registry::table().resolve(args).ok()?;
     match kind {
         PauseKind::All => Some(kind),

@@ -10,6 +10,7 @@ use crate::core::keys;
 use crate::core::registry::Command;
 use crate::core::session::ReplyMode;
 use crate::core::spec::CommandGroup;
+use larder_base::clock::UnixTime;
 use larder_config::Config;
 use larder_hub::tracking::DeliveryContext;
 use larder_resp::args::Args;
@@ -76,7 +77,7 @@ pub(crate) fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
         clients: &hub.clients,
         users: &hub.security.users,
         limits,
-        now_ms: *now_ms,
+        now: UnixTime::from_millis(*now_ms),
         current_client: own,
     };
     hub.tracking.send_invalidations(

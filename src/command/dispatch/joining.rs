@@ -5,6 +5,8 @@
 //! `larder cluster status` do, and recover a cluster without a quorum. It cannot change the node,
 //! and learns no keys, messages or commands of others.
 
+use std::time::Duration;
+
 use crate::cluster::gateway::hold_for_this_node;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
@@ -19,7 +21,7 @@ use larder_resp::error::Error;
 
 /// Longest wait of a command without data for the first lease. In a healthy cluster, clients see no
 /// error.
-const WAIT_MAX_MS: u64 = 3_000;
+const WAIT_MAX: Duration = Duration::from_secs(3);
 
 const NOT_JOINED: Error = Error::Fixed(
     "CLUSTERDOWN This node has not joined its cluster yet, so it cannot confirm your permissions; \
@@ -63,7 +65,7 @@ pub(crate) fn check(
     if !has_effects || spec.runs_while_joining {
         return Ok(());
     }
-    let may_wait = session.note_retry(worker.state.mono_ms()) < WAIT_MAX_MS;
+    let may_wait = session.note_retry(worker.state.mono_time()) < WAIT_MAX;
     Err(if may_wait {
         AdmitError::Retry
     } else {

@@ -1,6 +1,8 @@
 //! Checks while a snapshot is loaded or saved, and while the server replicates a Redis. They run
 //! before any lock is taken.
 
+use std::time::Duration;
+
 use crate::core::context::WorkerLocal;
 use crate::core::keys;
 use crate::core::registry::Command;
@@ -16,7 +18,7 @@ use larder_resp::error::Error;
 use larder_store::key::Key;
 
 /// Longest wait of a write for a snapshot. Then the write saves the old value itself.
-const WRITE_DELAY_MAX_MS: u64 = 1_000;
+const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Checks a command, or for EXEC all commands of its transaction.
 ///
@@ -56,7 +58,7 @@ pub(crate) fn check(
     if !must_wait || session.transaction.is_some() && !is_exec {
         return Ok(());
     }
-    if session.note_retry(worker.state.mono_ms()) < WRITE_DELAY_MAX_MS {
+    if session.note_retry(worker.state.mono_time()) < WRITE_DELAY_MAX {
         Err(AdmitError::Retry)
     } else {
         Ok(())

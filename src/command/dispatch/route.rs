@@ -16,7 +16,7 @@ use crate::core::session::Session;
 use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
-use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::routing::SlotLocation;
 use larder_hub::Hub;
@@ -260,10 +260,10 @@ pub(crate) fn changes_all_slots(command: &Command, db: usize) -> bool {
 #[cold]
 pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
     let counters = &hub.cluster.counters;
-    if session.retrying_since_ms == 0 {
+    if session.retrying_since.is_none() {
         increment(&counters.commands_paused);
     }
-    if session.note_retry(hub.clock.mono_ms()) < MIGRATION_PAUSE_MAX_MS {
+    if session.note_retry(hub.clock.mono_time()) < MIGRATION_PAUSE_MAX {
         return AdmitError::Retry;
     }
     AdmitError::Rejected(Error::SlotNotServed)

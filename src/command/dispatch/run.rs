@@ -210,7 +210,7 @@ pub(crate) fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<
 #[inline]
 fn restrict_expiry(cx: &mut Cx<'_>) {
     let is_importing = cx.worker.is_restricted && cx.hub.persistence.has(Restriction::Importing);
-    if is_importing || cx.hub.clients.paused(cx.now_ms).is_some() {
+    if is_importing || cx.hub.clients.paused(cx.unix_time()).is_some() {
         cx.data.keeps_expired = !cx.command.spec.has(WRITE);
         if cx.session.client.has(flag::IMPORT_SOURCE) {
             cx.data.ignore_expiry();

@@ -51,7 +51,7 @@ fn publish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let receivers = cx
         .hub
         .pubsub
-        .publish(&args[1], &args[2], &limits, cx.now_ms);
+        .publish(&args[1], &args[2], &limits, cx.unix_time());
     cx.hub.pubsub.forward.publish(&args[1], &args[2]);
     cx.hub
         .persistence
@@ -66,7 +66,7 @@ fn spublish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let receivers = cx
         .hub
         .pubsub
-        .publish_shard(&args[1], &args[2], &limits, cx.now_ms);
+        .publish_shard(&args[1], &args[2], &limits, cx.unix_time());
     cx.hub.pubsub.forward.publish_shard(&args[1], &args[2]);
     cx.hub
         .persistence

@@ -169,7 +169,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
             .from_index(1)
             .iter()
             .any(|name| pubsub.may_match_events(kind, name))
-        && !pubsub.event_demand.request(cx.hub.clock.mono_ns())
+        && !pubsub.event_demand.request(cx.hub.clock.mono_time())
     {
         cx.must_retry = true;
         return Ok(());

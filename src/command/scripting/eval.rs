@@ -192,11 +192,11 @@ fn find_and_run(
     }
     let (keys, argv) = parse_keys_and_argv(args, 2, Error::NotAnInteger)?;
     let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
-    let now_ns = cx.worker.last_end_ns;
+    let now = cx.worker.mono_time();
     with_cache(cx, |cx, cache| {
         let script = match by_digest {
-            true => cache.by_digest(cx.hub, &args[1], limit_bytes, now_ns),
-            false => cache.by_body(cx.hub, &args[1], limit_bytes, now_ns),
+            true => cache.by_digest(cx.hub, &args[1], limit_bytes, now),
+            false => cache.by_body(cx.hub, &args[1], limit_bytes, now),
         }?;
         let permissions = permissions(cx, script.flags, read_only, false)?;
         run_compiled(cx, args, cache, &script, permissions, keys, argv)
@@ -232,7 +232,7 @@ pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
         hub,
         body,
         worker.config().lua_limit_bytes() as usize,
-        worker.last_end_ns,
+        worker.mono_time(),
     ));
     cache.report_memory(hub);
     worker.script_cache = Some(cache);

@@ -404,7 +404,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             .hub
             .cluster
             .router
-            .is_leased(self.cx.worker.clock.boot_ns())
+            .is_leased(self.cx.worker.clock.boot_time())
     }
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {

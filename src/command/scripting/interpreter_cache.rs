@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ahash::RandomState;
 
 use crate::scripting::flags;
+use larder_base::clock::MonoTime;
 use larder_hub::Hub;
 use larder_hub::scripting::cache::{Script, ScriptDigest};
 use larder_resp::error::Error;
@@ -111,7 +112,7 @@ impl ScriptCache {
         hub: &Hub,
         body: &[u8],
         limit_bytes: usize,
-        now_ns: u64,
+        now: MonoTime,
     ) -> Result<Rc<CompiledScript>, Error> {
         self.engine(hub, limit_bytes)?;
         let hash = self.hasher.hash_one(body);
@@ -119,7 +120,7 @@ impl ScriptCache {
             && *compiled.script.body == *body
             && !compiled.script.is_removed()
         {
-            compiled.script.touch(now_ns);
+            compiled.script.touch(now);
             return Ok(Rc::clone(compiled));
         }
         let compiled = self.compile(hub, body, limit_bytes, || {
@@ -129,7 +130,7 @@ impl ScriptCache {
                 .make_room(body.len(), hub.config.load().shared_limit_bytes());
             hub.scripting
                 .cache
-                .insert(Script::new(sha1_hex(body), body), false, now_ns)
+                .insert(Script::new(sha1_hex(body), body), false, now)
         })?;
         self.by_body.insert(hash, Rc::clone(&compiled));
         Ok(compiled)
@@ -144,18 +145,18 @@ impl ScriptCache {
         hub: &Hub,
         digest: &[u8],
         limit_bytes: usize,
-        now_ns: u64,
+        now: MonoTime,
     ) -> Result<Rc<CompiledScript>, Error> {
         let digest = parse_digest(digest).ok_or(Error::NoScript)?;
         self.engine(hub, limit_bytes)?;
         if let Some(compiled) = self.by_digest.get(&digest)
             && !compiled.script.is_removed()
         {
-            compiled.script.touch(now_ns);
+            compiled.script.touch(now);
             return Ok(Rc::clone(compiled));
         }
         let script = hub.scripting.cache.find(&digest).ok_or(Error::NoScript)?;
-        script.touch(now_ns);
+        script.touch(now);
         self.compile(hub, &script.body, limit_bytes, || Arc::clone(&script))
     }
 
@@ -168,7 +169,7 @@ impl ScriptCache {
         hub: &Hub,
         body: &[u8],
         limit_bytes: usize,
-        now_ns: u64,
+        now: MonoTime,
     ) -> Result<ScriptDigest, Error> {
         let cache = &hub.scripting.cache;
         let max_bytes = hub.config.load().shared_limit_bytes();
@@ -179,10 +180,10 @@ impl ScriptCache {
         {
             return Err(CACHE_FULL);
         }
-        let digest = self.by_body(hub, body, limit_bytes, now_ns)?.script.digest;
+        let digest = self.by_body(hub, body, limit_bytes, now)?.script.digest;
         hub.scripting
             .cache
-            .insert(Script::new(digest, body), true, now_ns);
+            .insert(Script::new(digest, body), true, now);
         Ok(digest)
     }
 

@@ -132,9 +132,9 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
-    let now_ns = cx.worker.last_end_ns;
+    let now = cx.worker.mono_time();
     let digest = with_cache(cx, |cx, cache| {
-        cache.load(cx.hub, &args[2], limit_bytes, now_ns)
+        cache.load(cx.hub, &args[2], limit_bytes, now)
     })?;
     cx.reply.bulk(&digest);
     Ok(())

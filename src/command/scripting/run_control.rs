@@ -38,6 +38,7 @@ use std::time::Duration;
 use crate::core::context::Cx;
 use crate::core::session::RunMode;
 use crate::dispatch::{locks, run};
+use larder_base::clock::MonoTime;
 use larder_base::slot::Slot;
 use larder_cluster::routing::SlotRouter;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
@@ -309,7 +310,12 @@ impl<'a> ScriptRun<'a> {
     fn register(&mut self, cx: &Cx<'_>) -> &Arc<RunningScript> {
         self.registration.get_or_insert_with(|| {
             let command = self.args.iter().map(Box::from).collect();
-            let run = RunningScript::new(self.kind, self.name.to_owned(), command, self.started_ns);
+            let run = RunningScript::new(
+                self.kind,
+                self.name.to_owned(),
+                command,
+                MonoTime::from_nanos(self.started_ns),
+            );
             // An unregistered run cannot have been killed.
             let may_go_on = !self.has_written || run.mark_write();
             debug_assert!(may_go_on);

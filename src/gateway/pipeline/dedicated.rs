@@ -210,7 +210,7 @@ impl Pipeline {
             &dedicated,
             &self.notifier,
             slot,
-            context.worker.state.now_ms,
+            context.worker.state.unix_time(),
         ));
         self.dedicated = Some(dedicated);
     }

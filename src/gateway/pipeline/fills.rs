@@ -5,7 +5,7 @@
 //! dedicated upstream.
 //!
 //! A wait under GUARD is too short for a link of its own, and MGET may wait for several nodes. So
-//! the gateway repeats the read, for at most [`WAIT_MAX_MS`]. The wait also ends at the client's
+//! the gateway repeats the read, for at most [`WAIT_MAX`]. The wait also ends at the client's
 //! next request, at CLIENT UNBLOCK, and when the client leaves. The reply is that of a last
 //! repetition, and no later request starts before it.
 
@@ -21,24 +21,24 @@ use crate::pending::{PartState, RequestKind, RequestPart};
 use crate::plan::RemoteBlockingCommand;
 use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
 use crate::retry::denial;
+use larder_base::clock::UnixTime;
 use larder_command::core::link::PROVISIONAL;
-use larder_hub::cache::key_shapes::WAIT_MAX_MS;
+use larder_hub::cache::key_shapes::WAIT_MAX;
 use larder_hub::clients::blocked::UnblockReason;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
-const PAUSE_MIN_MS: u64 = 2;
-const PAUSE_MAX_MS: u64 = 16;
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(16);
 /// Bound of the traffic of one wait. A long key, or a large value beside the missing one, makes the
 /// pauses longer.
 const REPEATED_BYTES_PER_MS: usize = 256;
 
 /// The wait of the first pending request under GUARD.
 pub(super) struct FillPoll {
-    /// Unix time.
-    deadline_ms: u64,
-    pause_ms: u64,
+    deadline: UnixTime,
+    pause: Duration,
     timer: Pin<Box<Sleep>>,
     waiter: RemoteWaiter,
     /// The wait is over, and the last repetition was sent.
@@ -74,23 +74,22 @@ impl Pipeline {
             return false;
         }
         context.worker.refresh_now();
-        let now_ms = context.worker.state.now_ms;
+        let now = context.worker.state.unix_time();
         // A later write must not run before the last repetition, which would return its value.
         self.barrier = true;
         let repeated = front.parts.iter().filter(|part| is_provisional(part));
         let repeated_bytes: usize = repeated
             .map(|part| part.bytes.len() + part.reply().map_or(0, <[u8]>::len))
             .sum();
-        let pause = |pause_ms: u64, left_ms: u64| {
-            let pause_ms = pause_ms
-                .max((repeated_bytes / REPEATED_BYTES_PER_MS) as u64)
-                .min(left_ms);
-            Box::pin(sleep(Duration::from_millis(pause_ms)))
+        let timer = |pause: Duration, left: Duration| {
+            let for_traffic =
+                Duration::from_millis((repeated_bytes / REPEATED_BYTES_PER_MS) as u64);
+            Box::pin(sleep(pause.max(for_traffic).min(left)))
         };
         let poll = self.fill_poll.get_or_insert_with(|| FillPoll {
-            deadline_ms: now_ms + WAIT_MAX_MS,
-            pause_ms: PAUSE_MIN_MS,
-            timer: pause(PAUSE_MIN_MS, WAIT_MAX_MS),
+            deadline: now + WAIT_MAX,
+            pause: PAUSE_MIN,
+            timer: timer(PAUSE_MIN, WAIT_MAX),
             waiter: RemoteWaiter::register(&context.worker.hub, &context.session.client),
             has_ended: false,
         });
@@ -108,13 +107,13 @@ impl Pipeline {
         if poll.has_ended || matches!(&front.parts[..], [part] if !is_provisional(part)) {
             return false;
         }
-        if !may_wait || unblock.is_some() || now_ms >= poll.deadline_ms {
+        if !may_wait || unblock.is_some() || now >= poll.deadline {
             // The keys of all parts may have changed during the wait.
             poll.has_ended = true;
             self.repeat_read(context, proto, |_| true);
         } else if poll.timer.as_mut().poll(cx).is_ready() {
-            poll.pause_ms = (2 * poll.pause_ms).min(PAUSE_MAX_MS);
-            poll.timer = pause(poll.pause_ms, poll.deadline_ms - now_ms);
+            poll.pause = (2 * poll.pause).min(PAUSE_MAX);
+            poll.timer = timer(poll.pause, poll.deadline.since(now));
             self.repeat_read(context, proto, is_provisional);
         }
         true
@@ -129,9 +128,9 @@ impl Pipeline {
             return false;
         };
         context.worker.refresh_now();
-        let now_ms = context.worker.state.now_ms;
+        let now = context.worker.state.unix_time();
         let command =
-            part.with_command(|command, args| RemoteBlockingCommand::new(command, args, now_ms));
+            part.with_command(|command, args| RemoteBlockingCommand::new(command, args, now));
         let Some(command) = command else { return false };
         // The other node blocks only a request that names no client.
         part.client = None;
@@ -159,7 +158,7 @@ impl Pipeline {
         let view = context.worker.hub.cluster.router.view();
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
-            part.held_since_ms = None;
+            part.held_since = None;
             if let Some(client) = &mut part.client {
                 client.is_repeating = true;
             }

@@ -45,7 +45,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -65,7 +64,7 @@ use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::transfer;
 use crate::upstream::Upstream;
-use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
+use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY};
 use larder_base::slot::Slot;
 use larder_cluster::routing::VersionedView;
 use larder_command::cluster::gateway::PartTarget;
@@ -390,7 +389,7 @@ impl Pipeline {
                 writes,
                 ..
             } => {
-                coverage.began_ms = Some(context.worker.state.now_ms);
+                coverage.began = Some(context.worker.state.unix_time());
                 let parts = coverage.begin_round(&self.current_view(context.worker));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 let request = PendingRequest::new(kind, parts, merge_rule, writes);
@@ -408,7 +407,8 @@ impl Pipeline {
                 slot,
                 command: entry,
             } => {
-                let command = RemoteBlockingCommand::new(entry, args, context.worker.state.now_ms);
+                let command =
+                    RemoteBlockingCommand::new(entry, args, context.worker.state.unix_time());
                 self.begin_block(context, reply, slot, command);
             }
             GatewayPlan::Watch { slot } => {
@@ -625,7 +625,7 @@ impl Pipeline {
 
     fn schedule_retry(&mut self) {
         if self.timer.is_none() {
-            self.timer = Some(Box::pin(sleep(Duration::from_millis(GATEWAY_RETRY_MS))));
+            self.timer = Some(Box::pin(sleep(GATEWAY_RETRY)));
             // The timer must be polled once to register its waker.
             self.notifier.wake();
         }

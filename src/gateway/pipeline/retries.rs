@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::time::Duration;
 
 use super::Pipeline;
 use super::wait::record_part;
@@ -22,7 +23,7 @@ use larder_hub::cluster::counters::increment;
 use larder_resp::reply::{Proto, Reply};
 
 /// A blocking command that fails this long after it was sent has been blocked at its node.
-const BLOCKED_MIN_MS: u64 = 500;
+const BLOCKED_MIN: Duration = Duration::from_millis(500);
 
 /// What the earlier parts mean for the next one, in one pass over the pending requests.
 #[derive(Default)]
@@ -77,7 +78,7 @@ impl Pipeline {
     }
 
     /// Handles failed parts in order: fails them or sends them again, at once after a redirect,
-    /// otherwise after `GATEWAY_RETRY_MS`.
+    /// otherwise after `GATEWAY_RETRY`.
     pub(super) fn retry_or_fail(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -185,18 +186,17 @@ impl Pipeline {
                 watch.broken |= watch.has_earlier_keys;
             }
             (RequestKind::Blocking, _, Some(remote_block)) => {
-                let now_ms = worker.mono_ms();
+                let now = worker.mono_time();
                 let has_waited = part
-                    .tried_ms
-                    .is_some_and(|tried_ms| now_ms >= tried_ms + BLOCKED_MIN_MS);
+                    .tried_at
+                    .is_some_and(|tried_at| now >= tried_at + BLOCKED_MIN);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
                     // This failure is independent of the last one. But after its timeout a command
                     // must end, also if each attempt meets a silent node.
-                    let overdue_ms = remote_block
-                        .deadline_ms()
-                        .map(|end_ms| worker.now_ms.saturating_sub(end_ms));
-                    part.held_since_ms =
-                        overdue_ms.map(|overdue_ms| now_ms.saturating_sub(overdue_ms));
+                    let overdue = remote_block
+                        .deadline()
+                        .map(|end| worker.unix_time().since(end));
+                    part.held_since = overdue.map(|overdue| now - overdue);
                     part.redirects = 0;
                 }
             }

@@ -82,7 +82,7 @@ impl Pipeline {
         writes: bool,
         part: &mut RequestPart,
     ) -> bool {
-        part.tried_ms = Some(context.worker.state.mono_ms());
+        part.tried_at = Some(context.worker.state.mono_time());
         let member = part
             .target
             .member(view)

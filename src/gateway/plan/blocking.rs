@@ -5,8 +5,10 @@
 //! it when the slot moves, so no entry is missed.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use super::merge;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_u64;
 use larder_command::cluster::gateway::may_have_effects;
 use larder_command::core::registry::Command;
@@ -18,7 +20,7 @@ use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::reply_framing::parse_array_header;
 
 /// Shortest timeout that is sent, because 0 means no timeout.
-const TIMEOUT_MIN_MS: u64 = 1;
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// Asks a node for the ID of this connection.
 pub(crate) const CLIENT_ID_REQUEST: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
@@ -40,12 +42,12 @@ fn encode_request<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
 pub struct RemoteBlockingCommand {
     command: &'static Command,
     args: OwnedArgs,
-    deadline_ms: Option<u64>,
+    deadline: Option<UnixTime>,
 }
 
 impl RemoteBlockingCommand {
     /// Prepares a command that has just arrived.
-    pub(crate) fn new(command: &'static Command, args: Args<'_>, now_ms: u64) -> Self {
+    pub(crate) fn new(command: &'static Command, args: Args<'_>, now: UnixTime) -> Self {
         let timeout = command.spec.blocking.map(|rule| rule.timeout);
         let text = timeout.and_then(|timeout| args.get(timeout.position(args)?));
         // The other node reports an invalid timeout.
@@ -53,11 +55,11 @@ impl RemoteBlockingCommand {
             Some(TimeoutArg::Option(_)) => parse_u64(text).filter(|timeout_ms| *timeout_ms > 0),
             _ => wait::parse_timeout(text).ok().flatten(),
         });
-        let deadline_ms = timeout_ms.map(|timeout_ms| now_ms.saturating_add(timeout_ms));
+        let deadline = timeout_ms.map(|timeout_ms| now + Duration::from_millis(timeout_ms));
         Self {
             command,
             args: args.to_owned(),
-            deadline_ms,
+            deadline,
         }
     }
 
@@ -65,12 +67,12 @@ impl RemoteBlockingCommand {
     pub fn after_migration(
         command: &'static Command,
         args: OwnedArgs,
-        deadline_ms: Option<u64>,
+        deadline: Option<UnixTime>,
     ) -> Self {
         Self {
             command,
             args,
-            deadline_ms,
+            deadline,
         }
     }
 
@@ -87,21 +89,20 @@ impl RemoteBlockingCommand {
         may_have_effects(self.command)
     }
 
-    /// Returns the deadline in Unix ms.
-    pub(crate) fn deadline_ms(&self) -> Option<u64> {
-        self.deadline_ms
+    pub(crate) fn deadline(&self) -> Option<UnixTime> {
+        self.deadline
     }
 
-    /// Encodes the request with the time that remains at `now_ms`.
-    pub(crate) fn request(&self, now_ms: u64) -> Vec<u8> {
+    /// Encodes the request with the time that remains at `now`.
+    pub(crate) fn request(&self, now: UnixTime) -> Vec<u8> {
         let args = self.args.as_args();
         let mut words: Vec<&[u8]> = args.iter().collect();
         let mut left = String::new();
-        if let Some(deadline_ms) = self.deadline_ms
+        if let Some(deadline) = self.deadline
             && let Some(rule) = self.command.spec.blocking
             && let Some(place) = rule.timeout.position(args).and_then(|at| words.get_mut(at))
         {
-            let left_ms = deadline_ms.saturating_sub(now_ms).max(TIMEOUT_MIN_MS);
+            let left_ms = millis(deadline.since(now).max(TIMEOUT_MIN));
             let written = match rule.timeout {
                 TimeoutArg::Option(_) => write!(left, "{left_ms}"),
                 TimeoutArg::First | TimeoutArg::Last => {
@@ -169,6 +170,7 @@ fn last_id(reply: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::{RemoteBlockingCommand, unblock_request};
+    use larder_base::clock::UnixTime;
     use larder_command::families;
     use larder_resp::args::OwnedArgs;
 
@@ -177,7 +179,7 @@ mod tests {
         let command = families::table()
             .resolve(args.as_args())
             .expect("a command");
-        RemoteBlockingCommand::new(command, args.as_args(), now_ms)
+        RemoteBlockingCommand::new(command, args.as_args(), UnixTime::from_millis(now_ms))
     }
 
     fn sent(line: &str) -> String {
@@ -212,7 +214,7 @@ mod tests {
             ("BLPOP a -1", "BLPOP a -1"),
             ("XREAD BLOCK x STREAMS s 0", "XREAD BLOCK x STREAMS s 0"),
         ] {
-            let request = command_at(line, 1_000_000).request(1_002_500);
+            let request = command_at(line, 1_000_000).request(UnixTime::from_millis(1_002_500));
             assert_eq!(String::from_utf8_lossy(&request), sent(later), "{line}");
         }
         assert_eq!(
@@ -236,12 +238,12 @@ mod tests {
         command.resolve_last_id(7, b"-WRONGTYPE it is none\r\n");
         command.resolve_last_id(9, b"*1\r\n*2\r\n$3\r\n7-1\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
         assert_eq!(
-            String::from_utf8_lossy(&command.request(0)),
+            String::from_utf8_lossy(&command.request(UnixTime::ZERO)),
             sent("XREAD BLOCK 0 STREAMS a b c $ 5 7-1")
         );
         command.resolve_last_id(7, b"*0\r\n");
         assert_eq!(
-            String::from_utf8_lossy(&command.request(0)),
+            String::from_utf8_lossy(&command.request(UnixTime::ZERO)),
             sent("XREAD BLOCK 0 STREAMS a b c 0-0 5 7-1")
         );
         assert!(command.last_id_requests().is_empty());

@@ -14,7 +14,8 @@ use std::mem::take;
 
 use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
 use super::{PlannedPart, part};
-use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::clock::{MonoTime, UnixTime};
+use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
@@ -41,10 +42,10 @@ pub(crate) struct Coverage {
     results: Vec<Vec<u8>>,
     /// The reply of a node that has ended the command.
     failure: Option<Vec<u8>>,
-    /// Monotonic time at the end of the first round, or of the last one that has covered slots.
-    progress_ms: Option<u64>,
-    /// Unix time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
-    pub began_ms: Option<u64>,
+    /// The end of the first round, or of the last one that has covered slots.
+    progressed_at: Option<MonoTime>,
+    /// Time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
+    pub began: Option<UnixTime>,
     /// A round has lacked the answer of an owner.
     pub has_met_outage: bool,
 }
@@ -58,8 +59,8 @@ impl Coverage {
             asked: BTreeMap::new(),
             results: Vec::new(),
             failure: None,
-            progress_ms: None,
-            began_ms: None,
+            progressed_at: None,
+            began: None,
             has_met_outage: false,
         }
     }
@@ -92,7 +93,7 @@ impl Coverage {
         &mut self,
         replies: impl Iterator<Item = &'a [u8]>,
         view: &RoutingView,
-        now_ms: u64,
+        now: MonoTime,
         may_wait: impl FnOnce(Hold) -> Result<(), Error>,
     ) -> bool {
         let mut answered = SlotSet::default();
@@ -101,7 +102,7 @@ impl Coverage {
                 split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked))
             {
                 if !covered.is_empty() {
-                    self.progress_ms = Some(now_ms);
+                    self.progressed_at = Some(now);
                 }
                 self.missing = self.missing.without(&covered);
                 self.results.push(result.to_vec());
@@ -115,16 +116,16 @@ impl Coverage {
         let Some(first) = self.missing.iter().next() else {
             return false;
         };
-        let since_ms = *self.progress_ms.get_or_insert(now_ms);
+        let since = *self.progressed_at.get_or_insert(now);
         let unanswered = self.missing.without(&answered).iter().next();
         self.has_met_outage |= unanswered.is_some();
         // An owner that answers without some of its slots has paused them for a migration.
-        if unanswered.is_none() && now_ms < since_ms + MIGRATION_PAUSE_MAX_MS {
+        if unanswered.is_none() && now < since + MIGRATION_PAUSE_MAX {
             return true;
         }
         let hold = Hold {
             target: PartTarget::Slot(unanswered.unwrap_or(first)),
-            since_ms,
+            since,
         };
         self.failure = may_wait(hold)
             .err()
@@ -134,7 +135,7 @@ impl Coverage {
 
     /// Records one event for a flush or a purge that has ended, unless no node has done its part.
     pub(crate) fn record_removal(&mut self, hub: &Hub, client: &Client) {
-        let Some(began_ms) = self.began_ms.take().filter(|_| !self.results.is_empty()) else {
+        let Some(began) = self.began.take().filter(|_| !self.results.is_empty()) else {
             return;
         };
         let keys = self
@@ -149,7 +150,7 @@ impl Coverage {
                 request: self.request.as_args(),
                 db: 0,
                 keys,
-                began_ms,
+                began,
             },
         );
     }
@@ -189,6 +190,7 @@ fn split_reply(reply: &[u8]) -> Option<(SlotSet, &[u8])> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use super::*;
     use larder_cluster::slot_table::examples::{member, table_of};
@@ -215,16 +217,16 @@ mod tests {
                 .map(|_| reply.as_bytes());
             let next = rounds.get(number + 1);
             let next_view = next.map_or(*view, |(view, _)| view);
-            let now_ms = number as u64 * 1000;
+            let now = MonoTime::ZERO + Duration::from_secs(number as u64);
             let may_wait = |hold: Hold| {
-                if now_ms < hold.since_ms + 3000 {
+                if now < hold.since + Duration::from_secs(3) {
                     Ok(())
                 } else {
                     Err(Error::ClusterDown)
                 }
             };
             assert_eq!(
-                coverage.end_round(replies, next_view, now_ms, may_wait),
+                coverage.end_round(replies, next_view, now, may_wait),
                 next.is_some()
             );
         }

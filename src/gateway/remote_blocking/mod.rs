@@ -23,6 +23,7 @@ use crate::pending::{PartState, PendingRequest};
 use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request};
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
+use larder_base::clock::UnixTime;
 use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
@@ -181,9 +182,9 @@ impl RemoteBlock {
         }
     }
 
-    /// Unix time at which the command's timeout expires.
-    pub(crate) fn deadline_ms(&self) -> Option<u64> {
-        self.command.deadline_ms()
+    /// Time at which the command's timeout expires.
+    pub(crate) fn deadline(&self) -> Option<UnixTime> {
+        self.command.deadline()
     }
 
     /// Sends the command with its remaining timeout.
@@ -192,7 +193,7 @@ impl RemoteBlock {
         dedicated: &DedicatedUpstream,
         notifier: &Rc<ReplyNotifier>,
         slot: Slot,
-        now_ms: u64,
+        now: UnixTime,
     ) -> Rc<UpstreamCall> {
         // `$` must keep the meaning that it had at the first attempt, or a retry would skip the
         // entries that were added since.
@@ -207,9 +208,7 @@ impl RemoteBlock {
         self.unblock_was_early = false;
         dedicated.upstream.begin_wait(
             slot,
-            self.command
-                .deadline_ms()
-                .map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
+            self.command.deadline().map(|deadline| deadline.since(now)),
         );
         for (at, request) in self.command.last_id_requests() {
             self.last_id_requests
@@ -217,7 +216,7 @@ impl RemoteBlock {
         }
         dedicated
             .upstream
-            .send(notifier, &self.command.request(now_ms).into(), 1)
+            .send(notifier, &self.command.request(now).into(), 1)
     }
 
     /// Unblocks the client if its ACL user may no longer run the command. The other node cannot

@@ -8,7 +8,6 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::task::spawn_local;
@@ -21,7 +20,8 @@ use crate::plan::read_bulk;
 use crate::pool::UpstreamPool;
 use crate::transfer::upstream_key;
 use crate::upstream::Purpose;
-use larder_base::limits::GATEWAY_TICK_MS;
+use larder_base::clock::UnixTime;
+use larder_base::limits::GATEWAY_TICK;
 use larder_base::slot::Slot;
 use larder_command::core::link::{RESERVED, Reservation};
 use larder_command::core::registry::Command;
@@ -146,7 +146,10 @@ pub fn give_back(pool: &Rc<UpstreamPool>, reservation: Reservation) {
 
 async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
     let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-    let notifier = ReplyNotifier::new(waker, Account::new(&pool.hub, &Client::detached(0)));
+    let notifier = ReplyNotifier::new(
+        waker,
+        Account::new(&pool.hub, &Client::detached(UnixTime::ZERO)),
+    );
     let request = Bytes::from(reservation.undo);
     while !reservation.fence.is_closed() {
         if let Ok(key) = upstream_key(pool, &reservation.fence, reservation.slot) {
@@ -160,7 +163,7 @@ async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
                 _ => {}
             }
         }
-        sleep(Duration::from_millis(GATEWAY_TICK_MS)).await;
+        sleep(GATEWAY_TICK).await;
     }
     false
 }

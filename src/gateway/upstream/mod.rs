@@ -6,7 +6,7 @@
 //! its bytes were sent. If not, it may be sent again. Otherwise its result is unknown.
 //!
 //! A request is not written into a link that may be dead: the task reads before it writes, and
-//! writes nothing while the link is [silent](GATEWAY_SILENCE_MS). So the requests for a suspended
+//! writes nothing while the link is [silent](GATEWAY_SILENCE). So the requests for a suspended
 //! node stay unsent, except for the first ones.
 //!
 //! Requests of a slot keep their order even if the slot leaves the other node and returns. After a
@@ -16,12 +16,12 @@
 //! refused, too.
 //!
 //! An upstream with a blocking command may be silent for as long as the command waits. It is closed
-//! in two cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT_MS`], or the reply
+//! in two cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT`], or the reply
 //! is that much later than the command's timeout. An upstream for scripts may be silent while its
 //! node is a member.
 //!
 //! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its
-//! client for a reply (see `account`), and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
+//! client for a reply (see `account`), and [`GATEWAY_RESPONSE_TIMEOUT`] without input.
 
 mod task;
 
@@ -36,6 +36,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -46,11 +47,12 @@ use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::link::Caller;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
+use larder_base::clock::MonoTime;
 use larder_base::limits::{
-    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS,
-    GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS,
-    GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS, GATEWAY_SYNCED_SCRIPTS_MAX,
-    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
+    GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RESPONSE_TIMEOUT,
+    GATEWAY_RETRY, GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE,
+    GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES,
+    YIELD_AFTER_READS,
 };
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
@@ -120,10 +122,10 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy)]
 struct UpstreamWait {
     slot: Slot,
-    /// End of its timeout on the monotonic clock.
-    deadline_ns: Option<u64>,
-    /// Start of the time since which the node does not own the slot; 0 if it does.
-    not_owner_since_ns: u64,
+    /// End of its timeout.
+    deadline: Option<MonoTime>,
+    /// Start of the time since which the node does not own the slot; `None` if it does.
+    not_owner_since: Option<MonoTime>,
 }
 
 #[derive(Default)]
@@ -136,10 +138,9 @@ struct UpstreamState {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     waker: Option<Waker>,
-    /// Time of the last write or read on the monotonic clock. The end of the upstream counts as a
-    /// use.
-    last_used_ns: u64,
-    last_heard_ns: u64,
+    /// Time of the last write or read. The end of the upstream counts as a use.
+    last_used: MonoTime,
+    last_heard: MonoTime,
     wait: Option<UpstreamWait>,
     /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
@@ -167,11 +168,11 @@ pub(crate) struct Upstream {
 impl Upstream {
     /// Opens a connection. Requests can be sent at once, and wait until it is established.
     pub(crate) fn open(hub: &Arc<Hub>, key: UpstreamKey, purpose: Purpose) -> Rc<Self> {
-        let now_ns = hub.clock.mono_ns();
+        let now = hub.clock.mono_time();
         let mut state = UpstreamState {
             purpose,
-            last_used_ns: now_ns,
-            last_heard_ns: now_ns,
+            last_used: now,
+            last_heard: now,
             ..UpstreamState::default()
         };
         if key.proto == Proto::Resp3 {
@@ -233,13 +234,12 @@ impl Upstream {
     /// this pause, the held requests of many clients would dial a dead node all the time.
     pub(crate) fn needs_successor(&self) -> bool {
         let state = self.state.borrow();
-        state.closed
-            && self.hub.clock.mono_ns() >= state.last_used_ns + GATEWAY_RETRY_MS * 1_000_000
+        state.closed && self.hub.clock.mono_time() >= state.last_used + GATEWAY_RETRY
     }
 
-    /// Whether requests have been waiting for [`GATEWAY_SILENCE_MS`] without any input.
-    pub(crate) fn is_silent(&self, now_ns: u64) -> bool {
-        self.state.borrow().is_silent(now_ns)
+    /// Whether requests have been waiting for [`GATEWAY_SILENCE`] without any input.
+    pub(crate) fn is_silent(&self, now: MonoTime) -> bool {
+        self.state.borrow().is_silent(now)
     }
 
     /// Whether the limits for pending requests are reached. The last request may exceed
@@ -251,12 +251,11 @@ impl Upstream {
 
     /// Whether another client may send a script behind the pending ones: they are few, and the last
     /// reply, or the first of them, is recent.
-    pub(crate) fn is_responsive(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_responsive(&self, now: MonoTime) -> bool {
         let state = self.state.borrow();
-        let silent_ns = now_ns.saturating_sub(state.last_heard_ns);
         state.in_flight.is_empty()
             || state.in_flight.len() < GATEWAY_SCRIPTS_PER_UPSTREAM
-                && silent_ns < GATEWAY_SCRIPT_SLOW_NS
+                && now < state.last_heard + GATEWAY_SCRIPT_SLOW
     }
 
     /// Number of pending requests.
@@ -293,7 +292,7 @@ impl Upstream {
         // Silence counts from the first pending request, and not from the last reply before an idle
         // time.
         if state.in_flight.len() == 1 {
-            state.last_heard_ns = self.hub.clock.mono_ns();
+            state.last_heard = self.hub.clock.mono_time();
         }
         // With earlier output, the task has been woken already, or waits for the socket or a reply.
         let waker = if was_idle { state.waker.take() } else { None };
@@ -391,14 +390,12 @@ impl Upstream {
 
     /// Records a blocking command on this slot with its remaining timeout. Call it before the
     /// command is sent.
-    pub(crate) fn begin_wait(&self, slot: Slot, left_ms: Option<u64>) {
-        let now_ns = self.hub.clock.mono_ns();
-        let deadline_ns =
-            left_ms.map(|left_ms| now_ns.saturating_add(left_ms.saturating_mul(1_000_000)));
+    pub(crate) fn begin_wait(&self, slot: Slot, left: Option<Duration>) {
+        let now = self.hub.clock.mono_time();
         self.state.borrow_mut().wait = Some(UpstreamWait {
             slot,
-            deadline_ns,
-            not_owner_since_ns: 0,
+            deadline: left.map(|left| now + left),
+            not_owner_since: None,
         });
     }
 
@@ -414,33 +411,28 @@ impl Upstream {
 
     /// Whether a blocking command has waited too long. `owned` says whether the other node owns the
     /// slot, and `member` is as for [`Self::is_stale`].
-    pub(crate) fn is_wait_overdue(&self, now_ns: u64, owned: bool, member: bool) -> bool {
+    pub(crate) fn is_wait_overdue(&self, now: MonoTime, owned: bool, member: bool) -> bool {
         let mut state = self.state.borrow_mut();
         let Some(wait) = &mut state.wait else {
             return false;
         };
-        let is_past =
-            |since_ns: u64, for_ms: u64| now_ns.saturating_sub(since_ns) / 1_000_000 > for_ms;
-        wait.not_owner_since_ns = match (owned, wait.not_owner_since_ns) {
-            (true, _) => 0,
-            (false, 0) => now_ns,
-            (false, since_ns) => since_ns,
-        };
-        let redirect_ms = if member {
-            GATEWAY_RESPONSE_TIMEOUT_MS
+        wait.not_owner_since = (!owned).then(|| wait.not_owner_since.unwrap_or(now));
+        let redirect_time = if member {
+            GATEWAY_RESPONSE_TIMEOUT
         } else {
-            GATEWAY_REMOVED_NODE_TIMEOUT_MS
+            GATEWAY_REMOVED_NODE_TIMEOUT
         };
-        wait.not_owner_since_ns != 0 && is_past(wait.not_owner_since_ns, redirect_ms)
+        wait.not_owner_since
+            .is_some_and(|since| now > since + redirect_time)
             || wait
-                .deadline_ns
-                .is_some_and(|deadline_ns| is_past(deadline_ns, GATEWAY_RESPONSE_TIMEOUT_MS))
+                .deadline
+                .is_some_and(|deadline| now > deadline + GATEWAY_RESPONSE_TIMEOUT)
     }
 
     /// Whether the upstream should be closed, because it is idle or its node is silent for too
     /// long. A node that is no longer a `member` gets less time, but enough to redirect its slots.
-    pub(crate) fn is_stale(&self, now_ns: u64, member: bool) -> bool {
-        self.state.borrow().is_stale(now_ns, member)
+    pub(crate) fn is_stale(&self, now: MonoTime, member: bool) -> bool {
+        self.state.borrow().is_stale(now, member)
     }
 
     /// Completes when the upstream is closed.
@@ -477,8 +469,8 @@ impl Upstream {
         // be sent again.
         self.read(&mut state, stream, input, cx)?;
         if !state.output.is_empty() {
-            let now_ns = self.hub.clock.mono_ns();
-            state.last_used_ns = now_ns;
+            let now = self.hub.clock.mono_time();
+            state.last_used = now;
             // A silent link gets no further requests, because their results would be unknown if it
             // is dead. But the first one must be written completely, or no reply could end the
             // silence. That reply wakes this task.
@@ -486,7 +478,7 @@ impl Upstream {
                 .in_flight
                 .front()
                 .is_some_and(|first| first.start + first.bytes as u64 <= state.written_bytes);
-            if !is_first_written || !state.is_silent(now_ns) {
+            if !is_first_written || !state.is_silent(now) {
                 state.write(stream, cx)?;
             }
         }
@@ -512,7 +504,7 @@ impl Upstream {
                 Poll::Ready(0) => return Err(UnexpectedEof.into()),
                 Poll::Ready(_) => {}
             }
-            state.last_heard_ns = self.hub.clock.mono_ns();
+            state.last_heard = self.hub.clock.mono_time();
             let acks_before = state.refusal_acks;
             state.receive(input)?;
             // The count changes before the acknowledgement is written, so clients with pending
@@ -535,7 +527,7 @@ impl Upstream {
             return;
         }
         state.closed = true;
-        state.last_used_ns = self.hub.clock.mono_ns();
+        state.last_used = self.hub.clock.mono_time();
         state.output = Output::default();
         let in_flight = std::mem::take(&mut state.in_flight);
         let sent = state.written_bytes;
@@ -579,23 +571,19 @@ impl UpstreamState {
         Ok(())
     }
 
-    fn is_silent(&self, now_ns: u64) -> bool {
-        !self.in_flight.is_empty() && now_ns >= self.last_heard_ns + GATEWAY_SILENCE_MS * 1_000_000
+    fn is_silent(&self, now: MonoTime) -> bool {
+        !self.in_flight.is_empty() && now >= self.last_heard + GATEWAY_SILENCE
     }
 
-    fn is_stale(&self, now_ns: u64, member: bool) -> bool {
-        let for_ms = |since_ns: u64| now_ns.saturating_sub(since_ns) / 1_000_000;
+    fn is_stale(&self, now: MonoTime, member: bool) -> bool {
         match (self.in_flight.is_empty(), member) {
             // An idle upstream may still watch keys, and a script may run for any time.
-            (true, true) => {
-                self.purpose != Purpose::Watch && for_ms(self.last_used_ns) > GATEWAY_IDLE_MS
-            }
+            (true, true) => self.purpose != Purpose::Watch && now > self.last_used + GATEWAY_IDLE,
             (true, false) => true,
             (false, true) => {
-                self.purpose != Purpose::Scripts
-                    && for_ms(self.last_heard_ns) > GATEWAY_RESPONSE_TIMEOUT_MS
+                self.purpose != Purpose::Scripts && now > self.last_heard + GATEWAY_RESPONSE_TIMEOUT
             }
-            (false, false) => for_ms(self.last_heard_ns) > GATEWAY_REMOVED_NODE_TIMEOUT_MS,
+            (false, false) => now > self.last_heard + GATEWAY_REMOVED_NODE_TIMEOUT,
         }
     }
 
@@ -703,12 +691,14 @@ impl UpstreamState {
 
 #[cfg(test)]
 mod tests {
-    use super::{GATEWAY_IDLE_MS, GATEWAY_RESPONSE_TIMEOUT_MS, Purpose, UpstreamState};
+    use super::{
+        Duration, GATEWAY_IDLE, GATEWAY_RESPONSE_TIMEOUT, MonoTime, Purpose, UpstreamState,
+    };
 
     #[test]
     fn unused_and_silent_upstreams_are_stale() {
-        let idle_ns = (GATEWAY_IDLE_MS + 1) * 1_000_000;
-        let silent_ns = (GATEWAY_RESPONSE_TIMEOUT_MS + 1) * 1_000_000;
+        let idle = MonoTime::ZERO + GATEWAY_IDLE + Duration::from_millis(1);
+        let silent = MonoTime::ZERO + GATEWAY_RESPONSE_TIMEOUT + Duration::from_millis(1);
         for (purpose, ends_idle, ends_silent) in [
             (Purpose::Requests, true, true),
             (Purpose::Scripts, true, false),
@@ -718,22 +708,15 @@ mod tests {
                 purpose,
                 ..UpstreamState::default()
             };
-            assert!(!state.is_stale(0, true));
-            assert_eq!(
-                state.is_stale(idle_ns, true),
-                ends_idle,
-                "{purpose:?}, idle"
-            );
+            assert!(!state.is_stale(MonoTime::ZERO, true));
+            assert_eq!(state.is_stale(idle, true), ends_idle, "{purpose:?}, idle");
             state.push(None, &"x".into(), 1);
             assert_eq!(
-                state.is_stale(silent_ns, true),
+                state.is_stale(silent, true),
                 ends_silent,
                 "{purpose:?}, silent"
             );
-            assert!(
-                state.is_stale(silent_ns, false),
-                "{purpose:?}, removed node"
-            );
+            assert!(state.is_stale(silent, false), "{purpose:?}, removed node");
         }
     }
 }

@@ -15,12 +15,14 @@ use std::collections::VecDeque;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::Hub;
 use crate::clients::{Client, signal};
 use crate::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
@@ -31,7 +33,7 @@ use larder_store::local_slot::LocalSlot;
 /// tag.
 pub const PURGES_MAX: usize = 128;
 /// Time after which a thread turns from a purge to its clients.
-const SLICE_NS: u64 = 100_000;
+const SLICE: Duration = Duration::from_micros(100);
 
 /// One purge on this node.
 #[derive(Debug)]
@@ -106,27 +108,23 @@ impl Purge {
         self.shards_left.load(Ordering::Acquire) == 0
     }
 
-    /// Takes steps for up to `SLICE_NS`. The caller must hold no shard lock.
+    /// Takes steps for up to `SLICE`. The caller must hold no shard lock.
     pub fn run_slice(&self, hub: &Hub) -> PurgeProgress {
-        let now_ms = hub.clock.wall_ms();
-        let end_ns = hub.clock.mono_ns() + SLICE_NS;
-        let must_wait = hub.clients.paused(now_ms).is_some() || hub.replication.is_lagging();
+        let now = hub.clock.unix_time();
+        let end = hub.clock.mono_time() + SLICE;
+        let must_wait = hub.clients.paused(now).is_some() || hub.replication.is_lagging();
         let shards = self.cursors.len();
         let mut failed_attempts = 0;
         while !self.is_finished() {
             if must_wait || failed_attempts == shards {
                 return PurgeProgress::Stalled;
             }
-            if !self.step(
-                hub,
-                self.turn.fetch_add(1, Ordering::Relaxed) % shards,
-                now_ms,
-            ) {
+            if !self.step(hub, self.turn.fetch_add(1, Ordering::Relaxed) % shards, now) {
                 failed_attempts += 1;
                 continue;
             }
             failed_attempts = 0;
-            if hub.clock.mono_ns() >= end_ns && !self.is_finished() {
+            if hub.clock.mono_time() >= end && !self.is_finished() {
                 return PurgeProgress::Advanced;
             }
         }
@@ -134,7 +132,7 @@ impl Purge {
     }
 
     /// Takes one step in the shard of a cursor. Returns false if the shard is finished or busy.
-    fn step(&self, hub: &Hub, index: usize, now_ms: u64) -> bool {
+    fn step(&self, hub: &Hub, index: usize, now: UnixTime) -> bool {
         let number = hub.keyspace.map_of(self.db).database_shards().start + index;
         let Some(mut cursor) = self.cursors[index].try_lock() else {
             return false;
@@ -167,7 +165,7 @@ impl Purge {
         if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
             self.target.revoke_fills(db);
         }
-        *cursor = db.and_then(|db| self.target.purge_step(db, from, now_ms, visitor));
+        *cursor = db.and_then(|db| self.target.purge_step(db, from, now.as_millis(), visitor));
         if events.is_empty() {
             drop(shard);
         } else {
@@ -177,7 +175,7 @@ impl Purge {
             self.removed.fetch_add(removed, Ordering::Relaxed);
             hub.purges.removed.fetch_add(removed, Ordering::Relaxed);
         }
-        hub.send_background_invalidations(now_ms);
+        hub.send_background_invalidations(now);
         if cursor.is_none() {
             self.shards_left.fetch_sub(1, Ordering::Release);
         }

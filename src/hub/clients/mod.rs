@@ -29,6 +29,7 @@ use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -37,6 +38,7 @@ use crate::clients::outbox::Outbox;
 pub use crate::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
 pub use crate::clients::registry::{Clients, PauseKind};
 use crate::stats::workers::Count;
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_config::types;
 
@@ -148,8 +150,7 @@ pub struct NewClient {
     pub worker: usize,
     /// For CLIENT LIST only.
     pub descriptor: i32,
-    /// Unix time.
-    pub now_ms: u64,
+    pub now: UnixTime,
 }
 
 /// The shared part of a connection.
@@ -165,9 +166,8 @@ pub struct Client {
     pub worker: AtomicUsize,
     /// For CLIENT LIST only.
     pub descriptor: i32,
-    /// Unix time.
-    pub connected_ms: u64,
-    /// Unix time of the last call of [`Client::idle_ms`] that found a new `activity`, and that
+    pub connected_at: UnixTime,
+    /// Unix time of the last call of [`Client::idle_time`] that found a new `activity`, and that
     /// value.
     active_ms: AtomicU64,
     seen_activity: AtomicU64,
@@ -235,8 +235,8 @@ impl Client {
             local: new.local,
             worker: AtomicUsize::new(new.worker),
             descriptor: new.descriptor,
-            connected_ms: new.now_ms,
-            active_ms: AtomicU64::new(new.now_ms),
+            connected_at: new.now,
+            active_ms: AtomicU64::new(new.now.as_millis()),
             seen_activity: AtomicU64::new(0),
             database: AtomicU32::new(0),
             protocol: AtomicU8::new(2),
@@ -277,12 +277,12 @@ impl Client {
     }
 
     /// A client without a socket, for tests, scripts and internal commands.
-    pub fn detached(now_ms: u64) -> Arc<Self> {
-        Self::detached_between(String::new(), String::new(), now_ms)
+    pub fn detached(now: UnixTime) -> Arc<Self> {
+        Self::detached_between(String::new(), String::new(), now)
     }
 
     /// As [`Self::detached`], with the addresses that the logs show.
-    pub fn detached_between(peer: String, local: String, now_ms: u64) -> Arc<Self> {
+    pub fn detached_between(peer: String, local: String, now: UnixTime) -> Arc<Self> {
         Arc::new(Self::new(
             0,
             NewClient {
@@ -291,7 +291,7 @@ impl Client {
                 unix: false,
                 worker: 0,
                 descriptor: -1,
-                now_ms,
+                now,
             },
         ))
     }
@@ -363,18 +363,20 @@ impl Client {
     /// Time since the client last sent or received bytes, or stopped being blocked. The owning
     /// worker calls this within a second of any activity; activity since the previous call counts
     /// as present.
-    pub fn idle_ms(&self, now_ms: u64) -> u64 {
+    pub fn idle_time(&self, now: UnixTime) -> Duration {
         let traffic = self
             .net_input_bytes
             .get()
             .wrapping_add(self.net_output_bytes.get());
         let activity = (traffic << 1) | u64::from(self.has(flag::BLOCKED));
         if self.seen_activity.load(Ordering::Acquire) == activity {
-            return now_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
+            return now.since(UnixTime::from_millis(
+                self.active_ms.load(Ordering::Relaxed),
+            ));
         }
-        self.active_ms.store(now_ms, Ordering::Relaxed);
+        self.active_ms.store(now.as_millis(), Ordering::Relaxed);
         self.seen_activity.store(activity, Ordering::Release);
-        0
+        Duration::ZERO
     }
 
     /// Returns and clears the signals, except KILL, which stays set. Only the task of the
@@ -396,8 +398,8 @@ impl Client {
     /// replies.
     ///
     /// If the output then exceeds `limit`, the client is disconnected and the frame dropped.
-    pub fn push(&self, frame: Bytes, limit: OutputBufferLimit, now_ms: u64) -> bool {
-        self.push_with(|_| frame, limit, now_ms) == PushOutcome::Queued
+    pub fn push(&self, frame: Bytes, limit: OutputBufferLimit, now: UnixTime) -> bool {
+        self.push_with(|_| frame, limit, now) == PushOutcome::Queued
     }
 
     /// Queues a message in the client's protocol. The caller must wake the client on
@@ -406,9 +408,9 @@ impl Client {
         &self,
         message: &EncodedMessage<'_>,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> PushOutcome {
-        self.push_without_wake(|protocol| message.frame(protocol), limit, now_ms)
+        self.push_without_wake(|protocol| message.frame(protocol), limit, now)
     }
 
     /// Queues the frame that `frame` returns for the client's protocol, and wakes the client. The
@@ -417,9 +419,9 @@ impl Client {
         &self,
         frame: impl FnOnce(u8) -> Bytes,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> PushOutcome {
-        let pushed = self.push_without_wake(frame, limit, now_ms);
+        let pushed = self.push_without_wake(frame, limit, now);
         if pushed == PushOutcome::NeedsWake {
             self.wake_for_outbox();
             return PushOutcome::Queued;
@@ -433,18 +435,16 @@ impl Client {
         &self,
         frame: impl FnOnce(u8) -> Bytes,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> PushOutcome {
         if self.is_killed() {
             return PushOutcome::Disconnected;
         }
         let frame = || frame(self.protocol.load(Ordering::Relaxed));
-        match self.outbox.push(
-            frame,
-            self.output_bytes.load(Ordering::Relaxed),
-            limit,
-            now_ms,
-        ) {
+        match self
+            .outbox
+            .push(frame, self.output_bytes.load(Ordering::Relaxed), limit, now)
+        {
             EnqueueOutcome::First => {
                 self.signals.fetch_or(signal::OUTBOX, Ordering::AcqRel);
                 let is_listed = self.is_wake_pending.swap(true, Ordering::AcqRel);
@@ -496,9 +496,9 @@ impl Client {
         &self,
         total_bytes: u64,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> bool {
-        self.outbox.exceeds(total_bytes, limit, now_ms)
+        self.outbox.exceeds(total_bytes, limit, now)
     }
 
     /// Adds or removes one subscription of a kind, an index of [`Client::subscriptions`]. Returns
@@ -564,38 +564,43 @@ pub enum PushOutcome {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{Client, OutputBufferLimit, flag, signal};
     use bytes::Bytes;
 
+    use larder_base::clock::UnixTime;
+
     #[test]
     fn traffic_and_the_end_of_a_wait_end_idle_time() {
-        let client = Client::detached(1000);
-        assert_eq!(client.idle_ms(3000), 2000);
+        let client = Client::detached(UnixTime::from_millis(1000));
+        let idle_ms = |now_ms| client.idle_time(UnixTime::from_millis(now_ms)).as_millis();
+        assert_eq!(idle_ms(3000), 2000);
         client.net_input_bytes.add(1);
-        assert_eq!((client.idle_ms(4000), client.idle_ms(6000)), (0, 2000));
+        assert_eq!((idle_ms(4000), idle_ms(6000)), (0, 2000));
         client.net_output_bytes.add(1);
-        assert_eq!((client.idle_ms(7000), client.idle_ms(8000)), (0, 1000));
+        assert_eq!((idle_ms(7000), idle_ms(8000)), (0, 1000));
         client.set(flag::BLOCKED, true);
-        assert_eq!((client.idle_ms(9000), client.idle_ms(12_000)), (0, 3000));
+        assert_eq!((idle_ms(9000), idle_ms(12_000)), (0, 3000));
         client.set(flag::BLOCKED, false);
-        assert_eq!((client.idle_ms(13_000), client.idle_ms(14_000)), (0, 1000));
+        assert_eq!((idle_ms(13_000), idle_ms(14_000)), (0, 1000));
     }
 
     #[test]
     fn frames_past_the_hard_limit_kill() {
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let limit = OutputBufferLimit {
             hard_bytes: 200,
             soft_bytes: 0,
-            soft_ms: 0,
+            soft_period: Duration::ZERO,
         };
-        assert!(client.push(Bytes::from_static(&[b'x'; 100]), limit, 0));
+        assert!(client.push(Bytes::from_static(&[b'x'; 100]), limit, UnixTime::ZERO));
         assert_eq!(client.take_signals(), signal::OUTBOX);
-        assert!(!client.push(Bytes::from_static(&[b'x'; 100]), limit, 0));
+        assert!(!client.push(Bytes::from_static(&[b'x'; 100]), limit, UnixTime::ZERO));
         assert!(client.is_killed());
         assert_eq!(client.outbox_len(), (0, 0));
         assert!(
-            !client.push(Bytes::from_static(b"x"), limit, 0),
+            !client.push(Bytes::from_static(b"x"), limit, UnixTime::ZERO),
             "a dead client takes nothing"
         );
     }

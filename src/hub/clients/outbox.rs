@@ -5,20 +5,22 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use larder_base::clock::UnixTime;
 use larder_base::limits::{OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES};
 use larder_base::lock::Mutex;
 use larder_config::types;
 
-/// An output buffer limit: exceeded above `hard_bytes`, or after `soft_ms` above `soft_bytes`. 0
-/// disables a limit.
+/// An output buffer limit: exceeded above `hard_bytes`, or after `soft_period` above `soft_bytes`.
+/// 0 disables a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimit {
     pub hard_bytes: u64,
     pub soft_bytes: u64,
-    pub soft_ms: u64,
+    pub soft_period: Duration,
 }
 
 impl From<types::OutputLimit> for OutputBufferLimit {
@@ -31,7 +33,7 @@ impl From<types::OutputLimit> for OutputBufferLimit {
         Self {
             hard_bytes: total(limit.hard_bytes),
             soft_bytes: total(limit.soft_bytes),
-            soft_ms: limit.soft_seconds.saturating_mul(1000),
+            soft_period: Duration::from_secs(limit.soft_seconds),
         }
     }
 }
@@ -65,13 +67,13 @@ impl Outbox {
         frame: impl FnOnce() -> Bytes,
         unsent_bytes: usize,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> EnqueueOutcome {
         let mut frames = self.frames.lock();
         let frame = frame();
         let before = self.bytes.load(Ordering::Relaxed);
         let queued = before + frame.len() + size_of::<Bytes>();
-        if self.exceeds((queued + unsent_bytes) as u64, limit, now_ms) {
+        if self.exceeds((queued + unsent_bytes) as u64, limit, now) {
             self.bytes.store(0, Ordering::Relaxed);
             *frames = VecDeque::new();
             return EnqueueOutcome::LimitExceeded;
@@ -119,7 +121,12 @@ impl Outbox {
 
     /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was
     /// exceeded.
-    pub(crate) fn exceeds(&self, total_bytes: u64, limit: OutputBufferLimit, now_ms: u64) -> bool {
+    pub(crate) fn exceeds(
+        &self,
+        total_bytes: u64,
+        limit: OutputBufferLimit,
+        now: UnixTime,
+    ) -> bool {
         if limit.hard_bytes != 0 && total_bytes > limit.hard_bytes {
             return true;
         }
@@ -131,27 +138,31 @@ impl Outbox {
         }
         let since_ms = self.soft_since_ms.load(Ordering::Relaxed);
         if since_ms == 0 {
-            self.soft_since_ms.store(now_ms.max(1), Ordering::Relaxed);
+            self.soft_since_ms
+                .store(now.as_millis().max(1), Ordering::Relaxed);
             return false;
         }
-        now_ms.saturating_sub(since_ms) > limit.soft_ms
+        now > UnixTime::from_millis(since_ms) + limit.soft_period
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{EnqueueOutcome, Outbox, OutputBufferLimit};
     use bytes::Bytes;
+    use larder_base::clock::UnixTime;
     use larder_base::limits::OUTBOX_RETAINED_FRAMES;
 
     const NO_LIMIT: OutputBufferLimit = OutputBufferLimit {
         hard_bytes: 0,
         soft_bytes: 0,
-        soft_ms: 0,
+        soft_period: Duration::ZERO,
     };
 
     fn push(outbox: &Outbox, text: &'static [u8]) -> EnqueueOutcome {
-        outbox.push(|| Bytes::from_static(text), 0, NO_LIMIT, 0)
+        outbox.push(|| Bytes::from_static(text), 0, NO_LIMIT, UnixTime::ZERO)
     }
 
     #[test]
@@ -192,9 +203,12 @@ mod tests {
             ..NO_LIMIT
         };
         let frame = || Bytes::from_static(&[b'x'; 50]);
-        assert_eq!(outbox.push(frame, 100, limit, 0), EnqueueOutcome::First);
         assert_eq!(
-            outbox.push(frame, 100, limit, 0),
+            outbox.push(frame, 100, limit, UnixTime::ZERO),
+            EnqueueOutcome::First
+        );
+        assert_eq!(
+            outbox.push(frame, 100, limit, UnixTime::ZERO),
             EnqueueOutcome::LimitExceeded
         );
         assert_eq!((outbox.frames(), outbox.bytes()), (0, 0));
@@ -206,12 +220,13 @@ mod tests {
         let limit = OutputBufferLimit {
             hard_bytes: 0,
             soft_bytes: 10,
-            soft_ms: 1_000,
+            soft_period: Duration::from_secs(1),
         };
-        assert!(!outbox.exceeds(50, limit, 5_000));
-        assert!(!outbox.exceeds(50, limit, 6_000));
-        assert!(!outbox.exceeds(5, limit, 6_500));
-        assert!(!outbox.exceeds(50, limit, 7_000));
-        assert!(outbox.exceeds(50, limit, 8_001));
+        let at = UnixTime::from_millis;
+        assert!(!outbox.exceeds(50, limit, at(5_000)));
+        assert!(!outbox.exceeds(50, limit, at(6_000)));
+        assert!(!outbox.exceeds(5, limit, at(6_500)));
+        assert!(!outbox.exceeds(50, limit, at(7_000)));
+        assert!(outbox.exceeds(50, limit, at(8_001)));
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use crate::clients::blocked::BlockedClients;
 use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 /// Commands that CLIENT PAUSE delays.
@@ -29,7 +30,7 @@ pub struct Clients {
     monitors: Mutex<Vec<Arc<Client>>>,
     monitor_count: AtomicUsize,
     paused: AtomicBool,
-    pause: Mutex<Option<(PauseKind, u64)>>,
+    pause: Mutex<Option<(PauseKind, UnixTime)>>,
     /// Clients that wait in blocking commands.
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
@@ -219,22 +220,22 @@ impl Clients {
     }
 
     /// Queues one encoded line to every monitoring client.
-    pub fn feed_monitors(&self, line: &Bytes, limit: OutputBufferLimit, now_ms: u64) {
+    pub fn feed_monitors(&self, line: &Bytes, limit: OutputBufferLimit, now: UnixTime) {
         // Under the lock, so that a client gets no line after it has stopped monitoring.
         for monitor in self.monitors.lock().iter() {
-            monitor.push(line.clone(), limit, now_ms);
+            monitor.push(line.clone(), limit, now);
         }
     }
 
-    /// CLIENT PAUSE: delays commands until `until_ms` (Unix time). An existing pause can only
-    /// become longer and stricter.
-    pub fn pause(&self, kind: PauseKind, until_ms: u64, now_ms: u64) {
+    /// CLIENT PAUSE: delays commands until `until`. An existing pause can only become longer and
+    /// stricter.
+    pub fn pause(&self, kind: PauseKind, until: UnixTime, now: UnixTime) {
         let mut pause = self.pause.lock();
         let merged = match *pause {
-            Some((old_kind, old_until_ms)) if old_until_ms > now_ms => {
-                (kind.max(old_kind), until_ms.max(old_until_ms))
+            Some((old_kind, old_until)) if old_until > now => {
+                (kind.max(old_kind), until.max(old_until))
             }
-            _ => (kind, until_ms),
+            _ => (kind, until),
         };
         *pause = Some(merged);
         self.paused.store(true, Ordering::Release);
@@ -247,21 +248,21 @@ impl Clients {
         self.signal_all(signal::RESUME);
     }
 
-    /// The pause at `now_ms` and its end; one relaxed load if there is none.
+    /// The pause at `now` and its end; one relaxed load if there is none.
     #[inline]
-    pub fn paused(&self, now_ms: u64) -> Option<(PauseKind, u64)> {
+    pub fn paused(&self, now: UnixTime) -> Option<(PauseKind, UnixTime)> {
         if self.paused.load(Ordering::Relaxed) {
-            self.check_pause(now_ms)
+            self.check_pause(now)
         } else {
             None
         }
     }
 
     #[cold]
-    fn check_pause(&self, now_ms: u64) -> Option<(PauseKind, u64)> {
+    fn check_pause(&self, now: UnixTime) -> Option<(PauseKind, UnixTime)> {
         let mut pause = self.pause.lock();
         match *pause {
-            Some((kind, until_ms)) if until_ms > now_ms => Some((kind, until_ms)),
+            Some((kind, until)) if until > now => Some((kind, until)),
             _ => {
                 *pause = None;
                 self.paused.store(false, Ordering::Release);
@@ -273,9 +274,13 @@ impl Clients {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{Clients, PauseKind};
     use crate::clients::{NewClient, OutputBufferLimit, flag};
     use bytes::Bytes;
+
+    use larder_base::clock::UnixTime;
 
     fn newcomer() -> NewClient {
         NewClient {
@@ -284,14 +289,14 @@ mod tests {
             unix: false,
             worker: 0,
             descriptor: 7,
-            now_ms: 1_000,
+            now: UnixTime::from_millis(1_000),
         }
     }
 
     const NO_LIMIT: OutputBufferLimit = OutputBufferLimit {
         hard_bytes: 0,
         soft_bytes: 0,
-        soft_ms: 0,
+        soft_period: Duration::ZERO,
     };
 
     #[test]
@@ -316,24 +321,25 @@ mod tests {
         clients.set_monitor(&client, true);
         clients.set_monitor(&client, true);
         assert_eq!(clients.monitor_count(), 1);
-        clients.feed_monitors(&Bytes::from_static(b"+x\r\n"), NO_LIMIT, 0);
+        clients.feed_monitors(&Bytes::from_static(b"+x\r\n"), NO_LIMIT, UnixTime::ZERO);
         assert_eq!(client.outbox_len().0, 1);
         clients.unregister(&client);
         assert!(!clients.has_monitors() && !client.has(flag::MONITOR));
-        assert!(!client.push(Bytes::from_static(b"+x\r\n"), NO_LIMIT, 0));
+        assert!(!client.push(Bytes::from_static(b"+x\r\n"), NO_LIMIT, UnixTime::ZERO));
     }
 
     #[test]
     fn a_pause_grows_and_ends() {
         let clients = Clients::new();
-        assert_eq!(clients.paused(0), None);
-        clients.pause(PauseKind::All, 100, 0);
-        clients.pause(PauseKind::Write, 200, 0);
-        assert_eq!(clients.paused(150), Some((PauseKind::All, 200)));
-        assert_eq!(clients.paused(200), None);
-        clients.pause(PauseKind::Write, 400, 300);
-        assert_eq!(clients.paused(350), Some((PauseKind::Write, 400)));
+        let at = UnixTime::from_millis;
+        assert_eq!(clients.paused(at(0)), None);
+        clients.pause(PauseKind::All, at(100), at(0));
+        clients.pause(PauseKind::Write, at(200), at(0));
+        assert_eq!(clients.paused(at(150)), Some((PauseKind::All, at(200))));
+        assert_eq!(clients.paused(at(200)), None);
+        clients.pause(PauseKind::Write, at(400), at(300));
+        assert_eq!(clients.paused(at(350)), Some((PauseKind::Write, at(400))));
         clients.unpause();
-        assert_eq!(clients.paused(350), None);
+        assert_eq!(clients.paused(at(350)), None);
     }
 }

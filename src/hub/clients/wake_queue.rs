@@ -60,6 +60,7 @@ mod tests {
     use super::WakeQueue;
     use crate::clients::{Client, PushOutcome, signal};
     use bytes::Bytes;
+    use larder_base::clock::UnixTime;
     use larder_config::types::OutputLimit;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -83,23 +84,23 @@ mod tests {
         let waker = Waker::from(Arc::clone(&worker_wakes));
         let cx = Context::from_waker(&waker);
         assert_eq!(queue.poll_wake(&cx, 2), Poll::Pending);
-        let clients: Vec<_> = (0..3).map(|_| Client::detached(0)).collect();
+        let clients: Vec<_> = (0..3).map(|_| Client::detached(UnixTime::ZERO)).collect();
         for client in &clients {
             client.set_waker(Waker::from(Arc::clone(&client_wakes)));
             let message = || Bytes::from_static(b"x");
             assert_eq!(
-                client.push_without_wake(|_| message(), limit, 0),
+                client.push_without_wake(|_| message(), limit, UnixTime::ZERO),
                 PushOutcome::NeedsWake
             );
             assert_eq!(
-                client.push_without_wake(|_| message(), limit, 0),
+                client.push_without_wake(|_| message(), limit, UnixTime::ZERO),
                 PushOutcome::Queued
             );
             // The client's task has emptied its outbox, and more frames follow.
             assert_eq!(client.take_signals(), signal::OUTBOX);
             client.clear_outbox();
             assert_eq!(
-                client.push_without_wake(|_| message(), limit, 0),
+                client.push_without_wake(|_| message(), limit, UnixTime::ZERO),
                 PushOutcome::Queued
             );
             queue.push(vec![Arc::clone(client)]);
@@ -120,21 +121,21 @@ mod tests {
     #[test]
     fn a_large_outbox_wakes_its_owner_immediately() {
         let limit = OutputLimit::default().into();
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let client_wakes = Arc::new(Woken::default());
         client.set_waker(Waker::from(Arc::clone(&client_wakes)));
         let large = || Bytes::from(vec![0; 10_000]);
         assert_eq!(
-            client.push_without_wake(|_| large(), limit, 0),
+            client.push_without_wake(|_| large(), limit, UnixTime::ZERO),
             PushOutcome::NeedsWake
         );
         assert_eq!(client_wakes.0.load(Ordering::Relaxed), 0);
         assert_eq!(
-            client.push_without_wake(|_| large(), limit, 0),
+            client.push_without_wake(|_| large(), limit, UnixTime::ZERO),
             PushOutcome::Queued
         );
         assert_eq!(
-            client.push_without_wake(|_| large(), limit, 0),
+            client.push_without_wake(|_| large(), limit, UnixTime::ZERO),
             PushOutcome::Queued
         );
         assert_eq!(client_wakes.0.load(Ordering::Relaxed), 1);

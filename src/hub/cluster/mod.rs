@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -35,6 +36,7 @@ use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
 use crate::cluster::settings::Submissions;
 use crate::stats::histogram::{Distribution, Histogram};
+use larder_base::clock::UnixTime;
 use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
@@ -90,8 +92,7 @@ pub struct PeerStatus {
     pub id: NodeId,
     /// Whether gossip reports it as alive.
     pub alive: bool,
-    /// Unix time.
-    pub last_heard_ms: u64,
+    pub last_heard: UnixTime,
     /// The slot table version that it announces.
     pub table_version: u64,
 }
@@ -102,8 +103,7 @@ pub struct PeerConnectionStatus {
     pub node: NodeId,
     /// Whether this node opened it.
     pub outgoing: bool,
-    /// Unix time.
-    pub opened_ms: u64,
+    pub opened: UnixTime,
     pub queued_bytes: u64,
     /// Memory of the queued messages, including spare capacity.
     pub allocated_bytes: u64,
@@ -143,7 +143,7 @@ pub struct NodeStatus {
     pub timeout_advice: Option<(String, TimeoutAdvice)>,
     /// Longest time for which a replica of this node has made no progress although there are
     /// changes.
-    pub replica_lag_ms: u64,
+    pub replica_lag: Duration,
     /// Rejected connections and messages of other nodes, by reason; the list of reasons is
     /// constant.
     pub dropped: Vec<(&'static str, u64)>,
@@ -332,9 +332,9 @@ impl ClusterHandle {
         *self.status.write() = Arc::new(status);
     }
 
-    /// Records a slot table installed at the Unix time `now_ms`.
-    pub fn record_table(&self, view: &RoutingView, now_ms: u64) {
-        self.copy_progress.lock().record(&view.table, now_ms);
+    /// Records a slot table installed at `now`.
+    pub fn record_table(&self, view: &RoutingView, now: UnixTime) {
+        self.copy_progress.lock().record(&view.table, now);
     }
 
     /// The progress of the current or last copies in the whole cluster.
@@ -343,8 +343,8 @@ impl ClusterHandle {
     }
 
     /// Records the duration of a migration's final pause.
-    pub fn record_pause(&self, pause_ns: u64) {
-        self.pause_times.lock().record(pause_ns);
+    pub fn record_pause(&self, pause: Duration) {
+        self.pause_times.lock().record(pause.as_nanos() as u64);
     }
 
     /// Distribution of the final pauses since the start.

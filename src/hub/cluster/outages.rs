@@ -1,32 +1,34 @@
 //! The nodes for which a request of the gateway has just timed out.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
+use larder_base::clock::MonoTime;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
 
 /// An outage counts as ended when no request has failed for this long.
-const QUIET_MS: u64 = 1_000;
+const QUIET: Duration = Duration::from_secs(1);
 
-/// Monotonic time of the last failed request, by the node that it has waited for; `None` for slots
+/// Time of the last failed request, by the node that it has waited for; `None` for slots
 /// without an owner.
 #[derive(Debug, Default)]
-pub struct Outages(Mutex<HashMap<Option<NodeId>, u64>>);
+pub struct Outages(Mutex<HashMap<Option<NodeId>, MonoTime>>);
 
 impl Outages {
-    /// Whether a request that waits since `since_ms` has met an outage that has already failed
+    /// Whether a request that began to wait at `since` has met an outage that has already failed
     /// another one.
-    pub fn lasts(&self, node: Option<NodeId>, since_ms: u64) -> bool {
+    pub fn lasts(&self, node: Option<NodeId>, since: MonoTime) -> bool {
         self.0
             .lock()
             .get(&node)
-            .is_some_and(|failed_ms| since_ms < failed_ms + QUIET_MS)
+            .is_some_and(|failed_at| since < *failed_at + QUIET)
     }
 
     /// Records a failed request, and forgets the outages that have ended.
-    pub fn record(&self, node: Option<NodeId>, now_ms: u64) {
+    pub fn record(&self, node: Option<NodeId>, now: MonoTime) {
         let mut outages = self.0.lock();
-        outages.retain(|_, failed_ms| now_ms < *failed_ms + QUIET_MS);
-        outages.insert(node, now_ms);
+        outages.retain(|_, failed_at| now < *failed_at + QUIET);
+        outages.insert(node, now);
     }
 }

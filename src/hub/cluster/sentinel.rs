@@ -65,10 +65,10 @@ impl Hub {
                 config.sentinel_master_name
             );
             let limits = &config.client_output_buffer_limit;
-            let now_ms = self.clock.wall_ms();
+            let now = self.clock.unix_time();
             self.sentinel
                 .subscriptions
-                .publish(SWITCH_CHANNEL, message.as_bytes(), limits, now_ms);
+                .publish(SWITCH_CHANNEL, message.as_bytes(), limits, now);
         }
     }
 }

@@ -5,12 +5,14 @@
 //! gives one event a minute.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::events::event::EventKind;
+use larder_base::clock::{MonoTime, millis};
 use larder_base::text::{counted, duration};
 
 /// The time over which actions are summed.
-const PERIOD_MS: u64 = 60_000;
+const PERIOD: Duration = Duration::from_secs(60);
 /// Actions of one cause in a period that are events of their own.
 const SINGLE_EVENTS_MAX: u64 = 10;
 
@@ -100,7 +102,7 @@ pub struct Action {
     /// Number of keys, parameters, rules, users or clients.
     pub affected: u64,
     /// `None` for an action that takes no time worth telling.
-    pub took_ms: Option<u64>,
+    pub took: Option<Duration>,
 }
 
 impl Action {
@@ -109,7 +111,7 @@ impl Action {
         Self {
             cause,
             affected: affected as u64,
-            took_ms: None,
+            took: None,
         }
     }
 
@@ -119,8 +121,8 @@ impl Action {
             name, verb, noun, ..
         } = self.cause.wording();
         let took = self
-            .took_ms
-            .map(|ms| format!(" in {}", duration(ms.max(1))))
+            .took
+            .map(|took| format!(" in {}", duration(millis(took).max(1))))
             .unwrap_or_default();
         format!(
             "{name} at {node} {verb} {}{took}",
@@ -133,7 +135,7 @@ impl Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Period {
     pub(super) cause: Cause,
-    began_ms: u64,
+    began_at: MonoTime,
     single_events_left: u64,
     /// Number of the actions without an event, and the sum of their effects.
     omitted: u64,
@@ -141,10 +143,10 @@ pub(super) struct Period {
 }
 
 impl Period {
-    fn new(cause: Cause, began_ms: u64, single_events_left: u64) -> Self {
+    fn new(cause: Cause, began_at: MonoTime, single_events_left: u64) -> Self {
         Self {
             cause,
-            began_ms,
+            began_at,
             single_events_left,
             omitted: 0,
             affected: 0,
@@ -152,11 +154,11 @@ impl Period {
     }
 
     /// The text of the event with the sum of the omitted actions.
-    pub(super) fn text(self, node: &str, now_ms: u64) -> String {
+    pub(super) fn text(self, node: &str, now: MonoTime) -> String {
         let Wording {
             name, verb, noun, ..
         } = self.cause.wording();
-        let span = duration(now_ms.saturating_sub(self.began_ms));
+        let span = duration(millis(now.since(self.began_at)));
         let calls = if self.cause.is_limit() {
             String::new()
         } else {
@@ -169,19 +171,18 @@ impl Period {
     }
 }
 
-/// The present period of each cause. Times are monotonic.
+/// The present period of each cause.
 #[derive(Debug, Default)]
 pub(super) struct FloodLimit(BTreeMap<Cause, Period>);
 
 impl FloodLimit {
     /// Returns whether the action is an event of its own. Otherwise it counts for the sum of its
     /// period.
-    pub(super) fn admit(&mut self, action: Action, now_ms: u64) -> bool {
-        let period = self.0.entry(action.cause).or_insert(Period::new(
-            action.cause,
-            now_ms,
-            SINGLE_EVENTS_MAX,
-        ));
+    pub(super) fn admit(&mut self, action: Action, now: MonoTime) -> bool {
+        let period =
+            self.0
+                .entry(action.cause)
+                .or_insert(Period::new(action.cause, now, SINGLE_EVENTS_MAX));
         if period.single_events_left > 0 {
             period.single_events_left -= 1;
             return true;
@@ -192,14 +193,14 @@ impl FloodLimit {
     }
 
     /// Ends the periods that are over, or all if `is_last`. Returns those with omitted actions.
-    pub(super) fn end_periods(&mut self, now_ms: u64, is_last: bool) -> Vec<Period> {
+    pub(super) fn end_periods(&mut self, now: MonoTime, is_last: bool) -> Vec<Period> {
         let mut ended = Vec::new();
         self.0.retain(|&cause, period| {
-            if now_ms < period.began_ms + PERIOD_MS && !is_last {
+            if now < period.began_at + PERIOD && !is_last {
                 return true;
             }
             let is_flood = period.omitted > SINGLE_EVENTS_MAX;
-            ended.push(std::mem::replace(period, Period::new(cause, now_ms, 0)));
+            ended.push(std::mem::replace(period, Period::new(cause, now, 0)));
             is_flood
         });
         ended.retain(|period| period.omitted > 0);
@@ -209,27 +210,33 @@ impl FloodLimit {
 
 #[cfg(test)]
 mod tests {
-    use super::{Action, Cause, FloodLimit, PERIOD_MS};
+    use std::time::Duration;
+
+    use super::{Action, Cause, FloodLimit, PERIOD};
+    use larder_base::clock::MonoTime;
 
     #[test]
     fn a_lasting_flood_gives_one_event_in_each_period() {
         let mut limit = FloodLimit::default();
-        let mut minute = |number: u64, purges: usize| {
-            let began_ms = number * PERIOD_MS;
+        let mut minute = |number: u32, purges: usize| {
+            let began_at = MonoTime::ZERO + number * PERIOD;
             let single = (0..purges)
-                .filter(|_| limit.admit(Action::new(Cause::Purge, 2), began_ms))
+                .filter(|_| limit.admit(Action::new(Cause::Purge, 2), began_at))
                 .count();
             assert!(
-                limit.admit(Action::new(Cause::FlushAll, 0), began_ms),
+                limit.admit(Action::new(Cause::FlushAll, 0), began_at),
                 "another cause"
             );
-            assert_eq!(limit.end_periods(began_ms + PERIOD_MS - 1, false), []);
-            let ended = limit.end_periods(began_ms + PERIOD_MS, false);
+            assert_eq!(
+                limit.end_periods(began_at + PERIOD - Duration::from_millis(1), false),
+                []
+            );
+            let ended = limit.end_periods(began_at + PERIOD, false);
             (
                 single,
                 ended
                     .iter()
-                    .map(|period| period.text("a", began_ms + PERIOD_MS))
+                    .map(|period| period.text("a", began_at + PERIOD))
                     .collect::<String>(),
             )
         };

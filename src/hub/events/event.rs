@@ -6,6 +6,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use larder_base::clock::UnixTime;
+
 /// Maximum number of events about nodes and their slots in the event log.
 const NODE_EVENTS_MAX: usize = 100;
 /// The same for each other kind of event. The limits are separate, so no client can push the
@@ -90,16 +92,21 @@ pub struct Event {
 
 impl Event {
     /// An event of the whole cluster that is no warning, and has no details.
-    pub fn new(id: String, at_ms: u64, kind: EventKind, text: String) -> Self {
+    pub fn new(id: String, at: UnixTime, kind: EventKind, text: String) -> Self {
         Self {
             id,
-            at_ms,
+            at_ms: at.as_millis(),
             kind,
             is_warning: false,
             node: String::new(),
             text,
             details: String::new(),
         }
+    }
+
+    /// The time at which it has happened.
+    pub fn at(&self) -> UnixTime {
+        UnixTime::from_millis(self.at_ms)
     }
 }
 
@@ -138,11 +145,17 @@ pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
 #[cfg(test)]
 mod tests {
     use super::{EVENTS_PER_KIND_MAX, Event, EventKind, NODE_EVENTS_MAX, merge};
+    use larder_base::clock::UnixTime;
 
     #[test]
     fn each_id_stays_once_with_its_longest_text() {
         let event = |id: &str, at_ms, text: &str| {
-            Event::new(id.into(), at_ms, EventKind::Left, text.into())
+            Event::new(
+                id.into(),
+                UnixTime::from_millis(at_ms),
+                EventKind::Left,
+                text.into(),
+            )
         };
         let logs = [
             event("b", 5, "b"),
@@ -164,8 +177,14 @@ mod tests {
             200 => EventKind::Flushed,
             _ => EventKind::Purged,
         };
-        let event =
-            |number: u64| Event::new(number.to_string(), number, kind(number), String::new());
+        let event = |number: u64| {
+            Event::new(
+                number.to_string(),
+                UnixTime::from_millis(number),
+                kind(number),
+                String::new(),
+            )
+        };
         let merged = merge((0..1000).map(event).collect::<Vec<_>>().iter());
         assert_eq!(merged.len(), NODE_EVENTS_MAX + 1 + EVENTS_PER_KIND_MAX);
         assert_eq!(

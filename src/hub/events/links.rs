@@ -2,12 +2,13 @@
 //! two slot tables.
 
 use crate::events::event::{Event, EventKind};
+use larder_base::clock::UnixTime;
 use larder_cluster::health::sickness;
 use larder_cluster::slot_table::links::BrokenLink;
 use larder_cluster::slot_table::{Member, SlotTable};
 
-/// The events between two tables. `now_ms` is the Unix time.
-pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {
+/// The events between two tables.
+pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Event> {
     let event = |link: &BrokenLink<'_>, kind: EventKind, text: String| {
         let is_warning = kind == EventKind::LinkBroken;
         let id = format!(
@@ -20,7 +21,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
         Event {
             is_warning,
             node: link.from.name.clone(),
-            ..Event::new(id, now_ms, kind, text)
+            ..Event::new(id, now, kind, text)
         }
     };
     let mut events = Vec::new();
@@ -54,19 +55,19 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
     for member in &after.members {
         let was_sick = before.member(member.id).is_some_and(Member::is_sick);
         if before.lists(member.process()) && was_sick != member.is_sick() {
-            events.push(change_of_sickness(after, member, now_ms));
+            events.push(change_of_sickness(after, member, now));
         }
     }
     events
 }
 
-fn change_of_sickness(table: &SlotTable, member: &Member, now_ms: u64) -> Event {
+fn change_of_sickness(table: &SlotTable, member: &Member, now: UnixTime) -> Event {
     let id = format!("sickness-{}-{}", member.id.short(), table.sickness_version);
     let event = match sickness(member) {
-        Some(text) => Event::new(id, now_ms, EventKind::SteppedAside, text),
+        Some(text) => Event::new(id, now, EventKind::SteppedAside, text),
         None => {
             let text = format!("{} takes its share of the slots again", member.name);
-            Event::new(id, now_ms, EventKind::WellAgain, text)
+            Event::new(id, now, EventKind::WellAgain, text)
         }
     };
     Event {

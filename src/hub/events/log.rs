@@ -11,6 +11,7 @@ use crate::events::event::{Event, EventKind, merge};
 use crate::events::key_estimates::KeyRun;
 use crate::events::losses::LossRecord;
 use crate::events::young_keys::{Change, YoungKeys};
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_base::text::{printable, size};
 use larder_base::version;
@@ -53,9 +54,9 @@ impl EventLog {
         self.losses.subscribe()
     }
 
-    /// Unix time of the latest loss that this node knows of.
-    pub fn last_loss_ms(&self) -> Option<u64> {
-        self.losses.borrow().losses.last().map(|event| event.at_ms)
+    /// Time of the latest loss that this node knows of.
+    pub fn last_loss(&self) -> Option<UnixTime> {
+        self.losses.borrow().losses.last().map(Event::at)
     }
 
     /// Replaces the estimates in the record of the losses.
@@ -84,8 +85,7 @@ pub struct Removal<'a> {
     pub request: Args<'a>,
     pub db: usize,
     pub keys: u64,
-    /// Unix time.
-    pub began_ms: u64,
+    pub began: UnixTime,
 }
 
 impl Hub {
@@ -97,7 +97,7 @@ impl Hub {
             self.events.own_events.fetch_add(1, Ordering::Relaxed)
         );
         let node = self.node_name();
-        let event = Event::new(id, self.clock.wall_ms(), kind, text(&node));
+        let event = Event::new(id, self.clock.unix_time(), kind, text(&node));
         Event { node, ..event }
     }
 
@@ -137,7 +137,7 @@ impl Hub {
             request,
             db,
             keys,
-            began_ms,
+            began,
         } = removal;
         let causes = [
             ("flushall", Cause::FlushAll),
@@ -149,13 +149,13 @@ impl Hub {
         let Some((_, cause)) = causes.into_iter().find(is_requested) else {
             return;
         };
-        let took_ms = Some(self.clock.wall_ms().saturating_sub(began_ms));
+        let took = Some(self.clock.unix_time().since(began));
         self.record_action(
             client,
             Action {
                 cause,
                 affected: keys,
-                took_ms,
+                took,
             },
             || {
                 let database = (db != 0 && cause != Cause::FlushAll)
@@ -181,7 +181,7 @@ impl Hub {
             .events
             .flood_limit
             .lock()
-            .admit(action, self.monotonic_ms())
+            .admit(action, self.clock.mono_time())
         {
             let event = self.own_event(action.cause.kind(), |node| action.text(node));
             let bare = Event {
@@ -204,10 +204,10 @@ impl Hub {
     /// Records the sums of the actions that had no events: of the periods that are over, or of all
     /// if the process ends.
     pub fn record_floods(&self, is_last: bool) {
-        let now_ms = self.monotonic_ms();
-        let periods = self.events.flood_limit.lock().end_periods(now_ms, is_last);
+        let now = self.clock.mono_time();
+        let periods = self.events.flood_limit.lock().end_periods(now, is_last);
         for period in periods {
-            let event = self.own_event(period.cause.kind(), |node| period.text(node, now_ms));
+            let event = self.own_event(period.cause.kind(), |node| period.text(node, now));
             self.events.record(Event {
                 is_warning: period.cause.is_limit(),
                 ..event
@@ -228,7 +228,7 @@ impl Hub {
             .events
             .young_keys
             .lock()
-            .update(evicted, self.monotonic_ms(), keys);
+            .update(evicted, self.clock.mono_time(), keys);
         if let Some(change) = change {
             let event = self.own_event(EventKind::EvictingYoungKeys, |node| change.text(node));
             self.events.record(Event {
@@ -236,10 +236,6 @@ impl Hub {
                 ..event
             });
         }
-    }
-
-    fn monotonic_ms(&self) -> u64 {
-        self.clock.mono_ns() / 1_000_000
     }
 }
 

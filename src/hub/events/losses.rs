@@ -4,17 +4,19 @@
 //! that it serves empty although the table says that their keys continue.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyRun;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 
 /// Time for which a loss of keys is shown to operators.
-const LOSS_SHOWN_MS: u64 = 24 * 3_600_000;
+const LOSS_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// The state that a node keeps over a restart, to report earlier losses and to count the keys of
 /// later ones. Its JSON form is a file.
@@ -77,13 +79,13 @@ impl LossWatch {
 }
 
 /// One line on the latest loss of the last day among the events, which are ordered by time.
-pub fn describe_recent(events: &[Event], now_ms: u64) -> Option<String> {
-    let age_ms = |event: &Event| now_ms.saturating_sub(event.at_ms);
+pub fn describe_recent(events: &[Event], now: UnixTime) -> Option<String> {
+    let age = |event: &Event| now.since(event.at());
     let mut losses = events
         .iter()
-        .filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
+        .filter(|event| event.kind == EventKind::KeysLost && age(event) < LOSS_SHOWN);
     let latest = losses.next_back()?;
-    let mut finding = format!("{} ago, {}", duration(age_ms(latest)), latest.text);
+    let mut finding = format!("{} ago, {}", duration(millis(age(latest))), latest.text);
     if let earlier @ 1.. = losses.count() as u64 {
         finding += &format!("; {} before that", counted(earlier, "more time"));
     }

@@ -4,24 +4,25 @@
 //! table at hand.
 
 use crate::events::event::{Event, EventKind};
+use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
 use larder_cluster::forecast::SlotCounts;
 use larder_cluster::slot_table::{Absence, Member, MembershipState, SlotTable};
 
-/// The events between two tables. `now_ms` is the Unix time.
-pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {
+/// The events between two tables.
+pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Event> {
     let mut events = Vec::new();
     if after.recoveries() > before.recoveries() {
         let id = format!("recovered-{}", after.recoveries());
         let text = "an operator recovered the cluster after the loss of its quorum".to_owned();
         events.push(Event {
             is_warning: true,
-            ..Event::new(id, now_ms, EventKind::Recovered, text)
+            ..Event::new(id, now, EventKind::Recovered, text)
         });
     }
     for old in &before.members {
         match after.member(old.id).map(|new| new.absence) {
-            None => events.push(removal(before, old, now_ms)),
+            None => events.push(removal(before, old, now)),
             Some(Some(absence))
                 if old
                     .absence
@@ -30,7 +31,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
                 events.extend(
                     after
                         .member(old.id)
-                        .map(|new| departure(before, new, absence, now_ms)),
+                        .map(|new| departure(before, new, absence, now)),
                 );
             }
             Some(_) => {}
@@ -38,12 +39,12 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
     }
     for new in after.present() {
         match before.member(new.id) {
-            None => events.push(join(after, new, now_ms)),
+            None => events.push(join(after, new, now)),
             Some(old) if has_crashed(before, after, old, new) => {
                 let restart = about(
                     new,
                     EventKind::Restarted,
-                    now_ms,
+                    now,
                     "restarted after a crash, without its keys",
                 );
                 events.push(Event {
@@ -51,14 +52,14 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event>
                     ..restart
                 });
             }
-            Some(old) if old.joined_at != new.joined_at => events.push(comeback(old, new, now_ms)),
+            Some(old) if old.joined_at != new.joined_at => events.push(comeback(old, new, now)),
             Some(_) => {}
         }
     }
     events
 }
 
-fn about(member: &Member, kind: EventKind, now_ms: u64, predicate: &str) -> Event {
+fn about(member: &Member, kind: EventKind, now: UnixTime, predicate: &str) -> Event {
     let step = match kind {
         EventKind::Failed | EventKind::Stopped => "down",
         EventKind::Left => "left",
@@ -72,22 +73,22 @@ fn about(member: &Member, kind: EventKind, now_ms: u64, predicate: &str) -> Even
     Event {
         is_warning: kind == EventKind::Failed,
         node: member.name.clone(),
-        ..Event::new(id, now_ms, kind, text)
+        ..Event::new(id, now, kind, text)
     }
 }
 
-fn join(after: &SlotTable, member: &Member, now_ms: u64) -> Event {
+fn join(after: &SlotTable, member: &Member, now: UnixTime) -> Event {
     let nodes = counted(after.present().count() as u64, "node");
     about(
         member,
         EventKind::Joined,
-        now_ms,
+        now,
         &format!("joined; the cluster has {nodes}"),
     )
 }
 
 /// A member has become absent.
-fn departure(before: &SlotTable, member: &Member, absence: Absence, now_ms: u64) -> Event {
+fn departure(before: &SlotTable, member: &Member, absence: Absence, now: UnixTime) -> Event {
     let SlotCounts {
         owned,
         unreplicated,
@@ -118,18 +119,18 @@ fn departure(before: &SlotTable, member: &Member, absence: Absence, now_ms: u64)
             counted(unreplicated, "slot")
         );
     }
-    about(member, kind, now_ms, &text)
+    about(member, kind, now, &text)
 }
 
 /// The table has forgotten a member.
-fn removal(before: &SlotTable, member: &Member, now_ms: u64) -> Event {
+fn removal(before: &SlotTable, member: &Member, now: UnixTime) -> Event {
     match member.absence {
         Some(absence) => {
-            let down = duration(now_ms.saturating_sub(absence.since_ms));
+            let down = duration(millis(now.since(absence.since)));
             about(
                 member,
                 EventKind::Left,
-                now_ms,
+                now,
                 &format!("was removed from the cluster, {down} after it was declared down"),
             )
         }
@@ -137,10 +138,10 @@ fn removal(before: &SlotTable, member: &Member, now_ms: u64) -> Event {
         None if member.is_active() && !before.owned_slots(member.id).is_empty() => about(
             member,
             EventKind::Failed,
-            now_ms,
+            now,
             "failed, and a new node replaces it",
         ),
-        None => about(member, EventKind::Left, now_ms, "left the cluster"),
+        None => about(member, EventKind::Left, now, "left the cluster"),
     }
 }
 
@@ -155,7 +156,7 @@ fn has_crashed(before: &SlotTable, after: &SlotTable, old: &Member, new: &Member
 }
 
 /// A known member has joined again.
-fn comeback(old: &Member, new: &Member, now_ms: u64) -> Event {
+fn comeback(old: &Member, new: &Member, now: UnixTime) -> Event {
     let mut text = if new.incarnation == old.incarnation {
         "is back"
     } else {
@@ -165,10 +166,10 @@ fn comeback(old: &Member, new: &Member, now_ms: u64) -> Event {
     if let Some(absence) = old.absence {
         text += &format!(
             ", {} after it was declared down",
-            duration(now_ms.saturating_sub(absence.since_ms))
+            duration(millis(now.since(absence.since)))
         );
     }
-    about(new, EventKind::Restarted, now_ms, &text)
+    about(new, EventKind::Restarted, now, &text)
 }
 
 #[cfg(test)]
@@ -176,6 +177,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::changes;
+    use larder_base::clock::UnixTime;
     use larder_cluster::slot_table::examples::{
         absent, commit, member, new_cluster, new_state, replicated, resumed, run_primaries,
     };
@@ -186,7 +188,7 @@ mod tests {
     fn tell(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) -> String {
         let before = table.clone();
         commit(table, &change(&before));
-        let events = changes(&before, table, 3000).into_iter();
+        let events = changes(&before, table, UnixTime::from_millis(3000)).into_iter();
         events
             .map(|event| format!("{}{}", if event.is_warning { "!" } else { "" }, event.text))
             .collect()
@@ -282,8 +284,8 @@ mod tests {
         let mut third = second.clone();
         commit(&mut third, &resumed(&second, 1));
         assert_eq!(
-            changes(&first, &third, 1)[0].id,
-            changes(&second, &third, 2)[0].id
+            changes(&first, &third, UnixTime::from_millis(1))[0].id,
+            changes(&second, &third, UnixTime::from_millis(2))[0].id
         );
     }
 }

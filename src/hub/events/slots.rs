@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyEstimates;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::text::duration;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -14,8 +15,7 @@ struct Rebalance {
     /// The latest epoch before the rebalance. It identifies the rebalance, also for a node that has
     /// missed some tables.
     id: u64,
-    /// Unix time.
-    began_ms: u64,
+    began_at: UnixTime,
     /// The slots that were about to move at any time.
     planned: SlotSet,
     /// The slots of each member at the begin.
@@ -25,7 +25,7 @@ struct Rebalance {
 impl Rebalance {
     /// The event of the end, at a table without migrations. A slot has moved only if another member
     /// has it now, with its keys.
-    fn end(&self, table: &SlotTable, keys: &KeyEstimates, now_ms: u64) -> Event {
+    fn end(&self, table: &SlotTable, keys: &KeyEstimates, now: UnixTime) -> Event {
         let with_keys = table.slots_where(|range| range.continues != 0);
         let mut moved = self.planned.intersection(&with_keys);
         for (id, slots) in &self.origins {
@@ -33,7 +33,7 @@ impl Rebalance {
         }
         let cancelled = self.planned.without(&moved);
 
-        let took = duration(now_ms.saturating_sub(self.began_ms));
+        let took = duration(millis(now.since(self.began_at)));
         let moved = keys.describe(&moved, "");
         let text = if cancelled.is_empty() {
             format!("the rebalance moved {moved} in {took}")
@@ -42,7 +42,7 @@ impl Rebalance {
             format!("the rebalance was cancelled for {cancelled}; it moved {moved} in {took}")
         };
         let id = format!("rebalanced-{}", self.id);
-        Event::new(id, now_ms, EventKind::RebalanceEnded, text)
+        Event::new(id, now, EventKind::RebalanceEnded, text)
     }
 }
 
@@ -62,13 +62,13 @@ impl SlotWatch {
         self.has_missed_begin = !table.migrations().is_empty();
     }
 
-    /// The event between two tables, if there is one. `now_ms` is the Unix time.
+    /// The event between two tables, if there is one.
     pub fn change(
         &mut self,
         before: &SlotTable,
         after: &SlotTable,
         keys: &KeyEstimates,
-        now_ms: u64,
+        now: UnixTime,
     ) -> Option<Event> {
         // Targets that were computed for another table are outdated.
         if !after.is_placed() {
@@ -83,7 +83,7 @@ impl SlotWatch {
             return None;
         }
         if moving.is_empty() {
-            return Some(self.rebalance.take()?.end(after, keys, now_ms));
+            return Some(self.rebalance.take()?.end(after, keys, now));
         }
         if let Some(rebalance) = &mut self.rebalance {
             rebalance.planned = rebalance.planned.union(&moving);
@@ -98,7 +98,7 @@ impl SlotWatch {
         let text = format!("a rebalance began to move {}", keys.describe(&moving, ""));
         self.rebalance = Some(Rebalance {
             id,
-            began_ms: now_ms,
+            began_at: now,
             planned: moving,
             origins: after
                 .members
@@ -108,7 +108,7 @@ impl SlotWatch {
         });
         Some(Event::new(
             format!("rebalance-{id}"),
-            now_ms,
+            now,
             EventKind::RebalanceBegan,
             text,
         ))
@@ -120,6 +120,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{KeyEstimates, SlotWatch};
+    use larder_base::clock::UnixTime;
     use larder_cluster::forecast::KeyCount;
     use larder_cluster::slot_table::examples::{
         commit, fail, member, migrate, new_cluster, settle,
@@ -133,13 +134,17 @@ mod tests {
         let before = new_cluster(1, 1);
         let mut joined = before.clone();
         commit(&mut joined, &TableChange::Join(member(1)));
-        assert!(watch.change(&before, &joined, &keys, 0).is_some());
+        assert!(
+            watch
+                .change(&before, &joined, &keys, UnixTime::ZERO)
+                .is_some()
+        );
 
         let mut after = joined.clone();
         let first = &joined.migrations()[0];
         migrate(&mut after, first.start, first.target);
         fail(&mut after, &[1]);
-        let end = watch.change(&joined, &after, &keys, 2000);
+        let end = watch.change(&joined, &after, &keys, UnixTime::from_millis(2000));
         assert_eq!(
             end.expect("an event").text,
             "the rebalance was cancelled for 8,192 slots; it moved 0 slots in 2 s"
@@ -166,11 +171,11 @@ mod tests {
             &BTreeMap::new(),
         );
         let mut watch = SlotWatch::default();
-        let mut tell = |now_ms: u64, change: fn(&mut SlotTable)| {
+        let mut tell = |at_ms: u64, change: fn(&mut SlotTable)| {
             let before = table.clone();
             change(&mut table);
             watch
-                .change(&before, &table, &keys, now_ms)
+                .change(&before, &table, &keys, UnixTime::from_millis(at_ms))
                 .map(|event| event.text)
                 .unwrap_or_default()
         };

@@ -4,41 +4,41 @@
 //! Keys carry no time of their write. But in a full cache, the mean stay of a key is the number of
 //! keys divided by the evictions per second.
 
+use std::time::Duration;
+
+use larder_base::clock::{MonoTime, millis};
 use larder_base::text::{count, counted, duration};
 
 /// Keys count as young if, on average, they are evicted sooner than this after their write.
-const YOUNG_MS: u64 = 60_000;
+const YOUNG: Duration = Duration::from_secs(60);
 /// The time for which young keys are evicted before an episode begins. A lower `maxmemory` alone
 /// begins none.
-const BEGIN_MS: u64 = 5_000;
+const BEGIN: Duration = Duration::from_secs(5);
 /// The time without young keys that ends an episode.
-const END_MS: u64 = 60_000;
+const END: Duration = Duration::from_secs(60);
 /// The time over which evictions are counted.
-const SAMPLE_MS: u64 = 1_000;
+const SAMPLE: Duration = Duration::from_secs(1);
 
 /// The begin or the end of an episode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Began { per_second: u64, stay_ms: u64 },
-    Ended { took_ms: u64, evicted: u64 },
+    Began { per_second: u64, stay: Duration },
+    Ended { took: Duration, evicted: u64 },
 }
 
 impl Change {
     /// The text of its event at this node.
     pub(super) fn text(self, node: &str) -> String {
         match self {
-            Self::Began {
-                per_second,
-                stay_ms,
-            } => format!(
+            Self::Began { per_second, stay } => format!(
                 "{node} evicts young keys: {} a second, after about {} each; raise maxmemory",
                 count(per_second),
-                duration(stay_ms)
+                duration(millis(stay))
             ),
-            Self::Ended { took_ms, evicted } => format!(
+            Self::Ended { took, evicted } => format!(
                 "{node} no longer evicts young keys; it evicted {} in {}",
                 counted(evicted, "key"),
-                duration(took_ms)
+                duration(millis(took))
             ),
         }
     }
@@ -47,16 +47,16 @@ impl Change {
 /// A run of consecutive samples in which young keys were evicted.
 #[derive(Clone, Copy, Debug)]
 struct Episode {
-    first_ms: u64,
-    last_ms: u64,
+    first: MonoTime,
+    last: MonoTime,
     evicted: u64,
     is_reported: bool,
 }
 
-/// The present sample and episode. Times are monotonic.
+/// The present sample and episode.
 #[derive(Debug, Default)]
 pub(super) struct YoungKeys {
-    sample_began_ms: Option<u64>,
+    sample_began: Option<MonoTime>,
     sample_evicted: u64,
     episode: Option<Episode>,
 }
@@ -67,53 +67,56 @@ impl YoungKeys {
     pub(super) fn update(
         &mut self,
         evicted: u64,
-        now_ms: u64,
+        now: MonoTime,
         keys: impl FnOnce() -> Option<u64>,
     ) -> Option<Change> {
         self.sample_evicted += evicted;
-        let began_ms = *self.sample_began_ms.get_or_insert(now_ms);
-        if now_ms < began_ms + SAMPLE_MS {
+        let began = *self.sample_began.get_or_insert(now);
+        if now < began + SAMPLE {
             return None;
         }
-        let sample_ms = now_ms - began_ms;
-        let stay_ms = match self.sample_evicted {
-            0 => u64::MAX,
-            evicted => keys()?.saturating_mul(sample_ms) / evicted,
+        let sample_ms = millis(now.since(began));
+        let stay = match self.sample_evicted {
+            0 => Duration::MAX,
+            evicted => Duration::from_millis(keys()?.saturating_mul(sample_ms) / evicted),
         };
-        self.sample_began_ms = Some(now_ms);
+        self.sample_began = Some(now);
         let evicted = std::mem::take(&mut self.sample_evicted);
-        if stay_ms >= YOUNG_MS {
+        if stay >= YOUNG {
             let ended = self
                 .episode
-                .take_if(|episode| !episode.is_reported || now_ms >= episode.last_ms + END_MS)?;
+                .take_if(|episode| !episode.is_reported || now >= episode.last + END)?;
             let change = Change::Ended {
-                took_ms: ended.last_ms - ended.first_ms,
+                took: ended.last.since(ended.first),
                 evicted: ended.evicted,
             };
             return ended.is_reported.then_some(change);
         }
         let episode = self.episode.get_or_insert(Episode {
-            first_ms: began_ms,
-            last_ms: now_ms,
+            first: began,
+            last: now,
             evicted: 0,
             is_reported: false,
         });
-        episode.last_ms = now_ms;
+        episode.last = now;
         episode.evicted += evicted;
-        if episode.is_reported || now_ms < episode.first_ms + BEGIN_MS {
+        if episode.is_reported || now < episode.first + BEGIN {
             return None;
         }
         episode.is_reported = true;
         Some(Change::Began {
             per_second: (evicted * 1000).div_ceil(sample_ms),
-            stay_ms,
+            stay,
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::YoungKeys;
+    use larder_base::clock::MonoTime;
 
     /// The events of a cache with 10,000 keys, for phases of some seconds with some evictions in
     /// each.
@@ -123,8 +126,13 @@ mod tests {
             .iter()
             .flat_map(|&(seconds, evicted)| vec![evicted; seconds]);
         let seconds = (0..).zip([0].into_iter().chain(evictions));
-        let changes = seconds
-            .filter_map(|(second, evicted)| watch.update(evicted, second * 1000, || Some(10_000)));
+        let changes = seconds.filter_map(|(second, evicted)| {
+            watch.update(
+                evicted,
+                MonoTime::ZERO + Duration::from_secs(second),
+                || Some(10_000),
+            )
+        });
         changes.map(|change| change.text("a")).collect()
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::Hub;
 use crate::clients::{Client, flag};
 use crate::mailboxes::replica_feed::ReplicaFeed;
+use larder_base::clock::UnixTime;
 use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::slot::Slot;
 use larder_config::Config;
@@ -21,7 +22,7 @@ use larder_store::capture::field_ttls::FieldTtlKeys;
 
 /// Time for which the next attempt expects field TTLs, after one has ended at them. A replica
 /// retries each second.
-const FIELD_TTLS_EXPECTED_MS: u64 = 5_000;
+const FIELD_TTLS_EXPECTED: Duration = Duration::from_secs(5);
 
 /// A condition that commands must check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +73,8 @@ pub struct PersistenceStatus {
     pub final_saved_keys: Option<u64>,
     /// Clients that get a snapshot over their connection, or are about to.
     pub receivers: Vec<Arc<SnapshotReceiver>>,
-    /// Unix ms at which a replica last left before it had loaded a snapshot for Redis 7.4.
-    pub unloaded_ms: u64,
+    /// Time at which a replica last left before it had loaded a snapshot for Redis 7.4.
+    pub unloaded_at: UnixTime,
     /// The server that this one replicates.
     pub primary: Option<Arc<PrimaryLink>>,
     /// Number of clients with [`flag::IMPORT_SOURCE`].
@@ -83,8 +84,7 @@ pub struct PersistenceStatus {
 /// The load of a snapshot at the start, while it runs and afterwards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadStatus {
-    /// Unix ms.
-    pub started_ms: u64,
+    pub started_at: UnixTime,
     pub total_bytes: u64,
     pub loaded_bytes: u64,
     pub keys: u64,
@@ -101,10 +101,10 @@ impl LoadStatus {
     }
 
     /// Seconds until the end, at the speed so far; at least 1.
-    pub fn eta_seconds(&self, now_ms: u64) -> u64 {
+    pub fn eta_seconds(&self, now: UnixTime) -> u64 {
         let left =
             self.total_bytes.saturating_sub(self.loaded_bytes) as f64 / self.loaded_bytes as f64;
-        let seconds = now_ms.saturating_sub(self.started_ms) as f64 / 1e3 * left;
+        let seconds = now.since(self.started_at).as_secs_f64() * left;
         if seconds.is_finite() {
             (seconds.ceil() as u64).max(1)
         } else {
@@ -122,19 +122,19 @@ pub enum SavePace {
     Full,
 }
 
-/// Snapshots in `dir`. Times are in Unix ms.
+/// Snapshots in `dir`.
 #[derive(Clone, Debug, Default)]
 pub struct SaveStatus {
     /// Start and pace of the snapshot that is requested or running.
-    pub running: Option<(u64, SavePace)>,
+    pub running: Option<(UnixTime, SavePace)>,
     pub saved_keys: u64,
     pub total_keys: u64,
     pub successes: u64,
     pub failures: u64,
-    /// End of the last successful snapshot; 0 if there is none.
-    pub succeeded_ms: u64,
+    /// End of the last successful snapshot; zero if there is none.
+    pub succeeded_at: UnixTime,
     /// Start and end of the last attempt.
-    pub last_attempt: Option<(u64, u64)>,
+    pub last_attempt: Option<(UnixTime, UnixTime)>,
     /// Reason why the last attempt failed.
     pub error: Option<String>,
     /// Number of changes since the server's start that the last snapshot has.
@@ -142,7 +142,7 @@ pub struct SaveStatus {
     pub file_bytes: u64,
     /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one
     /// at full speed.
-    pub longest_step_ns: u64,
+    pub longest_step: Duration,
     /// FLUSHALL has run since the last snapshot began.
     pub is_flushed: bool,
 }
@@ -299,9 +299,9 @@ impl Persistence {
     }
 
     /// Begins a load of this many bytes; 0 if the size is unknown.
-    pub fn begin_load(&self, total_bytes: u64, now_ms: u64) {
+    pub fn begin_load(&self, total_bytes: u64, now: UnixTime) {
         self.status().load = LoadStatus {
-            started_ms: now_ms,
+            started_at: now,
             total_bytes,
             ..LoadStatus::default()
         };
@@ -320,23 +320,23 @@ impl Persistence {
     }
 
     /// The progress of a load in words; `None` if none runs.
-    pub fn load_progress(&self, now_ms: u64) -> Option<String> {
+    pub fn load_progress(&self, now: UnixTime) -> Option<String> {
         let load = self.has(Restriction::Loading).then(|| self.status().load)?;
         Some(match load.total_bytes {
             0 => "loading the snapshot of the primary".to_owned(),
             _ => format!(
                 "loading the snapshot: {:.0} %, about {} s left",
                 load.percent(),
-                load.eta_seconds(now_ms)
+                load.eta_seconds(now)
             ),
         })
     }
 
     /// The RDB version for an unknown reader: the lowest of Redis that holds these keys.
-    pub fn lowest_version(&self, keys: &FieldTtlKeys, now_ms: u64) -> RdbVersion {
+    pub fn lowest_version(&self, keys: &FieldTtlKeys, now: UnixTime) -> RdbVersion {
         // Short TTLs come and go. They must not end one attempt after the other.
-        let has_met =
-            now_ms < self.met_field_ttl_ms.load(Ordering::Relaxed) + FIELD_TTLS_EXPECTED_MS;
+        let met_at = UnixTime::from_millis(self.met_field_ttl_ms.load(Ordering::Relaxed));
+        let has_met = now < met_at + FIELD_TTLS_EXPECTED;
         if keys.is_empty() && !has_met {
             RdbVersion::Redis70
         } else {
@@ -354,12 +354,13 @@ impl Persistence {
         version: RdbVersion,
         keys: &FieldTtlKeys,
         config: &Config,
-        now_ms: u64,
+        now: UnixTime,
     ) -> io::Result<()> {
         if keys.is_empty() || version.has_field_ttls() {
             return Ok(());
         }
-        self.met_field_ttl_ms.store(now_ms, Ordering::Relaxed);
+        self.met_field_ttl_ms
+            .store(now.as_millis(), Ordering::Relaxed);
         let keys = keys.for_log(config.hide_user_data_from_log);
         let reason = format!("{keys} now, which needs a snapshot in a later RDB version");
         Err(io::Error::new(io::ErrorKind::Interrupted, reason))
@@ -386,12 +387,12 @@ impl Persistence {
 
     /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is
     /// running.
-    pub fn request_save(&self, pace: SavePace, now_ms: u64) -> Option<u64> {
+    pub fn request_save(&self, pace: SavePace, now: UnixTime) -> Option<u64> {
         let save = &mut self.status().save;
         if save.running.is_some() {
             return None;
         }
-        save.running = Some((now_ms, pace));
+        save.running = Some((now, pace));
         save.saved_keys = 0;
         self.notify();
         Some(save.successes + save.failures + 1)

@@ -2,9 +2,11 @@
 //! it wait here.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use larder_base::clock::BootTime;
 use larder_base::lock::Mutex;
 use larder_config::Config;
 
@@ -33,7 +35,7 @@ pub struct ShutdownSignal {
     failure: Mutex<Option<String>>,
     changed: Notify,
     /// Boot time at which the hand-over of this node's slots began or last made progress.
-    pub progress_ms: AtomicU64,
+    progress_ns: AtomicU64,
     /// The most bytes that one copy of slots has sent, since the hand-over last cleared this. It
     /// grows during the copy of a large slot, but not if that copy fails again and again.
     pub longest_copy_bytes: AtomicU64,
@@ -64,9 +66,19 @@ impl ShutdownSignal {
         self.request(ShutdownMode::Immediate, "error");
     }
 
-    /// Boot time at which the hand-over is given up, unless it makes progress before.
-    pub fn drain_deadline_ms(&self, config: &Config) -> u64 {
-        self.progress_ms.load(Ordering::Relaxed) + config.cluster_drain_timeout * 1_000
+    /// Records that the hand-over of this node's slots begins or makes progress.
+    pub fn record_progress(&self, now: BootTime) {
+        self.progress_ns.store(now.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Time of the last [`Self::record_progress`]; zero before the first.
+    pub fn last_progress(&self) -> BootTime {
+        BootTime::from_nanos(self.progress_ns.load(Ordering::Relaxed))
+    }
+
+    /// Time at which the hand-over is given up, unless it makes progress before.
+    pub fn drain_deadline(&self, config: &Config) -> BootTime {
+        self.last_progress() + Duration::from_secs(config.cluster_drain_timeout)
     }
 
     /// The reason given to [`Self::fail`].

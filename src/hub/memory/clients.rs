@@ -221,7 +221,7 @@ impl Hub {
 
     /// Brings the ledger below the ceiling. Returns false if no key may be evicted.
     fn evict_keys_for_clients(&self) -> bool {
-        if self.clients.paused(self.clock.wall_ms()).is_some() {
+        if self.clients.paused(self.clock.unix_time()).is_some() {
             return false;
         }
         let Ok(freed_bytes) = self.keyspace.reclaimer(0).for_clients() else {

@@ -61,7 +61,7 @@ impl Hub {
             }
             let table = &view.table;
             grants.is_settled = table.is_placed()
-                && !table.awaits_node(self.clock.wall_ms())
+                && !table.awaits_node(self.clock.unix_time())
                 && table.ranges.iter().all(|range| range.owner == range.target);
             situation = Situation {
                 own_surplus: grants.own_surplus,

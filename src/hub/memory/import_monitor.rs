@@ -1,11 +1,13 @@
 //! Detects an import that does not fit into memory: keys arrive by RESTORE while others are
 //! evicted. The tool that sends them sees no error, so the log has a warning.
 
+use larder_base::clock::UnixTime;
 use larder_base::text::counted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Minimum time between two warnings.
-const WARNING_INTERVAL_MS: u64 = 60_000;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// State between two checks.
 #[derive(Debug, Default)]
@@ -26,13 +28,13 @@ impl ImportMonitor {
 
     /// The warning to log, if there is one. `evicted` is the number of keys evicted since the last
     /// check. Call it from one thread, a few times per second.
-    pub fn check(&self, evicted: u64, now_ms: u64) -> Option<String> {
+    pub fn check(&self, evicted: u64, now: UnixTime) -> Option<String> {
         let has_restored = self.has_restored.swap(false, Ordering::Relaxed);
-        let since_ms = now_ms.saturating_sub(self.warned_ms.load(Ordering::Relaxed));
-        if !has_restored || evicted == 0 || since_ms < WARNING_INTERVAL_MS {
+        let warned_at = UnixTime::from_millis(self.warned_ms.load(Ordering::Relaxed));
+        if !has_restored || evicted == 0 || now < warned_at + WARNING_INTERVAL {
             return None;
         }
-        self.warned_ms.store(now_ms, Ordering::Relaxed);
+        self.warned_ms.store(now.as_millis(), Ordering::Relaxed);
         Some(format!(
             "evicted {} while RESTORE adds others: the import exceeds maxmemory. Raise maxmemory, or set \
              maxmemory-policy to noeviction during the import, so that it fails instead of losing keys",
@@ -43,28 +45,31 @@ impl ImportMonitor {
 
 #[cfg(test)]
 mod tests {
-    use super::{ImportMonitor, WARNING_INTERVAL_MS};
+    use std::time::Duration;
+
+    use super::{ImportMonitor, WARNING_INTERVAL};
+    use larder_base::clock::UnixTime;
 
     #[test]
     fn only_evictions_during_an_import_cause_a_warning() {
-        const NOW_MS: u64 = 1_800_000_000_000;
+        const NOW: UnixTime = UnixTime::from_millis(1_800_000_000_000);
         let monitor = ImportMonitor::default();
-        assert_eq!(monitor.check(5, NOW_MS), None);
+        assert_eq!(monitor.check(5, NOW), None);
         monitor.note_restore();
-        assert_eq!(monitor.check(0, NOW_MS), None);
-        assert_eq!(monitor.check(5, NOW_MS), None);
+        assert_eq!(monitor.check(0, NOW), None);
+        assert_eq!(monitor.check(5, NOW), None);
         monitor.note_restore();
         assert!(
             monitor
-                .check(5, NOW_MS)
+                .check(5, NOW)
                 .is_some_and(|warning| warning.starts_with("evicted 5 keys"))
         );
-        for (later_ms, warns) in [
-            (WARNING_INTERVAL_MS - 1, false),
-            (WARNING_INTERVAL_MS, true),
+        for (later, warns) in [
+            (WARNING_INTERVAL - Duration::from_millis(1), false),
+            (WARNING_INTERVAL, true),
         ] {
             monitor.note_restore();
-            assert_eq!(monitor.check(5, NOW_MS + later_ms).is_some(), warns);
+            assert_eq!(monitor.check(5, NOW + later).is_some(), warns);
         }
     }
 }

@@ -21,10 +21,11 @@ use crate::mailboxes::persistence::Restriction;
 impl Hub {
     /// The timer's work on memory. Call it from one thread, ten times a second.
     pub fn check_memory(&self) {
-        let now_ms = self.clock.wall_ms();
+        let now = self.clock.unix_time();
         let config = self.config.load();
-        self.keyspace.tick_curve(self.stats.reads(), now_ms);
-        self.keyspace.tick_compression(now_ms);
+        self.keyspace
+            .tick_curve(self.stats.reads(), now.as_millis());
+        self.keyspace.tick_compression(now.as_millis());
         let share_bytes = config.shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not
@@ -59,7 +60,7 @@ impl Hub {
                 .swap(removals.evicted, Ordering::Relaxed),
         );
         self.record_evictions(evicted);
-        if let Some(warning) = self.process.import_monitor.check(evicted, now_ms) {
+        if let Some(warning) = self.process.import_monitor.check(evicted, now) {
             tracing::warn!("{warning}");
         }
     }

@@ -2,33 +2,35 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::time::Duration;
 
 use crate::Hub;
 use crate::clients::flag;
 use crate::overview::keys::ROWS_MAX;
 use crate::overview::model::BusyClient;
+use larder_base::clock::{UnixTime, millis};
 use larder_base::text::printable;
 
 /// The rates of clients are those since the previous report, unless that is older than this. Then
 /// they are those since the clients have connected.
-const RATE_PERIOD_MAX_MS: u64 = 10_000;
+const RATE_PERIOD_MAX: Duration = Duration::from_secs(10);
 
 /// Measures the commands per second of each client, from one report to the next.
 #[derive(Debug, Default)]
 pub struct ClientRates {
     /// The commands of each client at the previous report, by its id.
     client_commands: HashMap<u64, u64>,
-    /// Unix time of the previous report.
-    reported_ms: u64,
+    /// Time of the previous report.
+    reported_at: UnixTime,
 }
 
 impl ClientRates {
     /// The clients with the most commands, the busiest first. `node` is the name of this node.
     pub fn busiest(&mut self, hub: &Hub, node: &str) -> Vec<BusyClient> {
-        let now_ms = hub.clock.wall_ms();
-        let before_ms = std::mem::replace(&mut self.reported_ms, now_ms);
+        let now = hub.clock.unix_time();
+        let before_at = std::mem::replace(&mut self.reported_at, now);
         let before = std::mem::take(&mut self.client_commands);
-        let is_recent = now_ms.saturating_sub(before_ms) <= RATE_PERIOD_MAX_MS;
+        let is_recent = now.since(before_at) <= RATE_PERIOD_MAX;
         let mut rates = Vec::new();
         // The requests of a link are counted for their clients, at the node of the gateway.
         for client in hub
@@ -39,11 +41,11 @@ impl ClientRates {
         {
             let commands = client.commands.get();
             self.client_commands.insert(client.id, commands);
-            let (new_commands, since_ms) = match before.get(&client.id).filter(|_| is_recent) {
-                Some(earlier) => (commands.saturating_sub(*earlier), before_ms),
-                None => (commands, client.connected_ms),
+            let (new_commands, since) = match before.get(&client.id).filter(|_| is_recent) {
+                Some(earlier) => (commands.saturating_sub(*earlier), before_at),
+                None => (commands, client.connected_at),
             };
-            let period_ms = now_ms.saturating_sub(since_ms).max(1000);
+            let period_ms = millis(now.since(since)).max(1000);
             rates.push(((new_commands * 1000 + period_ms / 2) / period_ms, client));
         }
         rates.retain(|(per_second, _)| *per_second > 0);

@@ -81,7 +81,7 @@ impl KeyExaminer {
     /// Examines the keys of this node. It waits for each shard, for which a script may take long.
     pub fn examine(&mut self, hub: &Hub) -> KeyUsage {
         let node = hub.node_name();
-        let hot = hub.stats.usage.hot_keys(hub.clock.mono_ns() / 1_000_000);
+        let hot = hub.stats.usage.hot_keys(hub.clock.mono_time());
         let hottest = hot
             .iter()
             .take(MEASURED_HOT_KEYS_MAX)

@@ -17,6 +17,7 @@ use crate::mailboxes::persistence::Restriction;
 use crate::overview::model::Overview;
 use crate::overview::on_demand::OnDemand;
 use crate::overview::report::Report;
+use larder_base::clock::MonoTime;
 use larder_cluster::health::Health;
 use larder_cluster::slot_table::TableVersion;
 
@@ -24,10 +25,10 @@ use larder_cluster::slot_table::TableVersion;
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
 /// Time for which a result is reused. It is less than a second, so a viewer that asks each second
 /// always gets a new one.
-const FRESH_NS: u64 = 900_000_000;
+const FRESH: Duration = Duration::from_millis(900);
 /// Time for which an overview is reused although the text of the health status has changed, or its
 /// collection has taken long.
-const FRESH_MIN_NS: u64 = 100_000_000;
+const FRESH_MIN: Duration = Duration::from_millis(100);
 
 /// The steps; see the module.
 #[derive(Debug, Default)]
@@ -44,8 +45,8 @@ pub struct OverviewService {
 #[derive(Debug)]
 pub struct TimedReport {
     pub report: Arc<Report>,
-    /// Time of the monotonic clock at which it was begun.
-    pub begun_ns: u64,
+    /// Time at which it was begun.
+    pub begun_at: MonoTime,
     /// The node's health status at that time. A report must not contradict a later one.
     pub health: Health,
 }
@@ -63,15 +64,13 @@ pub struct RenderedOverview {
     with_names: Bytes,
     without_names: Bytes,
     state: ClusterState,
-    /// Times of the monotonic clock.
-    begun_ns: u64,
-    ended_ns: u64,
+    begun_at: MonoTime,
+    ended_at: MonoTime,
 }
 
 impl RenderedOverview {
-    /// Renders an overview of this state, whose collection has begun at `begun_ns` of the monotonic
-    /// clock.
-    pub fn new(hub: &Hub, overview: &Overview, state: ClusterState, begun_ns: u64) -> Self {
+    /// Renders an overview of this state, whose collection has begun at `begun_at`.
+    pub fn new(hub: &Hub, overview: &Overview, state: ClusterState, begun_at: MonoTime) -> Self {
         // Types without maps always have a JSON form.
         let json =
             |overview: &Overview| Bytes::from(serde_json::to_vec(overview).unwrap_or_default());
@@ -87,8 +86,8 @@ impl RenderedOverview {
             },
             without_names,
             state,
-            begun_ns,
-            ended_ns: hub.clock.mono_ns(),
+            begun_at,
+            ended_at: hub.clock.mono_time(),
         }
     }
 
@@ -102,15 +101,14 @@ impl RenderedOverview {
     }
 
     fn is_fresh(&self, hub: &Hub) -> bool {
-        let now_ns = hub.clock.mono_ns();
+        let now = hub.clock.mono_time();
         let state = hub.cluster_state();
         // However young it is, it must not tell a rollout to stop the next node after one has
         // stopped.
         if self.state.table != state.table || self.state.health.status != state.health.status {
             return false;
         }
-        now_ns < self.ended_ns + FRESH_MIN_NS
-            || now_ns < self.begun_ns + FRESH_NS && self.state == state
+        now < self.ended_at + FRESH_MIN || now < self.begun_at + FRESH && self.state == state
     }
 }
 
@@ -155,7 +153,7 @@ impl Hub {
     /// The report of this node. It waits for a new one if necessary.
     pub async fn own_report(&self) -> Arc<Report> {
         let is_fresh = |timed: &TimedReport| {
-            self.clock.mono_ns() < timed.begun_ns + FRESH_NS && timed.health == self.health()
+            self.clock.mono_time() < timed.begun_at + FRESH && timed.health == self.health()
         };
         Arc::clone(&self.overviews.own_report.get(is_fresh).await.report)
     }

@@ -3,17 +3,19 @@
 //! A task of the node announces the demand to the other members. A subscription waits for that, so
 //! its client misses no event of a change that follows the reply. The lock is a leaf.
 
+use std::time::Duration;
+
 use tokio::sync::Notify;
 
+use larder_base::clock::MonoTime;
 use larder_base::lock::Mutex;
 
 /// Time for which a request keeps up the demand without a subscription. It covers the wait of the
 /// command, and bounds the announcements that a client causes when it subscribes and unsubscribes
 /// in a loop.
-const REQUEST_LASTS_NS: u64 = 2_000_000_000;
+const REQUEST_LASTS: Duration = Duration::from_secs(2);
 
-/// Connects the workers, whose clients subscribe, with the task that announces the demand. Times
-/// are monotonic.
+/// Connects the workers, whose clients subscribe, with the task that announces the demand.
 #[derive(Debug, Default)]
 pub struct EventDemand {
     state: Mutex<State>,
@@ -24,7 +26,7 @@ pub struct EventDemand {
 struct State {
     /// Subscriptions of the gateway's clients that may match channels of keyspace notifications.
     subscriptions: usize,
-    requested_until_ns: u64,
+    requested_until: MonoTime,
     /// Whether all reachable members know that events are wanted.
     is_announced: bool,
 }
@@ -32,8 +34,8 @@ struct State {
 impl EventDemand {
     /// Asks for the events ahead of a subscription. Returns whether the other nodes send them
     /// already.
-    pub fn request(&self, now_ns: u64) -> bool {
-        self.change(|state| state.requested_until_ns = now_ns + REQUEST_LASTS_NS)
+    pub fn request(&self, now: MonoTime) -> bool {
+        self.change(|state| state.requested_until = now + REQUEST_LASTS)
     }
 
     /// Counts a subscription that has begun or ended.
@@ -59,9 +61,9 @@ impl EventDemand {
     }
 
     /// Returns whether events are wanted. If they are not, new subscriptions wait from now on.
-    pub fn begin_announcement(&self, now_ns: u64) -> bool {
+    pub fn begin_announcement(&self, now: MonoTime) -> bool {
         let mut state = self.state.lock();
-        let is_wanted = state.subscriptions > 0 || now_ns < state.requested_until_ns;
+        let is_wanted = state.subscriptions > 0 || now < state.requested_until;
         state.is_announced &= is_wanted;
         is_wanted
     }

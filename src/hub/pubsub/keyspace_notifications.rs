@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::pubsub::PubSub;
 use crate::pubsub::keyspace_events::{EventDispatcher, KeyspaceEvent};
-use larder_base::clock::Clock;
+use larder_base::clock::{Clock, UnixTime};
 use larder_base::num::IntegerText;
 use larder_config::choices::KeyspaceEvents;
 use larder_config::store::ConfigStore;
@@ -40,12 +40,12 @@ pub fn create_pubsub(
     let config = Arc::clone(config);
     let clock = clock.clone();
     events.add_listener(Box::new(move |change| {
-        publish(&publisher, &config, clock.wall_ms(), change)
+        publish(&publisher, &config, clock.unix_time(), change)
     }));
     pubsub
 }
 
-fn publish(pubsub: &PubSub, config: &ConfigStore, now_ms: u64, change: &KeyspaceEvent) {
+fn publish(pubsub: &PubSub, config: &ConfigStore, now: UnixTime, change: &KeyspaceEvent) {
     let config = config.load();
     let enabled = config.notify_keyspace_events.0;
     let limits = &config.client_output_buffer_limit;
@@ -61,7 +61,7 @@ fn publish(pubsub: &PubSub, config: &ConfigStore, now_ms: u64, change: &Keyspace
             channel.extend_from_slice(IntegerText::new().format(change.db as i64));
             channel.extend_from_slice(b"__:");
             channel.extend_from_slice(name);
-            pubsub.publish(&channel, message, limits, now_ms);
+            pubsub.publish(&channel, message, limits, now);
             pubsub.forward.publish_event(&channel, message);
         }
     }

@@ -39,6 +39,7 @@ use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
 use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
 use crate::pubsub::event_demand::EventDemand;
 use crate::pubsub::forward::ForwardQueues;
+use larder_base::clock::UnixTime;
 use larder_base::limits::WAKE_DIRECT_MAX;
 use larder_base::lock::Mutex;
 use larder_base::slot::{Slot, slot_of};
@@ -148,8 +149,7 @@ impl PubSub {
         was_there
     }
 
-    /// Queues a message to the subscribers of the channel and of all matching patterns. `now_ms` is
-    /// Unix time.
+    /// Queues a message to the subscribers of the channel and of all matching patterns.
     ///
     /// Returns the number of deliveries; a client with several matching subscriptions counts for
     /// each.
@@ -158,9 +158,9 @@ impl PubSub {
         channel: &[u8],
         message: &[u8],
         limits: &OutputLimits,
-        now_ms: u64,
+        now: UnixTime,
     ) -> usize {
-        self.publish_to(|_| true, channel, message, limits, now_ms)
+        self.publish_to(|_| true, channel, message, limits, now)
     }
 
     /// As [`Self::publish`], only to the subscribers for which `is_receiver` is true.
@@ -170,7 +170,7 @@ impl PubSub {
         channel: &[u8],
         message: &[u8],
         limits: &OutputLimits,
-        now_ms: u64,
+        now: UnixTime,
     ) -> usize {
         let limit = limits.pubsub.into();
         let mut receivers = 0;
@@ -181,7 +181,7 @@ impl PubSub {
                 is_receiver,
                 &EncodedMessage::new(&elements),
                 limit,
-                now_ms,
+                now,
             );
         }
         if self.patterns.any() {
@@ -194,7 +194,7 @@ impl PubSub {
                     is_receiver,
                     &EncodedMessage::new(&elements),
                     limit,
-                    now_ms,
+                    now,
                 );
             }
         }
@@ -202,14 +202,13 @@ impl PubSub {
         receivers
     }
 
-    /// Queues a message to the subscribers of a shard channel and returns their number. `now_ms` is
-    /// Unix time.
+    /// Queues a message to the subscribers of a shard channel and returns their number.
     pub fn publish_shard(
         &self,
         channel: &[u8],
         message: &[u8],
         limits: &OutputLimits,
-        now_ms: u64,
+        now: UnixTime,
     ) -> usize {
         let Some(set) = self.shard_channels.find(channel) else {
             self.record_delivery(0);
@@ -221,7 +220,7 @@ impl PubSub {
             |_| true,
             &EncodedMessage::new(&elements),
             limits.pubsub.into(),
-            now_ms,
+            now,
         );
         self.record_delivery(receivers);
         receivers
@@ -233,13 +232,13 @@ impl PubSub {
         is_receiver: impl Fn(&Client) -> bool,
         message: &EncodedMessage<'_>,
         limit: OutputBufferLimit,
-        now_ms: u64,
+        now: UnixTime,
     ) -> usize {
         let mut receivers = 0;
         let mut direct_wakes = WAKE_DIRECT_MAX;
         let mut batches: SmallVec<[Vec<Arc<Client>>; 8]> = SmallVec::new();
         set.for_each_member(|client| {
-            match is_receiver(client).then(|| client.push_message(message, limit, now_ms)) {
+            match is_receiver(client).then(|| client.push_message(message, limit, now)) {
                 None | Some(PushOutcome::Disconnected | PushOutcome::LimitExceeded) => {}
                 Some(PushOutcome::Queued) => receivers += 1,
                 Some(PushOutcome::NeedsWake) => {

@@ -10,17 +10,18 @@ use std::sync::atomic::Ordering;
 use super::{PubSub, SubscriptionKind};
 use crate::clients::encoded_message::EncodedMessage;
 use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
+use larder_base::clock::UnixTime;
 use larder_config::types::OutputLimits;
 
 impl PubSub {
     /// Ends these clients' subscriptions to a shard channel whose slot has left this node. Returns
-    /// their number. `now_ms` is Unix time.
+    /// their number.
     pub fn end_shard_subscriptions(
         &self,
         name: &[u8],
         clients: &[Arc<Client>],
         limits: &OutputLimits,
-        now_ms: u64,
+        now: UnixTime,
     ) -> usize {
         let limit: OutputBufferLimit = limits.pubsub.into();
         let mut ended = 0;
@@ -34,7 +35,7 @@ impl PubSub {
                 client.subscriptions[SubscriptionKind::Shard as usize].load(Ordering::Relaxed);
             let elements: [&[u8]; 2] = [b"sunsubscribe", name];
             let message = EncodedMessage::new(&elements).with_number(left.into());
-            match client.push_message(&message, limit, now_ms) {
+            match client.push_message(&message, limit, now) {
                 PushOutcome::NeedsWake => client.wake_for_outbox(),
                 PushOutcome::Queued | PushOutcome::Disconnected | PushOutcome::LimitExceeded => {}
             }
@@ -49,6 +50,7 @@ mod tests {
 
     use crate::clients::{Client, flag};
     use crate::pubsub::{PubSub, SubscriptionKind};
+    use larder_base::clock::UnixTime;
     use larder_base::slot::{Slot, slot_of};
     use larder_config::types::OutputLimits;
 
@@ -61,7 +63,9 @@ mod tests {
     fn end_shards(pubsub: &PubSub, is_lost: impl Fn(Slot) -> bool, limits: &OutputLimits) -> usize {
         let lost = pubsub.shard_channels(is_lost);
         lost.iter()
-            .map(|(name, clients)| pubsub.end_shard_subscriptions(name, clients, limits, 0))
+            .map(|(name, clients)| {
+                pubsub.end_shard_subscriptions(name, clients, limits, UnixTime::ZERO)
+            })
             .sum()
     }
 
@@ -69,8 +73,8 @@ mod tests {
     fn only_subscribers_of_a_lost_slot_are_notified() {
         let pubsub = PubSub::default();
         let limits = OutputLimits::default();
-        let [one, two, three] = [(); 3].map(|()| Client::detached(0));
-        let gateway: Arc<Client> = Client::detached(0);
+        let [one, two, three] = [(); 3].map(|()| Client::detached(UnixTime::ZERO));
+        let gateway: Arc<Client> = Client::detached(UnixTime::ZERO);
         gateway.set(flag::GATEWAY, true);
         // All clients of this test have the same id, so each needs its own channels.
         for (client, names) in [
@@ -101,14 +105,17 @@ mod tests {
             (String::new(), String::new())
         );
         assert!(!two.has(flag::PUBSUB) && one.has(flag::PUBSUB));
-        assert_eq!(pubsub.publish_shard(b"{a}1", b"m", &limits, 0), 0);
         assert_eq!(
-            pubsub.publish_shard(b"{a}4", b"m", &limits, 0),
+            pubsub.publish_shard(b"{a}1", b"m", &limits, UnixTime::ZERO),
+            0
+        );
+        assert_eq!(
+            pubsub.publish_shard(b"{a}4", b"m", &limits, UnixTime::ZERO),
             1,
             "the gateway's client"
         );
         assert_eq!(
-            pubsub.publish(b"{a}1", b"m", &limits, 0),
+            pubsub.publish(b"{a}1", b"m", &limits, UnixTime::ZERO),
             1,
             "a channel is no shard channel"
         );

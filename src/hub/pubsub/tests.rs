@@ -8,6 +8,7 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_one
 
 use super::{PubSub, SubscriptionKind, patterns};
 use crate::clients::{Client, Clients, NewClient, flag};
+use larder_base::clock::UnixTime;
 use larder_base::glob;
 use larder_base::limits::OUTPUT_UNCOUNTED_BYTES;
 use larder_base::slot::slot_of;
@@ -34,7 +35,7 @@ fn clients(count: usize) -> Vec<Arc<Client>> {
         unix: false,
         worker: 0,
         descriptor: -1,
-        now_ms: 0,
+        now: UnixTime::ZERO,
     };
     (0..count)
         .filter_map(|_| all.register(new(), count))
@@ -58,7 +59,10 @@ fn each_protocol_and_pattern_has_its_frame() {
         assert!(!pubsub.subscribe(SubscriptionKind::Pattern, b"n*", client));
         assert!(client.has(flag::PUBSUB));
     }
-    assert_eq!(pubsub.publish(b"news", b"hi", &NO_LIMITS, 0), 4);
+    assert_eq!(
+        pubsub.publish(b"news", b"hi", &NO_LIMITS, UnixTime::ZERO),
+        4
+    );
     let frames = |kind: char| {
         format!(
             "{kind}3\\r\\n$7\\r\\nmessage\\r\\n$4\\r\\nnews\\r\\n$2\\r\\nhi\\r\\n{kind}4\\r\\n$8\\r\\npmessage\\r\\n$2\\r\\nn*\
@@ -72,7 +76,10 @@ fn each_protocol_and_pattern_has_its_frame() {
     assert!(clients[0].has(flag::PUBSUB));
     assert!(pubsub.unsubscribe(SubscriptionKind::Pattern, b"n*", &clients[0]));
     assert!(!clients[0].has(flag::PUBSUB));
-    assert_eq!(pubsub.publish(b"news", b"hi", &NO_LIMITS, 0), 2);
+    assert_eq!(
+        pubsub.publish(b"news", b"hi", &NO_LIMITS, UnixTime::ZERO),
+        2
+    );
     assert_eq!(text(&clients[0]), "");
     let counts = pubsub.counts();
     assert_eq!(
@@ -100,7 +107,7 @@ fn slow_subscribers_are_disconnected() {
     }
     let mut receivers = Vec::new();
     for _ in 0..20 {
-        receivers.push(pubsub.publish_shard(b"c", &[b'x'; 1000], &limits, 0));
+        receivers.push(pubsub.publish_shard(b"c", &[b'x'; 1000], &limits, UnixTime::ZERO));
         assert!(clients[0].outbox_bytes() as u64 <= OUTPUT_UNCOUNTED_BYTES + hard_bytes);
         text(&clients[1]);
     }
@@ -172,7 +179,10 @@ fn only_matching_patterns_get_a_message() {
     assert_eq!(pubsub.len(SubscriptionKind::Pattern), PATTERNS);
     for number in (0..PATTERNS).step_by(97) {
         let channel = format!("{}:{number}:name", "x".repeat(number % 7));
-        assert_eq!(pubsub.publish(channel.as_bytes(), b"m", &NO_LIMITS, 0), 1);
+        assert_eq!(
+            pubsub.publish(channel.as_bytes(), b"m", &NO_LIMITS, UnixTime::ZERO),
+            1
+        );
         assert!(text(&clients[0]).contains(&pattern(number)));
     }
     for number in 0..PATTERNS {
@@ -196,7 +206,7 @@ fn concurrent_subscriptions_to_one_channel_are_consistent() {
                 for round in 0..500 {
                     let kind = SubscriptionKind::ALL[round % 3];
                     assert!(pubsub.subscribe(kind, b"n", &client));
-                    pubsub.publish(b"n", b"m", &NO_LIMITS, 0);
+                    pubsub.publish(b"n", b"m", &NO_LIMITS, UnixTime::ZERO);
                     assert!(pubsub.subscribers(kind, b"n") > 0);
                     assert!(pubsub.unsubscribe(kind, b"n", &client));
                     client.clear_outbox();
@@ -273,7 +283,8 @@ proptest! {
                     prop_assert_eq!(was_there, model.remove(&(kind as usize, index, name)));
                 }
                 Step::Publish(channel) => {
-                    let receivers = pubsub.publish(channel.as_bytes(), b"m", &NO_LIMITS, 0);
+                    let receivers =
+                        pubsub.publish(channel.as_bytes(), b"m", &NO_LIMITS, UnixTime::ZERO);
                     let gets = |&&(kind, _, name): &&(usize, usize, &str)| {
                         kind == SubscriptionKind::Channel as usize && name == channel
                             || kind == SubscriptionKind::Pattern as usize
@@ -286,7 +297,8 @@ proptest! {
                     }
                 }
                 Step::PublishShard(channel) => {
-                    let receivers = pubsub.publish_shard(channel.as_bytes(), b"m", &NO_LIMITS, 0);
+                    let receivers =
+                        pubsub.publish_shard(channel.as_bytes(), b"m", &NO_LIMITS, UnixTime::ZERO);
                     let gets = |&&(kind, _, name): &&(usize, usize, &str)| {
                         kind == SubscriptionKind::Shard as usize && name == channel
                     };

@@ -7,7 +7,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
+use larder_base::clock::MonoTime;
 use larder_base::lock::Mutex;
 
 /// Maximum number of scripts seen only by EVAL, as in Redis.
@@ -18,7 +20,7 @@ const ENTRY_BYTES: u64 = 200;
 
 /// Resolution of the time of a script's last use. All workers that run a script read its cache
 /// line, so each write to it is expensive.
-const USE_RESOLUTION_NS: u64 = 1_000_000;
+const USE_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// A script's SHA1 in lower-case hexadecimal.
 pub type ScriptDigest = [u8; 40];
@@ -29,7 +31,7 @@ pub struct Script {
     pub digest: ScriptDigest,
     pub body: Box<[u8]>,
     loaded: AtomicBool,
-    /// On any monotonic clock.
+    /// A [`MonoTime`].
     last_used_ns: AtomicU64,
     removed: AtomicBool,
 }
@@ -64,9 +66,9 @@ impl Script {
 
     /// Records the time of use.
     #[inline]
-    pub fn touch(&self, now_ns: u64) {
-        if now_ns >= self.last_used_ns.load(Ordering::Relaxed) + USE_RESOLUTION_NS {
-            self.last_used_ns.store(now_ns, Ordering::Relaxed);
+    pub fn touch(&self, now: MonoTime) {
+        if now >= MonoTime::from_nanos(self.last_used_ns.load(Ordering::Relaxed)) + USE_RESOLUTION {
+            self.last_used_ns.store(now.as_nanos(), Ordering::Relaxed);
         }
     }
 }
@@ -104,7 +106,7 @@ impl SharedScriptCache {
 
     /// Adds a script, or returns the cached one with the same digest. `loaded` protects it from
     /// eviction.
-    pub fn insert(&self, script: Script, loaded: bool, now_ns: u64) -> Arc<Script> {
+    pub fn insert(&self, script: Script, loaded: bool, now: MonoTime) -> Arc<Script> {
         let mut cached = self.cached.lock();
         let script = match cached.scripts.get(&script.digest) {
             Some(script) => Arc::clone(script),
@@ -116,7 +118,7 @@ impl SharedScriptCache {
                 script
             }
         };
-        script.touch(now_ns);
+        script.touch(now);
         if loaded && !script.loaded.swap(true, Ordering::Relaxed) {
             cached.eval_only -= 1;
         }
@@ -207,6 +209,7 @@ impl SharedScriptCache {
 #[cfg(test)]
 mod tests {
     use super::{EVAL_SCRIPTS_MAX, Script, ScriptDigest, SharedScriptCache};
+    use larder_base::clock::MonoTime;
 
     fn digest(number: usize) -> ScriptDigest {
         let mut digest = [b'0'; 40];
@@ -218,14 +221,14 @@ mod tests {
         scripts.insert(
             Script::new(digest(number), b"return 1"),
             false,
-            now_ms * 1_000_000,
+            MonoTime::from_nanos(now_ms * 1_000_000),
         );
     }
 
     #[test]
     fn the_least_recently_used_script_is_evicted() {
         let scripts = SharedScriptCache::default();
-        scripts.insert(Script::new(digest(9999), b"loaded"), true, 0);
+        scripts.insert(Script::new(digest(9999), b"loaded"), true, MonoTime::ZERO);
         for number in 0..EVAL_SCRIPTS_MAX {
             evaluate(&scripts, number, 1 + number as u64);
         }
@@ -238,7 +241,7 @@ mod tests {
             (scripts.len(), scripts.evicted()),
             (EVAL_SCRIPTS_MAX + 1, 1)
         );
-        scripts.insert(Script::new(digest(0), b"return 1"), true, 0);
+        scripts.insert(Script::new(digest(0), b"return 1"), true, MonoTime::ZERO);
         for number in 1000..2000 {
             evaluate(&scripts, number, 20_000 + number as u64);
         }

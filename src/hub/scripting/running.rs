@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::clients::blocked::Waiter;
+use larder_base::clock::MonoTime;
 use larder_base::limits::OFFLOADED_SCRIPTS_MAX;
 use larder_base::lock::Mutex;
 use larder_resp::error::Error;
@@ -45,8 +46,7 @@ pub struct RunningScript {
     pub name: String,
     /// The request, as FUNCTION STATS shows it.
     pub command: Vec<Box<[u8]>>,
-    /// Monotonic time.
-    pub started_ns: u64,
+    pub started_at: MonoTime,
     /// Shards reserved without holding their locks.
     reserved_shards: AtomicShardSet,
     /// `UNDECIDED`, `HAS_WRITTEN` or `KILLED`; the first decision stands.
@@ -60,13 +60,13 @@ impl RunningScript {
         kind: ScriptKind,
         name: String,
         command: Vec<Box<[u8]>>,
-        started_ns: u64,
+        started_at: MonoTime,
     ) -> Arc<Self> {
         Arc::new(Self {
             kind,
             name,
             command,
-            started_ns,
+            started_at,
             reserved_shards: AtomicShardSet::default(),
             decision: AtomicU8::new(UNDECIDED),
             over_threshold: AtomicBool::new(false),
@@ -190,9 +190,9 @@ impl RunningScripts {
         self.over_threshold.load(Ordering::Relaxed)
     }
 
-    /// Start of the oldest running script, in monotonic ns.
-    pub fn oldest_start_ns(&self) -> Option<u64> {
-        self.scripts.lock().iter().map(|run| run.started_ns).min()
+    /// Start of the oldest running script.
+    pub fn oldest_start(&self) -> Option<MonoTime> {
+        self.scripts.lock().iter().map(|run| run.started_at).min()
     }
 
     /// Whether a script is over `busy-reply-threshold`; one relaxed load.
@@ -248,7 +248,7 @@ impl RunningScripts {
         match runs
             .iter()
             .filter(|run| run.kind == kind)
-            .min_by_key(|run| run.started_ns)
+            .min_by_key(|run| run.started_at)
         {
             Some(run) => run.kill(),
             None => Err(runs.first().map_or(Error::NotBusy, |run| {
@@ -266,7 +266,7 @@ impl RunningScripts {
         let runs = self.scripts.lock();
         runs.iter()
             .filter(|run| run.kind == ScriptKind::Function)
-            .min_by_key(|run| run.started_ns)
+            .min_by_key(|run| run.started_at)
             .map(Arc::clone)
     }
 }
@@ -281,14 +281,20 @@ fn busy_error_for(kind: ScriptKind) -> Error {
 #[cfg(test)]
 mod tests {
     use super::{RunningScript, RunningScripts, ScriptKind};
+    use larder_base::clock::MonoTime;
     use larder_resp::error::Error;
     use larder_store::eviction::policy::Policy;
     use larder_store::key::ShardMap;
     use larder_store::keyspace::Keyspace;
     use larder_store::shard_set::ShardSet;
 
-    fn run(kind: ScriptKind, started_ns: u64) -> std::sync::Arc<RunningScript> {
-        RunningScript::new(kind, "name".to_owned(), Vec::new(), started_ns)
+    fn run(kind: ScriptKind, at_ns: u64) -> std::sync::Arc<RunningScript> {
+        RunningScript::new(
+            kind,
+            "name".to_owned(),
+            Vec::new(),
+            MonoTime::from_nanos(at_ns),
+        )
     }
 
     #[test]

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use crate::Hub;
 use crate::clients::Client;
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 /// Target of the lines with `audit-log`. `loglevel` does not apply to it.
@@ -65,7 +66,7 @@ impl AuditLog {
     pub fn record(
         &self,
         is_enabled: bool,
-        now_ms: u64,
+        now: UnixTime,
         client: &Client,
         event: AuditEvent,
         text: impl fmt::Display,
@@ -78,7 +79,10 @@ impl AuditLog {
             _ if is_enabled => LINES_PER_SECOND,
             _ => 1,
         };
-        let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else {
+        let Some(omitted) = self.0[event as usize]
+            .lock()
+            .admit(now.as_millis() / 1000, max)
+        else {
             return;
         };
         let labels = client.labels();
@@ -101,7 +105,7 @@ impl Hub {
     pub fn audit(&self, client: &Client, event: AuditEvent, text: impl fmt::Display) {
         self.security.audit.record(
             self.config.load().audit_log,
-            self.clock.wall_ms(),
+            self.clock.unix_time(),
             client,
             event,
             text,

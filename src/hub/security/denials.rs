@@ -1,11 +1,13 @@
 //! ACL LOG: the latest wrong passwords and denied commands.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use larder_base::clock::UnixTime;
 use larder_base::lock::{Mutex, MutexGuard};
 
 /// Equal denials within this time share an entry, as in Redis.
-const GROUPING_MS: u64 = 60_000;
+const GROUPING: Duration = Duration::from_secs(60);
 /// Number of the latest entries that are searched for an equal one.
 const GROUPING_ENTRIES: usize = 10;
 
@@ -44,8 +46,8 @@ pub struct DenialEntry {
     pub count: u64,
     /// The last client's line of CLIENT LIST.
     pub client: String,
-    pub created_ms: u64,
-    pub updated_ms: u64,
+    pub created_at: UnixTime,
+    pub updated_at: UnixTime,
 }
 
 /// The entries and their totals.
@@ -68,17 +70,17 @@ impl Denials {
     }
 
     /// Adds a denial, and keeps at most `max` entries.
-    pub fn record(&self, denial: Denial, client: String, now_ms: u64, max: usize) {
+    pub fn record(&self, denial: Denial, client: String, now: UnixTime, max: usize) {
         let mut log = self.lock();
         log.totals[denial.reason as usize] += 1;
         let is_equal =
-            |entry: &DenialEntry| entry.denial == denial && now_ms < entry.updated_ms + GROUPING_MS;
+            |entry: &DenialEntry| entry.denial == denial && now < entry.updated_at + GROUPING;
         let equal = log.entries.iter().take(GROUPING_ENTRIES).position(is_equal);
         let entry = match equal.and_then(|at| log.entries.remove(at)) {
             Some(entry) => DenialEntry {
                 count: entry.count + 1,
                 client,
-                updated_ms: now_ms,
+                updated_at: now,
                 ..entry
             },
             None => {
@@ -88,8 +90,8 @@ impl Denials {
                     id: log.next_id - 1,
                     count: 1,
                     client,
-                    created_ms: now_ms,
-                    updated_ms: now_ms,
+                    created_at: now,
+                    updated_at: now,
                 }
             }
         };

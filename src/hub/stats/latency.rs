@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 /// Maximum number of samples per event.
@@ -55,12 +56,12 @@ pub struct LatencyMonitor {
 impl LatencyMonitor {
     /// Adds a sample of `event` if it reaches `threshold_ms`; 0 disables the monitor.
     #[inline]
-    pub fn record(&self, event: &'static str, threshold_ms: u64, took_ns: u64, now_ms: u64) {
+    pub fn record(&self, event: &'static str, threshold_ms: u64, took_ns: u64, now: UnixTime) {
         if threshold_ms != 0 && took_ns / 1_000_000 >= threshold_ms {
             self.add(
                 event,
                 LatencySample {
-                    at_seconds: now_ms / 1000,
+                    at_seconds: now.as_millis() / 1000,
                     took_ms: took_ns / 1_000_000,
                 },
             );
@@ -109,17 +110,18 @@ impl LatencyMonitor {
 #[cfg(test)]
 mod tests {
     use super::{LatencyMonitor, LatencySample, SAMPLES_MAX};
+    use larder_base::clock::UnixTime;
 
     const MS: u64 = 1_000_000;
 
     #[test]
     fn samples_keep_the_maximum_per_second() {
         let latency = LatencyMonitor::default();
-        latency.record("command", 0, 900 * MS, 1_000);
-        latency.record("command", 10, 9 * MS, 1_000);
+        latency.record("command", 0, 900 * MS, UnixTime::from_millis(1_000));
+        latency.record("command", 10, 9 * MS, UnixTime::from_millis(1_000));
         assert!(latency.events().is_empty());
-        for (took_ms, now_ms) in [(20, 1_000), (30, 1_900), (10, 1_999), (15, 2_000)] {
-            latency.record("command", 10, took_ms * MS, now_ms);
+        for (took_ms, at_ms) in [(20, 1_000), (30, 1_900), (10, 1_999), (15, 2_000)] {
+            latency.record("command", 10, took_ms * MS, UnixTime::from_millis(at_ms));
         }
         let event = latency.event(b"COMMAND").expect("an event");
         assert_eq!(event.longest_ms, 30);
@@ -137,7 +139,12 @@ mod tests {
             ]
         );
         for second in 3..1_000 {
-            latency.record("command", 10, 11 * MS, second * 1_000);
+            latency.record(
+                "command",
+                10,
+                11 * MS,
+                UnixTime::from_millis(second * 1_000),
+            );
         }
         let event = latency.event(b"command").expect("an event");
         assert_eq!((event.samples.len(), event.longest_ms), (SAMPLES_MAX, 30));
@@ -153,8 +160,8 @@ mod tests {
     #[test]
     fn reset_removes_only_matching_events() {
         let latency = LatencyMonitor::default();
-        latency.record("command", 1, MS, 0);
-        latency.record("fast-command", 1, MS, 0);
+        latency.record("command", 1, MS, UnixTime::ZERO);
+        latency.record("fast-command", 1, MS, UnixTime::ZERO);
         assert_eq!(latency.reset(|name| name == "command"), 1);
         assert_eq!(latency.reset(|name| name == "command"), 0);
         assert_eq!(latency.reset(|_| true), 1);

@@ -1,15 +1,17 @@
 //! Rates per second for INFO's `instantaneous_*` fields.
 //!
-//! Samples are at least `SAMPLE_MS` apart. A rate is the difference between the newest and the
-//! oldest of `SAMPLES` samples, about 1.5 s apart.
+//! Samples are at least `SAMPLE_INTERVAL` apart. A rate is the difference between the newest and
+//! the oldest of `SAMPLES` samples, about 1.5 s apart.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 const SAMPLES: usize = 16;
 /// Minimum interval of samples.
-const SAMPLE_MS: u64 = 100;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Counters at one moment, or rates per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -24,32 +26,33 @@ pub struct Throughput {
 /// Samples of the counters, from which INFO derives `instantaneous_ops_per_sec` and its like.
 #[derive(Debug, Default)]
 pub struct Rates {
-    samples: Mutex<VecDeque<(u64, Throughput)>>,
+    samples: Mutex<VecDeque<(UnixTime, Throughput)>>,
 }
 
 impl Rates {
     /// Takes a sample if the last one is old enough.
-    pub fn sample(&self, now_ms: u64, counters: impl FnOnce() -> Throughput) {
+    pub fn sample(&self, now: UnixTime, counters: impl FnOnce() -> Throughput) {
         let mut samples = self.samples.lock();
         if samples
             .back()
-            .is_some_and(|(at_ms, _)| now_ms < at_ms + SAMPLE_MS)
+            .is_some_and(|(at, _)| now < *at + SAMPLE_INTERVAL)
         {
             return;
         }
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
-        samples.push_back((now_ms, counters()));
+        samples.push_back((now, counters()));
     }
 
     /// The present rates per second.
     pub fn per_second(&self) -> Throughput {
         let samples = self.samples.lock();
-        let (Some((from_ms, from)), Some((to_ms, to))) = (samples.front(), samples.back()) else {
+        let (Some((from_time, from)), Some((to_time, to))) = (samples.front(), samples.back())
+        else {
             return Throughput::default();
         };
-        let seconds = to_ms.saturating_sub(*from_ms) as f64 / 1000.0;
+        let seconds = to_time.since(*from_time).as_secs_f64();
         if seconds <= 0.0 {
             return Throughput::default();
         }
@@ -64,13 +67,14 @@ impl Rates {
 #[cfg(test)]
 mod tests {
     use super::{Rates, Throughput};
+    use larder_base::clock::UnixTime;
 
     #[test]
     fn rates_come_from_the_window() {
         let rates = Rates::default();
         for second in 0..20u64 {
             let commands = second as f64 * 50.0;
-            rates.sample(second * 1000, || Throughput {
+            rates.sample(UnixTime::from_millis(second * 1000), || Throughput {
                 commands,
                 ..Throughput::default()
             });

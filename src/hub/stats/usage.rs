@@ -7,8 +7,10 @@
 //! Bound: the tables take 140 KB, and up to `KEY_MAX_BYTES` more for each of their long keys.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use crate::stats::top::{Counted, Name, TopNames};
+use larder_base::clock::{MonoTime, millis};
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
 use larder_store::key::{Key, ShardMap};
@@ -16,7 +18,7 @@ use larder_store::key::{Key, ShardMap};
 /// Largest mean number of requests for each sample.
 const INTERVAL_MAX: u64 = 256;
 /// Time between two samples of a thread, unless its requests are too rare or too frequent for that.
-const SAMPLE_PERIOD_NS: u64 = 10_000_000;
+const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Keys in a reply to HOTKEYS GET, as in Valkey.
 pub const HOT_KEYS_MAX: usize = 16;
@@ -26,9 +28,9 @@ const PREFIXES: usize = 256;
 /// Longer keys are not counted.
 const KEY_MAX_BYTES: usize = 1024;
 /// The counts of keys are halved after this time, so that they show the present.
-const HALF_LIFE_MS: u64 = 5_000;
+const HALF_LIFE: Duration = Duration::from_secs(5);
 /// Rates are averages over at least this time.
-const OBSERVED_MIN_MS: u64 = 1_000;
+const OBSERVED_MIN: Duration = Duration::from_secs(1);
 
 /// Bytes of a key in which its prefix must end.
 const PREFIX_MAX_BYTES: usize = 256;
@@ -46,7 +48,7 @@ pub struct Sampler {
     countdown: u64,
     /// The mean of `countdown` when it was drawn.
     interval: u64,
-    sampled_ns: u64,
+    sampled_at: MonoTime,
 }
 
 impl Default for Sampler {
@@ -54,7 +56,7 @@ impl Default for Sampler {
         Self {
             countdown: 1,
             interval: 1,
-            sampled_ns: 0,
+            sampled_at: MonoTime::ZERO,
         }
     }
 }
@@ -69,13 +71,14 @@ impl Sampler {
     }
 
     /// Chooses the next sample. Returns the number of requests for which the present one stands.
-    pub fn restart(&mut self, rng: &mut Rng, now_ns: u64) -> u64 {
+    pub fn restart(&mut self, rng: &mut Rng, now: MonoTime) -> u64 {
         let weight = self.interval;
-        let elapsed_ns = now_ns.saturating_sub(std::mem::replace(&mut self.sampled_ns, now_ns));
-        self.interval = if elapsed_ns < SAMPLE_PERIOD_NS {
+        let previous = std::mem::replace(&mut self.sampled_at, now);
+        self.interval = if now < previous + SAMPLE_PERIOD {
             (weight + 1).min(INTERVAL_MAX)
         } else {
-            (weight * SAMPLE_PERIOD_NS / elapsed_ns).max(1)
+            (weight * SAMPLE_PERIOD.as_nanos() as u64 / now.since(previous).as_nanos() as u64)
+                .max(1)
         };
         // A fixed distance would always miss the same keys of a periodic workload.
         self.countdown = 1 + rng.below(2 * self.interval - 1);
@@ -144,7 +147,7 @@ pub struct HotKey {
     pub per_second: u64,
 }
 
-/// The samples of all threads. Times are those of the monotonic clock.
+/// The samples of all threads.
 #[derive(Debug)]
 pub struct Usage {
     keys: Mutex<RecentKeys>,
@@ -154,7 +157,7 @@ pub struct Usage {
 impl Default for Usage {
     fn default() -> Self {
         Self {
-            keys: Mutex::new(RecentKeys::new(0)),
+            keys: Mutex::new(RecentKeys::new(MonoTime::ZERO)),
             prefixes: Mutex::new(TopNames::new(PREFIXES)),
         }
     }
@@ -162,7 +165,7 @@ impl Default for Usage {
 
 impl Usage {
     /// Adds a sample.
-    pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now_ms: u64) {
+    pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now: MonoTime) {
         let KeyUse {
             db,
             key,
@@ -171,7 +174,7 @@ impl Usage {
         } = used;
         if key.bytes.len() <= KEY_MAX_BYTES {
             let mut keys = self.keys.lock();
-            keys.age(now_ms);
+            keys.age(now);
             keys.top.add(db, key.bytes, key.hashed.hash, weight);
         }
         let prefix = prefix_of(key.bytes);
@@ -183,15 +186,14 @@ impl Usage {
     }
 
     /// The keys that were used lately, the most used first.
-    pub fn hot_keys(&self, now_ms: u64) -> Vec<HotKey> {
+    pub fn hot_keys(&self, now: MonoTime) -> Vec<HotKey> {
         let mut keys = self.keys.lock();
-        keys.age(now_ms);
-        let observed_ms =
-            (keys.earlier_ms + now_ms.saturating_sub(keys.halved_ms)).max(OBSERVED_MIN_MS);
+        keys.age(now);
+        let observed = (keys.earlier + now.since(keys.halved_at)).max(OBSERVED_MIN);
         let hot_key = |counted: Counted<()>| HotKey {
             db: counted.db,
             name: counted.name,
-            per_second: (counted.count * 1000).div_ceil(observed_ms),
+            per_second: (counted.count * 1000).div_ceil(millis(observed)),
         };
         keys.top.sorted().into_iter().map(hot_key).collect()
     }
@@ -201,8 +203,8 @@ impl Usage {
         self.prefixes.lock().sorted()
     }
 
-    pub fn reset_keys(&self, now_ms: u64) {
-        *self.keys.lock() = RecentKeys::new(now_ms);
+    pub fn reset_keys(&self, now: MonoTime) {
+        *self.keys.lock() = RecentKeys::new(now);
     }
 
     pub fn reset_prefixes(&self) {
@@ -215,28 +217,28 @@ impl Usage {
 #[derive(Debug)]
 struct RecentKeys {
     top: TopNames<()>,
-    halved_ms: u64,
-    /// The decayed time before `halved_ms`.
-    earlier_ms: u64,
+    halved_at: MonoTime,
+    /// The decayed time before `halved_at`.
+    earlier: Duration,
 }
 
 impl RecentKeys {
-    fn new(now_ms: u64) -> Self {
+    fn new(now: MonoTime) -> Self {
         Self {
             top: TopNames::new(KEYS),
-            halved_ms: now_ms,
-            earlier_ms: 0,
+            halved_at: now,
+            earlier: Duration::ZERO,
         }
     }
 
-    fn age(&mut self, now_ms: u64) {
-        let periods = now_ms.saturating_sub(self.halved_ms) / HALF_LIFE_MS;
-        if periods > 0 {
+    fn age(&mut self, now: MonoTime) {
+        if now >= self.halved_at + HALF_LIFE {
+            let periods = millis(now.since(self.halved_at)) / millis(HALF_LIFE);
             let times = u32::try_from(periods).unwrap_or(u32::MAX);
             self.top.halve(times);
             // Each period is added and then halved, so the sum approaches one period.
-            self.earlier_ms = HALF_LIFE_MS - (HALF_LIFE_MS - self.earlier_ms).unbounded_shr(times);
-            self.halved_ms += periods * HALF_LIFE_MS;
+            self.earlier = HALF_LIFE - (HALF_LIFE - self.earlier) / 2u32.saturating_pow(times);
+            self.halved_at += times * HALF_LIFE;
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::Hub;
 use crate::tracking::other_nodes::FeedKind;
 use crate::tracking::{DeliveryContext, PendingInvalidations, SlotLoss};
+use larder_base::clock::UnixTime;
 use larder_base::slot::Slot;
 
 impl Hub {
@@ -12,7 +13,7 @@ impl Hub {
     ///
     /// Costs almost nothing while no client subscribes to events or tracks. The caller holds no
     /// lock.
-    pub fn finish_maintenance(&self, worker: usize, now_ms: u64) {
+    pub fn finish_maintenance(&self, worker: usize, now: UnixTime) {
         if self.keyspace.has_events() {
             self.keyspace_events.publish_store_events(&self.keyspace);
         }
@@ -29,7 +30,7 @@ impl Hub {
             usize::try_from(max_keys).unwrap_or(usize::MAX),
             &mut pending,
         );
-        self.with_delivery(now_ms, |delivery| {
+        self.with_delivery(now, |delivery| {
             self.tracking
                 .send_invalidations(&mut pending, None, delivery)
         });
@@ -37,11 +38,11 @@ impl Hub {
 
     /// Sends the invalidations of keys that were changed outside of commands. The caller holds no
     /// lock.
-    pub(crate) fn send_background_invalidations(&self, now_ms: u64) {
+    pub(crate) fn send_background_invalidations(&self, now: UnixTime) {
         if self.keyspace.has_modified_keys() {
             let mut pending = PendingInvalidations::default();
             self.tracking.collect_pending(&self.keyspace, &mut pending);
-            self.with_delivery(now_ms, |delivery| {
+            self.with_delivery(now, |delivery| {
                 self.tracking
                     .send_invalidations(&mut pending, None, delivery)
             });
@@ -61,7 +62,7 @@ impl Hub {
             return true;
         }
         let mut more = false;
-        self.with_delivery(self.clock.wall_ms(), |delivery| {
+        self.with_delivery(self.clock.unix_time(), |delivery| {
             more = self.tracking.notify_slot_loss(progress, delivery)
         });
         more
@@ -72,8 +73,8 @@ impl Hub {
         if self.tracking.any() {
             let mut pending = PendingInvalidations::default();
             pending.invalidate_all();
-            let now_ms = self.clock.wall_ms();
-            self.with_delivery(now_ms, |delivery| {
+            let now = self.clock.unix_time();
+            self.with_delivery(now, |delivery| {
                 self.tracking
                     .send_invalidations(&mut pending, None, delivery)
             });
@@ -82,25 +83,25 @@ impl Hub {
 
     /// Invalidates keys that have changed on another node, for clients of the gateway.
     pub fn relay_invalidations(&self, kind: FeedKind, keys: &[&[u8]]) {
-        self.with_delivery(self.clock.wall_ms(), |delivery| {
+        self.with_delivery(self.clock.unix_time(), |delivery| {
             self.tracking.relay(&self.keyspace, kind, keys, delivery);
         });
     }
 
     /// Invalidates all keys of the gateway clients in broadcasting mode.
     pub fn invalidate_gateway_broadcasts(&self) {
-        self.with_delivery(self.clock.wall_ms(), |delivery| {
+        self.with_delivery(self.clock.unix_time(), |delivery| {
             self.tracking.invalidate_gateway_broadcasts(delivery);
         });
     }
 
-    fn with_delivery(&self, now_ms: u64, run: impl FnOnce(&mut DeliveryContext<'_>)) {
+    fn with_delivery(&self, now: UnixTime, run: impl FnOnce(&mut DeliveryContext<'_>)) {
         let limits = self.config.load().client_output_buffer_limit;
         run(&mut DeliveryContext {
             clients: &self.clients,
             users: &self.security.users,
             limits,
-            now_ms,
+            now,
             current_client: None,
         });
     }

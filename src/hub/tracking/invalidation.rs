@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::redirect_target;
 use crate::clients::{Client, Clients, OutputBufferLimit, flag};
 use crate::security::users::Users;
+use larder_base::clock::UnixTime;
 use larder_base::num::IntegerText;
 use larder_config::types::OutputLimits;
 use larder_resp::reply::Reply;
@@ -32,8 +33,7 @@ pub struct DeliveryContext<'a> {
     pub clients: &'a Clients,
     pub users: &'a Users,
     pub limits: OutputLimits,
-    /// Unix time.
-    pub now_ms: u64,
+    pub now: UnixTime,
     /// Id and reply of the client whose command is running.
     pub current_client: Option<(u64, &'a mut Reply)>,
 }
@@ -224,7 +224,7 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
     fn deliver(&mut self, target: &Arc<Client>, frame: impl FnOnce(u8) -> Bytes) {
         let DeliveryContext {
             limits,
-            now_ms,
+            now,
             current_client,
             ..
         } = &mut *self.delivery;
@@ -234,7 +234,7 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
             return reply.raw_shared(frame(target.protocol.load(Ordering::Relaxed)));
         }
         let limit = limit_of(target, limits);
-        target.push_with(frame, limit, *now_ms);
+        target.push_with(frame, limit, *now);
     }
 }
 

@@ -92,6 +92,7 @@ impl Prefixes {
 mod tests {
     use super::Prefixes;
     use crate::clients::{Client, flag};
+    use larder_base::clock::UnixTime;
     use larder_base::rng::Rng;
 
     fn found(prefixes: &Prefixes, key: &[u8]) -> Vec<Vec<u8>> {
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn all_prefixes_of_a_key_are_found_and_no_others() {
         let mut prefixes = Prefixes::default();
-        let client = Client::detached(0);
+        let client = Client::detached(UnixTime::ZERO);
         let mut rng = Rng::seeded(7);
         let mut word = |longest: u64| -> Vec<u8> {
             let length = rng.below(longest);
@@ -140,7 +141,7 @@ mod tests {
     #[test]
     fn the_cover_has_the_shortest_prefixes_of_the_wanted_clients() {
         let mut prefixes = Prefixes::default();
-        let [wanted, other] = [0, 1].map(Client::detached);
+        let [wanted, other] = [UnixTime::ZERO; 2].map(Client::detached);
         wanted.set(flag::GATEWAY, true);
         for prefix in ["ab", "abc", "b", "ca", "cb"] {
             prefixes.add(prefix.as_bytes(), &wanted);
@@ -162,7 +163,7 @@ mod tests {
             unix: false,
             worker: 0,
             descriptor: 0,
-            now_ms: 0,
+            now: UnixTime::ZERO,
         };
         let one = clients.register(new(), 9).expect("room");
         let two = clients.register(new(), 9).expect("room");

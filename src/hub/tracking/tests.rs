@@ -14,6 +14,7 @@ use crate::security::users::Users;
 use crate::tracking::invalidation::DeliveryContext;
 use crate::tracking::other_nodes::FeedKind;
 use crate::tracking::slot_loss::LOST_KEYS_MAX;
+use larder_base::clock::UnixTime;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_config::types::OutputLimits;
@@ -197,7 +198,7 @@ impl Simulation {
             unix: false,
             worker: 0,
             descriptor: 0,
-            now_ms: 0,
+            now: UnixTime::ZERO,
         };
         let client = self.clients.register(new, 100).expect("room");
         client
@@ -318,7 +319,7 @@ impl Simulation {
             clients: &self.clients,
             users,
             limits,
-            now_ms: NOW_MS,
+            now: UnixTime::from_millis(NOW_MS),
             current_client: None,
         };
         self.tracking
@@ -378,7 +379,7 @@ impl Simulation {
             clients: &self.clients,
             users,
             limits,
-            now_ms: NOW_MS,
+            now: UnixTime::from_millis(NOW_MS),
             current_client: None,
         };
         let mut progress = SlotLoss::default();
@@ -586,7 +587,7 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
             unix: false,
             worker: 0,
             descriptor: 0,
-            now_ms: NOW_MS,
+            now: UnixTime::from_millis(NOW_MS),
         };
         let client = clients.register(new, 9).expect("room");
         client.set_protocol(3, drop);
@@ -613,7 +614,7 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
             clients: &clients,
             users,
             limits,
-            now_ms: NOW_MS,
+            now: UnixTime::from_millis(NOW_MS),
             current_client: None,
         };
         tracking.relay(&keyspace, kind, keys, &mut delivery);

@@ -14,6 +14,7 @@ use crate::exporter::series::{
     without_empty,
 };
 use crate::readiness::readiness;
+use larder_base::clock::millis;
 use larder_base::os::{OS, OperatingSystem};
 use larder_cluster::health::HealthStatus;
 use larder_command::cluster::{owned_slot_count, reachable_member_count};
@@ -99,7 +100,7 @@ catalog! {
             |now| by_label([(now.hub.node_name(), 1.0)]);
         Gauge "process_start_time_seconds" []
             "Start time of the process since the Unix epoch."
-            |now| ms_as_seconds(now.hub.process.started_ms);
+            |now| ms_as_seconds(now.hub.process.started_at.as_millis());
         Gauge "larder_ready" []
             "Whether the server is ready, as /readyz reports: 1 or 0."
             |now| readiness(now.hub).is_ok();
@@ -320,10 +321,10 @@ catalog! {
             |now| now.save.running.is_some();
         Gauge "larder_snapshot_last_success_timestamp_seconds" []
             "End of the last successful snapshot since the Unix epoch; 0 before the first."
-            |now| ms_as_seconds(now.save.succeeded_ms);
+            |now| ms_as_seconds(now.save.succeeded_at.as_millis());
         Gauge "larder_snapshot_last_duration_seconds" []
             "Duration of the last attempt to save a snapshot."
-            |now| ms_as_seconds(now.save.last_attempt.map_or(0, |(from_ms, to_ms)| to_ms.saturating_sub(from_ms)));
+            |now| ms_as_seconds(now.save.last_attempt.map_or(0, |(from, to)| millis(to.since(from))));
         Gauge "larder_snapshot_size_bytes" []
             "Size of the last snapshot that this process has saved."
             |now| now.save.file_bytes;
@@ -359,8 +360,8 @@ catalog! {
         Gauge "larder_scripts_running_max_seconds" []
             "Running time of the oldest running script or function; 0 if none."
             |now| {
-                let began_ns = now.hub.scripting.running.oldest_start_ns();
-                ns_as_seconds(began_ns.map_or(0, |began_ns| now.hub.clock.mono_ns().saturating_sub(began_ns)))
+                let began = now.hub.scripting.running.oldest_start();
+                ns_as_seconds(began.map_or(0, |began| now.hub.clock.mono_time().since(began).as_nanos() as u64))
             };
         Gauge "larder_scripts_cached" []
             "Scripts in the script cache."
@@ -422,7 +423,7 @@ catalog! {
             |now| reachable_member_count(&now.view.table, &now.status);
         Gauge "larder_cluster_lease_held" []
             "Whether this node holds a lease and serves its slots: 1 or 0."
-            |now| now.lease_left_ns > 0;
+            |now| !now.lease_left.is_zero();
         Gauge "larder_cluster_is_leader" []
             "Whether this node is the cluster leader: 1 or 0."
             |now| now.status.leader == Some(now.status.node_id);
@@ -440,7 +441,7 @@ catalog! {
             |now| u64::from(owned_slot_count(&now.view.table, now.view.node_id));
         Gauge "larder_cluster_lease_remaining_seconds" []
             "Time until this node's lease expires unless it is renewed."
-            |now| ns_as_seconds(now.lease_left_ns);
+            |now| ns_as_seconds(now.lease_left.as_nanos() as u64);
         Counter "larder_cluster_lease_renewals_total" ["result"]
             "Lease renewals of this node: granted, or refused (including unanswered)."
             |now| by_label([
@@ -489,7 +490,7 @@ catalog! {
             |now| now.hub.replication.nodes();
         Gauge "larder_cluster_replica_lag_seconds" []
             "Age of the oldest change that a replica of this node has not applied."
-            |now| ms_as_seconds(now.status.replica_lag_ms);
+            |now| ms_as_seconds(millis(now.status.replica_lag));
         Gauge "larder_cluster_replica_pressure_bytes" []
             "Memory above maxmemory that this node, as a replica, asks other nodes to free."
             |now| now.hub.total_pressure_bytes();
@@ -513,7 +514,7 @@ catalog! {
             |now| &now.hub.cluster.counters.diverged_slots;
         Gauge "larder_cluster_last_loss_timestamp_seconds" []
             "Unix time at which the cluster last lost slots or databases, as far as this node knows; 0 for never."
-            |now| now.hub.events.last_loss_ms().unwrap_or(0) / 1000;
+            |now| now.hub.events.last_loss().unwrap_or_default().as_millis() / 1000;
         Counter "larder_cluster_slots_lost_total" []
             "Hash slots that started empty on this node, because their last copy was lost."
             |now| &now.hub.cluster.counters.slots_lost;

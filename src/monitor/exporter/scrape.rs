@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::exporter::evictions::EvictionsByPolicy;
 use crate::exporter::series::{Series, Value};
@@ -41,7 +42,7 @@ pub(crate) struct Scrape<'a> {
     /// Empty for a single server, as is `status`.
     pub view: Arc<RoutingView>,
     pub status: Arc<NodeStatus>,
-    pub lease_left_ns: u64,
+    pub lease_left: Duration,
 }
 
 /// The keys of one logical database.
@@ -81,11 +82,11 @@ impl<'a> Scrape<'a> {
             load,
             view: hub.cluster.router.view(),
             status: hub.cluster.status(),
-            lease_left_ns: hub
+            lease_left: hub
                 .cluster
                 .router
-                .lease_until_ns()
-                .saturating_sub(hub.clock.boot_ns()),
+                .lease_until()
+                .since(hub.clock.boot_time()),
         }
     }
 

@@ -65,8 +65,11 @@ impl PageAccess {
             to: local.ip(),
             has_certificate,
         });
-        let client =
-            Client::detached_between(address.to_string(), local.to_string(), hub.clock.wall_ms());
+        let client = Client::detached_between(
+            address.to_string(),
+            local.to_string(),
+            hub.clock.unix_time(),
+        );
         let mut session = Session::new(client, false);
         login::reset(hub, &mut session);
         if let Some(credentials) = &viewer.login {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use larder_base::clock::UnixTime;
 use larder_base::limits::CLUSTER_NODES_SUPPORTED;
 use larder_base::text::{counted, duration, printable, size};
 use larder_cluster::forecast::{SPREAD_OVER_ZONES, Situation};
@@ -36,7 +37,8 @@ pub(crate) fn own_setup(hub: &Hub, refusals: Option<Refusals>) -> Setup {
     let config = hub.config.load();
     let snapshot = (!config.dir.is_empty()).then(|| {
         let save = &hub.persistence.status().save;
-        let saved_ms = (save.succeeded_ms != 0).then_some(save.succeeded_ms);
+        let saved_ms =
+            (save.succeeded_at != UnixTime::ZERO).then_some(save.succeeded_at.as_millis());
         Snapshot {
             saved_ms,
             has_failed: save.error.is_some(),
@@ -70,7 +72,7 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     // plain values.
     let has_saved = {
         let save = &hub.persistence.status().save;
-        save.succeeded_ms != 0 || save.error.is_some()
+        save.succeeded_at != UnixTime::ZERO || save.error.is_some()
     };
     let needed_bytes = if has_saved || !config.save.0.is_empty() || hub.ends_with_rdb_file() {
         hub.keyspace.plain_bytes()
@@ -143,7 +145,7 @@ pub(crate) fn run(
 /// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the
 /// cluster's health, because all slots are served again, and no step can undo it.
 pub(crate) fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
-    let finding = losses::describe_recent(events, now_ms)?;
+    let finding = losses::describe_recent(events, UnixTime::from_millis(now_ms))?;
     let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
         this notice ends after a day";
     Some(failed("Lost keys", finding, next_step.to_owned()))
@@ -387,6 +389,7 @@ mod tests {
         Certificate, CheckedNode, DiskRoom, Refusals, Setup, Snapshot, check_losses, list, run,
         shared_settings,
     };
+    use larder_base::clock::UnixTime;
     use larder_config::{Config, param};
     use larder_hub::events::EventKind;
     use larder_hub::overview::model::Check;
@@ -591,8 +594,14 @@ mod tests {
 
     #[test]
     fn a_loss_is_shown_for_a_day() {
-        let loss =
-            |at_ms| super::Event::new(String::new(), at_ms, EventKind::KeysLost, "text".to_owned());
+        let loss = |at_ms| {
+            super::Event::new(
+                String::new(),
+                UnixTime::from_millis(at_ms),
+                EventKind::KeysLost,
+                "text".to_owned(),
+            )
+        };
         let events = [loss(NOW_MS - 1000), loss(NOW_MS)];
         let finding = |now_ms| check_losses(&events, now_ms).map(|check| check.finding);
         assert_eq!(

@@ -91,7 +91,7 @@ async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
     let mut estimator = GainEstimator::default();
     loop {
         hub.overviews.own_report.wanted().await;
-        let begun_ns = hub.clock.mono_ns();
+        let begun_at = hub.clock.mono_time();
         let usage = examination.latest(hub).await;
         let health = hub.health();
         let gain = estimator.latest(hub);
@@ -105,7 +105,7 @@ async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
         increment(&hub.overviews.reports_made);
         hub.overviews.own_report.publish(TimedReport {
             report,
-            begun_ns,
+            begun_at,
             health,
         });
     }
@@ -150,7 +150,7 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
     let mut reports = Reports::default();
     loop {
         hub.overviews.overview.wanted().await;
-        let begun_ns = hub.clock.mono_ns();
+        let begun_at = hub.clock.mono_time();
         let others = other_reports(hub).await;
         reports.update(hub.own_report().await, &others);
         // The state is read first, so the overview counts as outdated if the table changes in
@@ -175,7 +175,7 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
         });
         hub.overviews
             .overview
-            .publish(RenderedOverview::new(hub, &overview, state, begun_ns));
+            .publish(RenderedOverview::new(hub, &overview, state, begun_at));
         hub.cluster.wake_waiting_clients();
     }
 }

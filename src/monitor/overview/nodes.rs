@@ -62,7 +62,7 @@ pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeR
         ),
         zone: member.zone.clone(),
         is_leader: sources.leader == Some(member.id),
-        down_since_ms: member.absence.map(|absence| absence.since_ms),
+        down_since_ms: member.absence.map(|absence| absence.since.as_millis()),
         slots: table.owned_slots(member.id).hash_part().len() as u32,
         replica_slots: table.in_sync_slots(member.id).hash_part().len() as u32,
         ..known
@@ -92,8 +92,9 @@ fn awaited_by_table(member: &Member, slots: u32, sources: &ClusterSources<'_>) -
             due => format!("{} from other nodes", counted(due, "slot")),
         };
     };
-    let left_ms =
-        (absence.since_ms + u64::from(absence.wait_s) * 1000).saturating_sub(sources.now_ms);
+    let left_ms = (absence.since + absence.wait())
+        .as_millis()
+        .saturating_sub(sources.now_ms);
     if slots == 0 || left_ms == 0 {
         return "its restart".to_owned();
     }

@@ -27,7 +27,7 @@ pub(crate) fn own_report(
         run_id: hub.process.run_id.clone(),
         zone: hub.config.load().cluster_zone.clone(),
         version: version::with_commit(),
-        started_ms: hub.process.started_ms,
+        started_ms: hub.process.started_at.as_millis(),
         condition,
         waits_for,
         problem: hub.own_problem(&name),
@@ -86,11 +86,11 @@ fn slow_commands(hub: &Hub, node: &str) -> Vec<SlowCommand> {
 
 /// The condition of this node as it sees it, and the reason why it waits.
 fn condition(hub: &Hub) -> (Condition, String) {
-    if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
+    if let Some(progress) = hub.persistence.load_progress(hub.clock.unix_time()) {
         return (Condition::Starting, format!("its keys ({progress})"));
     }
     let status = hub.cluster.status();
-    let (state, reason) = status.state(hub.cluster.router.is_leased(hub.clock.boot_ns()));
+    let (state, reason) = status.state(hub.cluster.router.is_leased(hub.clock.boot_time()));
     let (condition, awaited) = match state {
         NodeState::Standalone if !hub.cluster.is_enabled() => (Condition::Up, ""),
         NodeState::Serving => (Condition::Up, status.awaited.map_or("", Awaited::subject)),

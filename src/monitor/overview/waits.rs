@@ -21,7 +21,7 @@ const WAIT_TIMEOUTS_MIN: u64 = 20;
 pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
     let rules = hub.rules.load();
     let mut rows = Vec::new();
-    for waits in hub.key_shapes.prefixes(hub.clock.wall_ms()) {
+    for waits in hub.key_shapes.prefixes(hub.clock.unix_time()) {
         if rows.len() < ROWS_MAX
             && rules
                 .find(waits.db, &waits.prefix)

@@ -17,9 +17,9 @@ use crate::gossip::seeds::{self, Resolver, Seed};
 use crate::node::Node;
 use crate::tick;
 use crate::transport::net::Net;
+use larder_base::clock::BootTime;
 use larder_base::limits::{
-    ADVERTISED_ADDRESS_CHECK_MS, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START_MS,
-    SEEDS_BACKOFF_MS,
+    ADVERTISED_ADDRESS_CHECK, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START, SEEDS_BACKOFF,
 };
 
 /// Reserved for documentation (RFC 5737), so no host has it. Its route is the default route.
@@ -36,14 +36,14 @@ pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> O
                     return ip;
                 }
             }
-            sleep(Duration::from_millis(*SEEDS_BACKOFF_MS.start())).await;
+            sleep(*SEEDS_BACKOFF.start()).await;
         }
     };
-    let limit = Duration::from_millis(if seeds.is_empty() {
-        0
+    let limit = if seeds.is_empty() {
+        Duration::ZERO
     } else {
-        ADVERTISED_ADDRESS_START_MS
-    });
+        ADVERTISED_ADDRESS_START
+    };
     timeout(limit, towards_seeds)
         .await
         .ok()
@@ -54,10 +54,10 @@ pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> O
 /// it.
 pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
     // A candidate, and the end of the lease when it was found.
-    let mut found: Option<(IpAddr, u64)> = None;
+    let mut found: Option<(IpAddr, BootTime)> = None;
     loop {
         let before = node.local().peer_address().ip();
-        let lease_ns = node.hub().cluster.router.lease_until_ns();
+        let lease_end = node.hub().cluster.router.lease_until();
         // The members come from the slot table, not from gossip. If another node has taken this
         // node's old address, replies to gossip go there, and gossip sees no node until the address
         // is changed.
@@ -68,17 +68,17 @@ pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
             .filter(|member| member.id != node.id())
             .map(|member| member.peer_address);
         found = match (changed_address(&*net, before, others), found) {
-            (Some(ip), Some((known, since_ns))) if ip == known => {
-                if lease_ns > since_ns {
+            (Some(ip), Some((known, since))) if ip == known => {
+                if lease_end > since {
                     tracing::warn!("advertised address changed from {before} to {ip}");
                     node.change_address(ip);
                 }
                 found
             }
-            (Some(ip), _) => Some((ip, lease_ns)),
+            (Some(ip), _) => Some((ip, lease_end)),
             (None, _) => None,
         };
-        tick::within_ms(ADVERTISED_ADDRESS_CHECK_MS).await;
+        tick::within(ADVERTISED_ADDRESS_CHECK).await;
     }
 }
 

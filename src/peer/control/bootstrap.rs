@@ -20,18 +20,19 @@ use crate::rpc::message::RpcRequest;
 use crate::table_client::SubmitError;
 use crate::transport::frame::PeerHello;
 use crate::transport::threads::run_on;
+use larder_base::clock::BootTime;
 use larder_base::rng::Rng;
 use larder_base::text::counted;
 use larder_cluster::bootstrap::{
-    self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY_MS,
-    MISSING_NODES_TIMEOUT_MS, RETRY_MS, SenderIdentity, find_cluster,
+    self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY,
+    MISSING_NODES_TIMEOUT, RETRY, SenderIdentity, find_cluster,
 };
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
 use larder_raft::ConsensusError;
 
 /// Period of the bootstrap's ticks.
-const TICK_MS: u64 = 100;
+const TICK: Duration = Duration::from_millis(100);
 
 /// A bootstrap message with its sender.
 pub(crate) type ReceivedBootstrapMessage = (SenderIdentity, BootstrapMessage);
@@ -92,9 +93,9 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         address: member.peer_address,
         durable: context.dir.is_some(),
         expected_nodes: context.expected_nodes,
-        missing_nodes_timeout_ms: MISSING_NODES_TIMEOUT_MS,
-        discovery_ms: DISCOVERY_MS,
-        retry_ms: RETRY_MS,
+        missing_nodes_timeout: MISSING_NODES_TIMEOUT,
+        discovery: DISCOVERY,
+        retry: RETRY,
     };
     let dir = context.dir.clone();
     if let Some(cluster) = context.known_cluster {
@@ -103,22 +104,21 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         return Ok(());
     }
     let promise = bootstrap_files::load_promise(dir.as_deref())?;
-    let now_ms = || node.clock().boot_ns() / 1_000_000;
-    let mut bootstrap_state = Bootstrap::new(settings, promise, now_ms());
-    let mut tick_at_ms = 0;
+    let mut bootstrap_state = Bootstrap::new(settings, promise, node.now());
+    let mut tick_at = BootTime::ZERO;
     while !node.ownership().table().cluster.is_bootstrapped() {
-        let received = timeout(Duration::from_millis(TICK_MS), context.messages.recv()).await;
+        let received = timeout(TICK, context.messages.recv()).await;
         // Read after the wait, during which seeds may have resolved and nodes may have appeared.
         let observed = observe(&node, &context.seeds);
         let view = observed.view();
         let mut actions = match received {
-            Ok(Some((from, message))) => bootstrap_state.receive(now_ms(), view, from, message),
+            Ok(Some((from, message))) => bootstrap_state.receive(node.now(), view, from, message),
             Ok(None) | Err(_) => Vec::new(),
         };
         // Ticks keep their period under any load of messages, so that requests are repeated.
-        if now_ms() >= tick_at_ms {
-            actions.extend(bootstrap_state.tick(now_ms(), view));
-            tick_at_ms = now_ms() + TICK_MS;
+        if node.now() >= tick_at {
+            actions.extend(bootstrap_state.tick(node.now(), view));
+            tick_at = node.now() + TICK;
         }
         set_status_reason(&context, bootstrap_state.describe_progress(view));
         for action in actions {
@@ -247,7 +247,7 @@ async fn create_cluster(
             return Ok(actions);
         }
         // Some errors are immediate and would repeat at once.
-        tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+        tokio::time::sleep(TICK).await;
     }
 }
 
@@ -311,7 +311,7 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
                 return;
             }
         }
-        tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+        tokio::time::sleep(TICK).await;
     }
 }
 

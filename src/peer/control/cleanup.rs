@@ -10,7 +10,7 @@ use crate::slots::ownership::SlotOwnership;
 use crate::task_yield::yield_to_others;
 
 /// Pause after some steps. A step takes some 100 µs.
-const PAUSE_MS: u64 = 1;
+const PAUSE: Duration = Duration::from_millis(1);
 /// Number of steps between two pauses.
 const STEPS_PER_PAUSE: usize = 4;
 
@@ -22,7 +22,7 @@ pub(crate) async fn purge_dirty_slots(ownership: Arc<SlotOwnership>) {
         while ownership.purge_dirty_some() {
             steps += 1;
             match steps % STEPS_PER_PAUSE {
-                0 => sleep(Duration::from_millis(PAUSE_MS)).await,
+                0 => sleep(PAUSE).await,
                 _ => yield_to_others().await,
             }
         }

@@ -2,18 +2,20 @@
 //! level, replaces voters and sends each new slot table to all members.
 //!
 //! Every decision is proposed through Raft, so a former leader does no harm. A failed step is
-//! repeated in the next round. Rounds run at least every `TICK_MS`, when a lease expires, and after
+//! repeated in the next round. Rounds run at least every `TICK`, when a lease expires, and after
 //! each change of the slot table.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::control::recovery;
 use crate::lease::grantor;
 use crate::node::Node;
 use crate::rpc::abridged;
 use crate::rpc::message::RpcRequest;
-use crate::tick::{self, TICK_MS};
+use crate::tick::{self, TICK};
+use larder_base::clock::BootTime;
 use larder_cluster::absences::{Absences, Grace};
 use larder_cluster::id::NodeId;
 use larder_cluster::rebalance;
@@ -24,24 +26,24 @@ use larder_cluster::voters::{self, VoterCandidate};
 use larder_raft::{RaftStatus, ReconfigureOutcome};
 
 /// Period of the checks of the voters.
-const VOTER_CHECK_MS: u64 = 500;
+const VOTER_CHECK: Duration = Duration::from_millis(500);
 /// Time for which a node may still have clients after it has left: it waits up to 5 s for its
 /// successor as a voter.
-const DEPARTED_INFORMED_MS: u64 = 10_000;
+const DEPARTED_INFORMED: Duration = Duration::from_secs(10);
 
 /// Runs the control loop. It is idle while another node leads.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut table = node.consensus().table();
-    let mut voters_at_ns = 0;
+    let mut voters_at = BootTime::ZERO;
     let mut was_leader = false;
-    let mut absences = Absences::new(node.local().patience_ms());
+    let mut absences = Absences::new(node.local().patience());
     loop {
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
-        absences.update(&node.ownership().newest(), node.is_leased(), node.now_ms());
+        absences.update(&node.ownership().newest(), node.is_leased(), node.now());
         for (process, progress) in node.take_progress() {
-            absences.note_progress(&node.ownership().newest(), process, progress, node.now_ms());
+            absences.note_progress(&node.ownership().newest(), process, progress, node.now());
         }
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
@@ -66,9 +68,9 @@ pub(crate) async fn run(node: Arc<Node>) {
                 // Repeated in the next round if it fails.
                 let _ = node.consensus().propose(change).await;
             }
-            if node.clock().boot_ns() >= voters_at_ns {
+            if node.now() >= voters_at {
                 update_voters(&node, &status, &present);
-                voters_at_ns = node.clock().boot_ns() + VOTER_CHECK_MS * 1_000_000;
+                voters_at = node.now() + VOTER_CHECK;
             }
         } else if was_leader {
             tracing::debug!("this node no longer leads the cluster");
@@ -76,15 +78,15 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         // Waits end without an event, so rounds also run periodically. A failover does not wait for
         // that period.
-        let pause_ms = node
+        let pause = node
             .lease_grantor()
-            .until_next_expiry_ms()
-            .unwrap_or(TICK_MS)
-            .min(TICK_MS);
+            .until_next_expiry()
+            .unwrap_or(TICK)
+            .min(TICK);
         let mut raft = node.consensus().status();
         tokio::select! {
             biased;
-            _ = tick::wait_for(pause_ms, table.changed()) => {}
+            _ = tick::wait_for(pause, table.changed()) => {}
             // After an election, the leases of all nodes are about to expire.
             _ = raft.wait_for(|now| now.is_leader && !status.is_leader) => {}
         }
@@ -104,7 +106,7 @@ pub(super) fn configured_grace(node: &Node) -> Grace {
 }
 
 /// Receives each committed slot table. The leader also sends it to all members, and for
-/// `DEPARTED_INFORMED_MS` to those that have left on request. Their last clients would otherwise
+/// `DEPARTED_INFORMED` to those that have left on request. Their last clients would otherwise
 /// read outdated slots from them.
 pub(crate) async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
@@ -117,9 +119,9 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
         departed.extend(
             draining
                 .drain(..)
-                .map(|id| (id, node.now_ms() + DEPARTED_INFORMED_MS)),
+                .map(|id| (id, node.now() + DEPARTED_INFORMED)),
         );
-        departed.retain(|(id, until_ms)| table.member(*id).is_none() && node.now_ms() < *until_ms);
+        departed.retain(|(id, until)| table.member(*id).is_none() && node.now() < *until);
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
         draining.extend(
             table
@@ -157,8 +159,8 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
         absences.begin(
             member,
             configured_grace(node),
-            node.now_ms(),
-            node.clock().wall_ms(),
+            node.now(),
+            node.clock().unix_time(),
         )
     };
     let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
@@ -183,7 +185,7 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
     if !table.is_placed() {
         return Some(TableChange::Place(Placement {
-            now_ms: node.clock().wall_ms(),
+            now: node.clock().unix_time(),
             ..rebalance::place(&table)
         }));
     }
@@ -194,7 +196,7 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
         );
         return Some(TableChange::RaiseLevel(table.common_level()));
     }
-    absences.ended_wait(&table, configured_grace(node), node.now_ms())
+    absences.ended_wait(&table, configured_grace(node), node.now())
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able

@@ -19,7 +19,8 @@ use crate::node::Node;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::table_client::SubmitError;
 use crate::tick;
-use larder_base::limits::DEMOTION_TIMEOUT_MS;
+use larder_base::clock::BootTime;
+use larder_base::limits::DEMOTION_TIMEOUT;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{
@@ -28,19 +29,19 @@ use larder_cluster::slot_table::{
 use larder_hub::cluster::AdminError;
 
 /// Maximum time between two checks whether this node has to leave.
-const CHECK_MS: u64 = 1_000;
+const CHECK: Duration = Duration::from_secs(1);
 /// Pause before a retry.
-const RETRY_MS: u64 = 20;
+const RETRY: Duration = Duration::from_millis(20);
 /// Time without progress after which a restart ends its hand-overs. The slots that are left wait
 /// for the node, or fail over.
-const HAND_OVER_MS: u64 = 5_000;
+const HAND_OVER: Duration = Duration::from_secs(5);
 /// Part of `cluster-drain-timeout` that a node keeps for its stop.
-const STOP_MS: u64 = 500;
+const STOP: Duration = Duration::from_millis(500);
 /// Time limit for an unfinished departure, and for the table that shows it, before the node joins
 /// again.
-const REJOIN_MS: u64 = DEMOTION_TIMEOUT_MS + 5_000;
+const REJOIN: Duration = DEMOTION_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// Time for which a change is submitted again if no leader responds.
-const SUBMIT_RETRY_MS: u64 = 5_000;
+const SUBMIT_RETRY: Duration = Duration::from_secs(5);
 
 /// Starts the drain of a member. An absent one is forgotten, and the slots that wait for it start
 /// empty.
@@ -82,9 +83,9 @@ pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;
-        let mut linger = Linger::new(node.now_ms());
-        while !linger.is_over(node, Some(deadline_ms(node))) {
-            sleep(Duration::from_millis(RETRY_MS)).await;
+        let mut linger = Linger::new(node.now());
+        while !linger.is_over(node, Some(deadline(node))) {
+            sleep(RETRY).await;
         }
     }
 }
@@ -115,18 +116,16 @@ async fn hand_over(node: &Arc<Node>, mut state: MembershipState) -> MembershipSt
 /// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so
 /// the wait evicts no key.
 async fn must_drain_instead(node: &Node) -> bool {
-    let wait_ms = node.hub().config.load().cluster_drain_after * 1_000;
-    if wait_ms == 0 {
+    let wait = Duration::from_secs(node.hub().config.load().cluster_drain_after);
+    if wait.is_zero() {
         return false;
     }
-    let until_ms = deadline_ms(node)
-        .saturating_sub(STOP_MS)
-        .min(node.now_ms() + wait_ms);
+    let until = (deadline(node) - STOP).min(node.now() + wait);
     while node.ownership().table().has_successor_for(node.id()) {
-        if node.now_ms() >= until_ms {
+        if node.now() >= until {
             return true;
         }
-        sleep(Duration::from_millis(RETRY_MS)).await;
+        sleep(RETRY).await;
     }
     false
 }
@@ -141,7 +140,7 @@ async fn keep_state(node: &Arc<Node>, state: MembershipState) {
             // The next round repeats it.
             let _ = submit_state(node, node.process(), state).await;
         }
-        sleep(Duration::from_millis(RETRY_MS)).await;
+        sleep(RETRY).await;
     }
 }
 
@@ -151,20 +150,20 @@ async fn until_handed_over(node: &Node, state: MembershipState) {
     let is_restart = state == MembershipState::Restarting;
     let signal = &node.hub().shutdown_signal;
     let mut progress = Progress::default();
-    let mut progress_ms = node.now_ms();
+    let mut progress_at = node.now();
     // Without a leader for so long, the other nodes have probably stopped, too.
-    let patience_ms = 2 * node.local().patience_ms();
-    let mut leased_ms = node.now_ms();
+    let patience = 2 * node.local().patience();
+    let mut leased_at = node.now();
     loop {
         let table = node.ownership().table();
-        let now_ms = node.now_ms();
+        let now = node.now();
         if progress.advance(&table, &signal.longest_copy_bytes) {
-            progress_ms = now_ms;
-            signal.progress_ms.store(now_ms, Ordering::Relaxed);
+            progress_at = now;
+            signal.record_progress(now);
         }
-        if now_ms + STOP_MS >= deadline_ms(node)
-            || now_ms >= leased_ms + patience_ms
-            || is_restart && now_ms >= progress_ms + HAND_OVER_MS
+        if now + STOP >= deadline(node)
+            || now >= leased_at + patience
+            || is_restart && now >= progress_at + HAND_OVER
         {
             return;
         }
@@ -180,16 +179,16 @@ async fn until_handed_over(node: &Node, state: MembershipState) {
             return;
         }
         if node.is_leased() {
-            leased_ms = node.now_ms();
+            leased_at = node.now();
         }
-        sleep(Duration::from_millis(RETRY_MS)).await;
+        sleep(RETRY).await;
     }
 }
 
 /// The time at which a shutdown goes on without the departure, unless that makes progress before.
-fn deadline_ms(node: &Node) -> u64 {
+fn deadline(node: &Node) -> BootTime {
     let hub = node.hub();
-    hub.shutdown_signal.drain_deadline_ms(&hub.config.load())
+    hub.shutdown_signal.drain_deadline(&hub.config.load())
 }
 
 /// What the cluster has reached during a hand-over. The copies of all nodes count, because a
@@ -258,7 +257,7 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         id: own.id,
         joined_at: own.joined_at,
         state,
-        since_ms: node.clock().wall_ms(),
+        since: node.clock().unix_time(),
         wait_s,
         has_failed: false,
     };
@@ -289,7 +288,7 @@ pub(crate) async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminErr
             .map(drop);
     }
     if node.local().has_left() {
-        let rejoined = timeout(Duration::from_millis(REJOIN_MS), rejoin(node)).await;
+        let rejoined = timeout(REJOIN, rejoin(node)).await;
         return rejoined.unwrap_or(Err(AdminError::NoLeader));
     }
     match submit_state(node, node.process(), MembershipState::Active).await {
@@ -324,7 +323,7 @@ async fn rejoin(node: &Arc<Node>) -> Result<(), AdminError> {
 ///
 /// Without a response the change may still be committed, for instance when the leader is replaced.
 /// So the slot table counts as the response, and the change is submitted again for
-/// [`SUBMIT_RETRY_MS`].
+/// [`SUBMIT_RETRY`].
 async fn submit_state(
     node: &Arc<Node>,
     NodeProcess { id, incarnation }: NodeProcess,
@@ -336,7 +335,7 @@ async fn submit_state(
             .current_member(id, incarnation)
             .is_some_and(|member| member.state == state)
     };
-    let until_ms = node.now_ms() + SUBMIT_RETRY_MS;
+    let until = node.now() + SUBMIT_RETRY;
     loop {
         match node
             .tables()
@@ -351,9 +350,7 @@ async fn submit_state(
             Err(SubmitError::Rejected(ChangeError::NoChange)) => return Ok(None),
             Err(SubmitError::Rejected(error)) => return Err(AdminError::Rejected(error)),
             Err(SubmitError::NoLeader) if has_state() => return Ok(None),
-            Err(SubmitError::NoLeader) if node.now_ms() < until_ms => {
-                sleep(Duration::from_millis(RETRY_MS)).await
-            }
+            Err(SubmitError::NoLeader) if node.now() < until => sleep(RETRY).await,
             Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
         }
     }
@@ -386,18 +383,18 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
             node.local().set_state(MembershipState::Active);
         }
         has_drained = is_draining;
-        let now_ms = node.now_ms();
+        let now = node.now();
         // Only the drain of a shutdown has a time limit.
-        let deadline_ms = node
+        let deadline = node
             .hub()
             .shutdown_signal
             .requested()
-            .map(|_| deadline_ms(&node));
+            .map(|_| deadline(&node));
         let is_empty = is_draining && table.owned_slots(node.id()).is_empty();
-        linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now_ms)));
+        linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now)));
         if linger
             .as_mut()
-            .is_some_and(|linger| linger.is_over(&node, deadline_ms))
+            .is_some_and(|linger| linger.is_over(&node, deadline))
             && leave(&node).await
         {
             node.local().set_departed();
@@ -414,8 +411,8 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
             has_drained = false;
             continue;
         }
-        let pause_ms = if linger.is_some() { RETRY_MS } else { CHECK_MS };
-        if let Some(Err(_)) = tick::wait_for(pause_ms, tables.changed()).await {
+        let pause = if linger.is_some() { RETRY } else { CHECK };
+        if let Some(Err(_)) = tick::wait_for(pause, tables.changed()).await {
             return;
         }
     }
@@ -433,7 +430,7 @@ async fn leave(node: &Arc<Node>) -> bool {
     };
     loop {
         match node.tables().submit(change.clone()).await {
-            Err(SubmitError::NoLeader) => sleep(Duration::from_millis(RETRY_MS)).await,
+            Err(SubmitError::NoLeader) => sleep(RETRY).await,
             Err(SubmitError::Rejected(ChangeError::OwnsSlots)) => {
                 node.local()
                     .set_left(node.hub().cluster.router.is_stopped());
@@ -460,12 +457,7 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
             {
                 let reply = node
                     .rpc()
-                    .call(
-                        leader,
-                        &RpcRequest::GetVoters,
-                        &[],
-                        Duration::from_millis(CHECK_MS),
-                    )
+                    .call(leader, &RpcRequest::GetVoters, &[], CHECK)
                     .await;
                 match reply.map(|reply| reply.response) {
                     Ok(RpcResponse::Voters(voters))
@@ -477,13 +469,10 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
                     Err(_) => node.tables().leader_hint().set_leader(leader, None),
                 }
             }
-            sleep(Duration::from_millis(RETRY_MS)).await;
+            sleep(RETRY).await;
         }
     };
-    if timeout(Duration::from_millis(DEMOTION_TIMEOUT_MS), wait)
-        .await
-        .is_err()
-    {
+    if timeout(DEMOTION_TIMEOUT, wait).await.is_err() {
         tracing::warn!("no other node has taken over this node's part in the consensus in time");
     }
 }

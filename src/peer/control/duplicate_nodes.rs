@@ -15,6 +15,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::node::Node;
 use crate::rpc::abridged;
@@ -25,7 +26,7 @@ use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::{Member, SlotTable};
 
 /// Time between two attempts to reach a silent member.
-const RETRY_MS: u64 = 1_000;
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The relation of a process to the member with its id, if that is another process.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -143,7 +144,7 @@ async fn wait_for_end(node: &Node, member: &Member) -> Result<(), String> {
                     "waiting for the lease of this node's last process at {address} to expire"
                 );
                 node.local().set_status_reason(reason);
-                if tick::wait_for(RETRY_MS, tables.wait_for(|table| !is_leased(table)))
+                if tick::wait_for(RETRY, tables.wait_for(|table| !is_leased(table)))
                     .await
                     .is_some()
                 {

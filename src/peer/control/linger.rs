@@ -8,67 +8,68 @@
 //! migration only from MOVED, and need a command for one of the last slots to get it. With 2 s,
 //! node-redis lost commands under full load.
 
+use std::time::Duration;
+
 use crate::node::Node;
+use larder_base::clock::BootTime;
 
 /// Time without a redirect after which the node assumes that its clients know the new owners.
-const QUIET_MS: u64 = 1_000;
+const QUIET: Duration = Duration::from_secs(1);
 /// Longest linger, as a multiple of the shortest. Valkey GLIDE reads the slot table at most every
 /// 15 s, and until then learns one slot per MOVED. The limit is needed because a client without
 /// cluster support ignores MOVED.
-const MAX_FACTOR: u64 = 4;
+const MAX_FACTOR: u32 = 4;
 /// Time before a deadline in which redirects no longer extend the linger. The node needs it to
 /// leave.
-const RESERVE_MS: u64 = 10_000;
+const RESERVE: Duration = Duration::from_secs(10);
 
-/// Decides when a node without slots may close its connections. Times are monotonic milliseconds
-/// that include suspension.
+/// Decides when a node without slots may close its connections.
 pub(super) struct Linger {
-    began_at_ms: u64,
+    began_at: BootTime,
     /// The node's count of redirects at the last check.
     redirects: u64,
-    redirected_at_ms: u64,
+    redirected_at: BootTime,
 }
 
 impl Linger {
     /// Starts when the node has handed over its last slot.
-    pub(super) fn new(now_ms: u64) -> Self {
+    pub(super) fn new(now: BootTime) -> Self {
         Self {
-            began_at_ms: now_ms,
+            began_at: now,
             redirects: 0,
-            redirected_at_ms: now_ms,
+            redirected_at: now,
         }
     }
 
     /// Whether the node need not redirect clients any longer. A shutdown or restart must be
-    /// complete at `deadline_ms`. Call it several times within `QUIET_MS`.
-    pub(super) fn is_over(&mut self, node: &Node, deadline_ms: Option<u64>) -> bool {
+    /// complete at `deadline`. Call it several times within `QUIET`.
+    pub(super) fn is_over(&mut self, node: &Node, deadline: Option<BootTime>) -> bool {
         let redirects = node.hub().stats.misdirected();
-        let min_ms = node.hub().config.load().cluster_linger * 1_000;
+        let min = Duration::from_secs(node.hub().config.load().cluster_linger);
         let is_useful = node.hub().clients.connected() > 0
             && node.ownership().table().has_successor_for(node.id());
-        !is_useful || self.is_over_at(node.now_ms(), min_ms, redirects, deadline_ms)
+        !is_useful || self.is_over_at(node.now(), min, redirects, deadline)
     }
 
     fn is_over_at(
         &mut self,
-        now_ms: u64,
-        min_ms: u64,
+        now: BootTime,
+        min: Duration,
         redirects: u64,
-        deadline_ms: Option<u64>,
+        deadline: Option<BootTime>,
     ) -> bool {
         if redirects != self.redirects {
             self.redirects = redirects;
-            self.redirected_at_ms = now_ms;
+            self.redirected_at = now;
         }
-        let is_quiet = now_ms >= self.redirected_at_ms + QUIET_MS;
-        let is_late = deadline_ms.is_some_and(|deadline_ms| now_ms + RESERVE_MS >= deadline_ms);
-        now_ms
-            >= self.began_at_ms
-                + if is_quiet || is_late {
-                    min_ms
-                } else {
-                    MAX_FACTOR * min_ms
-                }
+        let is_quiet = now >= self.redirected_at + QUIET;
+        let is_late = deadline.is_some_and(|deadline| now + RESERVE >= deadline);
+        now >= self.began_at
+            + if is_quiet || is_late {
+                min
+            } else {
+                min.saturating_mul(MAX_FACTOR)
+            }
     }
 }
 
@@ -77,18 +78,19 @@ mod tests {
     use super::*;
     use larder_config::Config;
 
+    const START: BootTime = BootTime::from_nanos(500_000_000_000);
+
     /// Returns the duration of the default linger. The arguments count from its start, too.
     fn duration_ms(last_redirect_ms: u64, deadline_ms: Option<u64>) -> Option<u64> {
-        let start_ms = 500_000;
-        let mut linger = Linger::new(start_ms);
-        let deadline_ms = deadline_ms.map(|ms| start_ms + ms);
-        let min_ms = Config::default().cluster_linger * 1_000;
+        let mut linger = Linger::new(START);
+        let deadline = deadline_ms.map(|ms| START + Duration::from_millis(ms));
+        let min = Duration::from_secs(Config::default().cluster_linger);
         let is_over = |ms: &u64| {
             linger.is_over_at(
-                start_ms + ms,
-                min_ms,
+                START + Duration::from_millis(*ms),
+                min,
                 77 + last_redirect_ms.min(*ms),
-                deadline_ms,
+                deadline,
             )
         };
         (0..60_000).step_by(100).find(is_over)
@@ -110,6 +112,6 @@ mod tests {
 
     #[test]
     fn a_linger_of_zero_is_over_at_once_despite_redirects() {
-        assert!(Linger::new(500_000).is_over_at(500_000, 0, 77, None));
+        assert!(Linger::new(START).is_over_at(START, Duration::ZERO, 77, None));
     }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use crate::gossip::membership::MembershipView;
 use crate::node::Node;
 use crate::tick;
-use larder_base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD_MS};
+use larder_base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 
 /// Contacts lost members periodically.
 pub(crate) async fn run(node: Arc<Node>) {
     for round in 0.. {
-        tick::within_ms(GOSSIP_SEED_PERIOD_MS).await;
+        tick::within(GOSSIP_SEED_PERIOD).await;
         let table = node.ownership().newest();
         let view = node.gossip().view().borrow().clone();
         for (id, address) in silent_members(&table, &view, node.id(), round) {

@@ -35,16 +35,16 @@ use crate::rpc::abridged;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
 use crate::transport::threads::run_on;
-use larder_base::limits::PEER_BACKOFF_MS;
+use larder_base::limits::PEER_BACKOFF;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{Member, SlotTable};
 use larder_hub::cluster::AdminError;
 use larder_raft::Consensus;
 
 /// Period of the checks for a leader during a recovery.
-const POLL_MS: u64 = 100;
+const POLL: Duration = Duration::from_millis(100);
 /// Pause before the table is sent again to a member that did not respond.
-const RETRY_MS: u64 = 50;
+const RETRY: Duration = Duration::from_millis(50);
 
 /// Leaves the Raft group of an earlier generation when a later one is known. This node never votes
 /// in the earlier one again.
@@ -67,19 +67,16 @@ pub(crate) async fn fence_old_generation(consensus: Consensus, ownership: Arc<Sl
 /// Asks all members, unless a recovery is impossible. A member that does not respond within
 /// `response_timeout` is skipped.
 pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) -> bool {
-    let leased_until_ns = node.hub().cluster.router.lease_until_ns();
+    let leased_until = node.hub().cluster.router.lease_until();
     // The last lease was requested less than two lease lengths ago.
-    let is_seamless =
-        node.clock().boot_ns() < leased_until_ns.saturating_add(node.local().lease_ns());
+    let is_seamless = node.now() < leased_until + node.local().lease();
     if !is_seamless {
-        let asked_ns = node.clock().boot_ns();
+        let asked_at = node.now();
         announce_table(node, table).await;
         // A leader of another generation may have granted leases until it got the table.
         node.consensus().assume_earlier_leases();
-        let took_ns = node.clock().boot_ns().saturating_sub(asked_ns);
-        if Duration::from_nanos(took_ns.saturating_sub(node.local().lease_ns()))
-            > response_timeout(node)
-        {
+        let took = node.now().since(asked_at);
+        if took.saturating_sub(node.local().lease()) > response_timeout(node) {
             // The process was suspended in between, so the responses may be outdated.
             return false;
         }
@@ -90,8 +87,7 @@ pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) ->
 /// Time for the response of a member: a quarter of a lease, and the longest backoff of a
 /// connection.
 fn response_timeout(node: &Node) -> Duration {
-    Duration::from_nanos(node.local().lease_ns() / 4)
-        + Duration::from_millis(*PEER_BACKOFF_MS.end())
+    node.local().lease() / 4 + *PEER_BACKOFF.end()
 }
 
 /// Sends `table` to all other members, and receives later tables from their responses.
@@ -114,7 +110,7 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
                 {
                     Ok(reply) => return reply,
                     // During a backoff a connection fails at once.
-                    Err(_) => sleep(Duration::from_millis(RETRY_MS)).await,
+                    Err(_) => sleep(RETRY).await,
                 }
             }
         }));
@@ -175,18 +171,18 @@ pub(crate) async fn recover(node: &Arc<Node>) -> Result<(), AdminError> {
 
 /// Waits until all leases granted before the call have expired; see the module.
 async fn wait_for_leases_to_expire(node: &Arc<Node>, table: &SlotTable) -> Result<(), AdminError> {
-    let longest_ns = table
+    let longest = table
         .members
         .iter()
-        .map(Member::lease_ns)
-        .fold(node.local().lease_ns(), u64::max);
-    let began_ns = node.clock().boot_ns();
-    while node.clock().boot_ns() < began_ns + 2 * (longest_ns + longest_ns / 10) {
+        .map(Member::lease)
+        .fold(node.local().lease(), Duration::max);
+    let began = node.now();
+    while node.now() < began + 2 * (longest + longest / 10) {
         // The end of a lease counts from its request.
-        if node.hub().cluster.router.lease_until_ns() >= began_ns + node.local().lease_ns() {
+        if node.hub().cluster.router.lease_until() >= began + node.local().lease() {
             return Err(AdminError::HasLeader);
         }
-        sleep(Duration::from_millis(POLL_MS)).await;
+        sleep(POLL).await;
     }
     Ok(())
 }

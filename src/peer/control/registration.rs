@@ -2,6 +2,7 @@
 //! nodes announce.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 
@@ -18,14 +19,14 @@ use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
 
 /// Maximum time between two checks of this node's entry in the slot table.
-const CHECK_MS: u64 = 1_000;
+const CHECK: Duration = Duration::from_secs(1);
 
 /// Keeps this process and its current properties in the slot table.
 pub(crate) async fn register(node: Arc<Node>) {
     let local = node.local();
     let mut load = None;
     loop {
-        tick::wait_for(CHECK_MS, local.registration_requested()).await;
+        tick::wait_for(CHECK, local.registration_requested()).await;
         let table = node.ownership().table();
         let is_blocked = duplicate_nodes::other_process(&table, node.process())
             .is_some_and(|other| !local.may_replace(other));
@@ -74,7 +75,7 @@ fn weight_for_hash_slots(node: &Node, load: &mut DatabaseLoad, weight: u64) -> u
     load.update(
         hub.keyspace.all_databases_bytes(),
         hub.keyspace.limit_bytes(),
-        node.now_ms(),
+        node.now(),
     );
     if hub.config.load().cluster_weight < 0 {
         load.remaining_weight(weight)

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::control::bootstrap::no_leader_reason;
 use crate::gossip::membership::MembershipView;
@@ -17,6 +18,7 @@ use crate::tick;
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::frame::LinkClass;
 use crate::transport::peer_error::PeerError;
+use larder_base::clock::{BootTime, UnixTime};
 use larder_base::limits::GOSSIP_FULL_NODES;
 use larder_cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
 use larder_cluster::id::NodeId;
@@ -25,18 +27,18 @@ use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatu
 use larder_raft::RaftStatus;
 
 /// Longest time between two updates of the status.
-const PERIOD_MS: u64 = tick::TICK_MS;
+const PERIOD: Duration = tick::TICK;
 /// Time without progress after which unfinished work no longer keeps a node unready: the cluster
 /// may be full.
-const STALL_MS: u64 = 30_000;
+const STALL: Duration = Duration::from_secs(30);
 /// Minimum time between two announcements of this node's memory.
-const MEMORY_PERIOD_MS: u64 = 1_000;
+const MEMORY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Updates the status periodically. `queues` hold published messages that wait for their
 /// connection.
 pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
-    let mut memory_at_ns = 0;
+    let mut memory_at = BootTime::ZERO;
     let mut readiness = Readiness::default();
     loop {
         let mut status = node_status(&node, &queues);
@@ -56,13 +58,13 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
             before = status.state;
         }
         announce_status(&node, &status);
-        if node.clock().boot_ns() >= memory_at_ns {
+        if node.now() >= memory_at {
             announce_memory(&node);
-            memory_at_ns = node.clock().boot_ns() + MEMORY_PERIOD_MS * 1_000_000;
+            memory_at = node.now() + MEMORY_PERIOD;
         }
         copy_gossip_counters(&node);
         node.hub().cluster.set_status(status);
-        tick::within_ms(PERIOD_MS).await;
+        tick::within(PERIOD).await;
     }
 }
 
@@ -74,9 +76,9 @@ struct Readiness {
     is_reached: bool,
     /// The forecast and the number of slots that lack replicas, and the time of their last change.
     progress: (Option<Obstacle>, usize),
-    changed_ms: u64,
+    changed_at: BootTime,
     /// Progress within the copy of a slot. That of a large database may take longer than
-    /// `STALL_MS`.
+    /// `STALL`.
     copy_progress: u64,
 }
 
@@ -96,10 +98,10 @@ impl Readiness {
         let serves = status.state == NodeState::Serving && table.is_placed();
         if !serves || progress != self.progress || is_copying {
             self.progress = progress;
-            self.changed_ms = node.now_ms();
+            self.changed_at = node.now();
         }
-        let is_stalled = node.now_ms()
-            >= self.changed_ms + STALL_MS + node.hub().config.load().cluster_join_delay * 1_000;
+        let join_delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
+        let is_stalled = node.now() >= self.changed_at + STALL + join_delay;
         // Without this node's vote, the next step of a rollout could end the quorum, so that wait
         // has no limit. It has one for the nodes that vote, so some nodes always become ready.
         let voters: Vec<NodeId> = situation.working_voters().map(|voter| voter.id).collect();
@@ -169,7 +171,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         Some(member) if member.state != MembershipState::Active => NodeState::Draining,
         Some(_) => NodeState::Serving,
     };
-    let now_ms = node.clock().wall_ms();
+    let now = node.clock().unix_time();
     let peers = view
         .peers
         .values()
@@ -177,7 +179,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         .map(|peer| PeerStatus {
             id: peer.id,
             alive: peer.alive,
-            last_heard_ms: if peer.alive { now_ms } else { 0 },
+            last_heard: if peer.alive { now } else { UnixTime::ZERO },
             table_version: peer.metadata.table_version,
         });
     let connections = connection_status(node, queues);
@@ -212,7 +214,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
             .collect(),
         connections,
         reachable,
-        replica_lag_ms: node.streams().lag_ns() / 1_000_000,
+        replica_lag: node.streams().lag(),
         dropped: peer_error_counts(node),
         unable_to_vote: view
             .alive()
@@ -338,7 +340,7 @@ fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectio
         PeerConnectionStatus {
             node: connection.node,
             outgoing: connection.outgoing,
-            opened_ms: connection.since_ms,
+            opened: connection.since,
             queued_bytes: connection.used_bytes + waiting_bytes,
             allocated_bytes: connection.allocated_bytes + waiting_bytes,
         }

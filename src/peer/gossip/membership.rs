@@ -32,8 +32,8 @@ use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::ConnectionPool;
 use larder_base::limits::{
-    CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION_MS, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX,
-    GOSSIP_PERIOD_MS, GOSSIP_SEED_PERIOD_MS, GOSSIP_SEEDS_TRIED,
+    CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX, GOSSIP_PERIOD,
+    GOSSIP_SEED_PERIOD, GOSSIP_SEEDS_TRIED,
 };
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
@@ -44,8 +44,8 @@ use larder_cluster::id::{ClusterId, NodeId};
 const RESTARTS_MAX: u64 = 255;
 /// A node counts as alive after three heartbeats. A new one contacts the seeds this often within
 /// the first period, so that chitchat has them at its end.
-const QUICK_ROUNDS: u64 = 6;
-const QUICK_ROUND_MS: u64 = GOSSIP_PERIOD_MS / QUICK_ROUNDS;
+const QUICK_ROUNDS: u32 = 6;
+const QUICK_ROUND: Duration = GOSSIP_PERIOD.checked_div(QUICK_ROUNDS).unwrap();
 
 /// Start settings of [`Gossip`].
 #[derive(Clone, Debug)]
@@ -338,7 +338,7 @@ impl GossipTask {
     async fn spawn(&self, restarts: u64) -> Option<ChitchatHandle> {
         let own = &self.shared.config;
         let peer_addr = *self.shared.peer_addr.borrow();
-        let period = Duration::from_millis(GOSSIP_PERIOD_MS);
+        let period = GOSSIP_PERIOD;
         let config = ChitchatConfig {
             chitchat_id: ChitchatId {
                 node_id: own.node_id.to_string()[..ID_PREFIX_DIGITS].into(),
@@ -353,10 +353,10 @@ impl GossipTask {
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 initial_interval: period,
-                dead_node_grace_period: Duration::from_millis(GOSSIP_DEAD_RETENTION_MS),
+                dead_node_grace_period: GOSSIP_DEAD_RETENTION,
                 ..FailureDetectorConfig::default()
             },
-            marked_for_deletion_grace_period: Duration::from_millis(GOSSIP_DEAD_RETENTION_MS),
+            marked_for_deletion_grace_period: GOSSIP_DEAD_RETENTION,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
@@ -388,9 +388,9 @@ impl GossipTask {
         let mut live = handle
             .with_chitchat(|chitchat| chitchat.live_nodes_watcher())
             .await;
-        let mut next_round = pin!(tick::within_ms(0));
+        let mut next_round = pin!(tick::within(Duration::ZERO));
         let mut rounds = 0;
-        let mut since_seed_ms = GOSSIP_SEED_PERIOD_MS;
+        let mut since_seed = GOSSIP_SEED_PERIOD;
         loop {
             tokio::select! {
                 Ok(()) = live.changed() => self.refresh_view(handle).await,
@@ -403,13 +403,13 @@ impl GossipTask {
                 Some(addr) = self.contacts.recv() => self.start_exchange(handle, addr),
                 () = &mut next_round => {
                     let is_alone = self.view.borrow().alive().count() < 2;
-                    let period_ms = if is_alone && rounds < QUICK_ROUNDS { QUICK_ROUND_MS } else { GOSSIP_PERIOD_MS };
-                    next_round.set(tick::within_ms(period_ms));
+                    let period = if is_alone && rounds < QUICK_ROUNDS { QUICK_ROUND } else { GOSSIP_PERIOD };
+                    next_round.set(tick::within(period));
                     rounds += 1;
-                    since_seed_ms += period_ms;
-                    if is_alone || since_seed_ms >= GOSSIP_SEED_PERIOD_MS {
+                    since_seed += period;
+                    if is_alone || since_seed >= GOSSIP_SEED_PERIOD {
                         self.contact_seeds(handle, is_alone);
-                        since_seed_ms = 0;
+                        since_seed = Duration::ZERO;
                         // No event announces the death of a node.
                         self.refresh_view(handle).await;
                     }

@@ -10,17 +10,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::transport::net::BoxFuture;
-use larder_base::clock::Clock;
+use larder_base::clock::{Clock, MonoTime};
 use larder_base::limits::{
-    PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS,
-    SEEDS_MAX, SEEDS_RESOLVE_MS,
+    PEER_LOG_PERIOD, SEED_ADDRESSES_MAX, SEEDS_BACKOFF, SEEDS_JOINED, SEEDS_JOINING, SEEDS_MAX,
+    SEEDS_RESOLVE,
 };
 use larder_client::dns;
 
@@ -206,7 +205,7 @@ impl Seeds {
             addresses: address_sender,
             status: status_sender,
             clock,
-            logged_ms: None,
+            logged_at: None,
         };
         tokio::spawn(rounds.run(joined));
         Self { addresses, status }
@@ -235,7 +234,7 @@ struct ResolveLoop {
     addresses: watch::Sender<Vec<SocketAddr>>,
     status: watch::Sender<SeedStatus>,
     clock: Clock,
-    logged_ms: Option<u64>,
+    logged_at: Option<MonoTime>,
 }
 
 /// All current addresses, sorted and without duplicates.
@@ -257,23 +256,23 @@ fn count_unresolved(names: &[ResolvedSeed]) -> usize {
 
 impl ResolveLoop {
     async fn run(mut self, mut joined: watch::Receiver<bool>) {
-        let mut backoff_ms = *SEEDS_BACKOFF_MS.start();
+        let mut backoff = *SEEDS_BACKOFF.start();
         loop {
             let errors = self.resolve_all().await;
             let has_joined = *joined.borrow_and_update();
-            let period_ms = if has_joined {
-                SEEDS_JOINED_MS
+            let period = if has_joined {
+                SEEDS_JOINED
             } else {
-                SEEDS_JOINING_MS
+                SEEDS_JOINING
             };
-            let pause_ms = if errors.is_empty() {
-                period_ms
+            let pause = if errors.is_empty() {
+                period
             } else {
-                backoff_ms.min(period_ms)
+                backoff.min(period)
             };
-            backoff_ms = match errors.is_empty() {
-                true => *SEEDS_BACKOFF_MS.start(),
-                false => (backoff_ms * 2).min(*SEEDS_BACKOFF_MS.end()),
+            backoff = match errors.is_empty() {
+                true => *SEEDS_BACKOFF.start(),
+                false => (backoff * 2).min(*SEEDS_BACKOFF.end()),
             };
             self.publish(errors);
             // A node that lost its cluster resolves the names at once.
@@ -283,7 +282,7 @@ impl ResolveLoop {
                 }
             };
             tokio::select! {
-                _ = timeout(Duration::from_millis(pause_ms), left) => {}
+                _ = timeout(pause, left) => {}
                 () = self.addresses.closed() => return,
             }
         }
@@ -294,8 +293,7 @@ impl ResolveLoop {
         let mut errors = Vec::new();
         for name in &mut self.seeds {
             let resolving = resolve(&*self.resolver, &name.seed);
-            let limit = Duration::from_millis(SEEDS_RESOLVE_MS);
-            match timeout(limit, resolving)
+            match timeout(SEEDS_RESOLVE, resolving)
                 .await
                 .unwrap_or(Err(ResolveError::Timeout))
             {
@@ -308,14 +306,14 @@ impl ResolveLoop {
 
     fn publish(&mut self, errors: Vec<String>) {
         let all = known_addresses(&self.seeds);
-        let now_ms = self.clock.mono_ns() / 1_000_000;
+        let now = self.clock.mono_time();
         let is_due = self
-            .logged_ms
-            .is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= PEER_LOG_PERIOD_MS);
+            .logged_at
+            .is_none_or(|last| now.since(last) >= PEER_LOG_PERIOD);
         if !errors.is_empty() && is_due {
-            self.logged_ms = Some(now_ms);
+            self.logged_at = Some(now);
             warn!("cannot resolve seeds: {}", errors.join("; "));
-        } else if errors.is_empty() && self.logged_ms.take().is_some() {
+        } else if errors.is_empty() && self.logged_at.take().is_some() {
             info!("all seeds resolve now");
         }
         let addresses = all.len();

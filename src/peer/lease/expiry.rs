@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use crate::slots::ownership::SlotOwnership;
 use crate::tick;
+use larder_base::clock::BootTime;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
@@ -18,15 +19,15 @@ use larder_hub::cluster::counters::increment;
 
 /// Longest time between two checks. A shorter gap between two leases has no consequences: if
 /// another node has taken over slots, the next slot table shows it.
-const CHECK_MS: u64 = tick::TICK_MS;
+const CHECK: Duration = tick::TICK;
 
 /// Notifies clients each time that the lease of `process` (id and incarnation) expires while it is
 /// a member.
 pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {
     let mut lease = LeaseWatch::default();
     loop {
-        let now_ns = hub.clock.boot_ns();
-        let expiry = lease.check(hub.cluster.router.is_leased(now_ns), now_ns);
+        let now = hub.clock.boot_time();
+        let expiry = lease.check(hub.cluster.router.is_leased(now), now);
         let is_listed = || {
             ownership
                 .table()
@@ -46,9 +47,9 @@ pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process:
         hub.cluster.wake_waiting_clients();
         // The leader's answers need the whole period.
         let pause = if lease.is_deferred {
-            sleep(Duration::from_millis(CHECK_MS))
+            sleep(CHECK)
         } else {
-            tick::within_ms(CHECK_MS)
+            tick::within(CHECK)
         };
         pause.await;
     }
@@ -57,7 +58,7 @@ pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process:
 /// Result of the last check.
 #[derive(Default)]
 struct LeaseWatch {
-    checked_ns: u64,
+    checked_at: BootTime,
     was_leased: bool,
     /// The lease expired during a pause of this process, and the next check confirms it or not.
     is_deferred: bool,
@@ -74,9 +75,9 @@ struct Expiry {
 impl LeaseWatch {
     /// Compares the lease with that of the last check. Right after a pause of this process, the
     /// leader's answers are still unread. So the next check confirms the expiry.
-    fn check(&mut self, is_leased: bool, now_ns: u64) -> Expiry {
-        let was_paused = now_ns >= self.checked_ns + 2 * CHECK_MS * 1_000_000;
-        self.checked_ns = now_ns;
+    fn check(&mut self, is_leased: bool, now: BootTime) -> Expiry {
+        let was_paused = now >= self.checked_at + 2 * CHECK;
+        self.checked_at = now;
         let has_expired = self.was_leased && !is_leased;
         let is_new = has_expired && !self.is_deferred;
         self.is_deferred = is_new && was_paused;
@@ -90,7 +91,7 @@ impl LeaseWatch {
 
 #[cfg(test)]
 mod tests {
-    use super::{CHECK_MS, Expiry, LeaseWatch};
+    use super::{BootTime, CHECK, Duration, Expiry, LeaseWatch};
 
     const NONE: Expiry = Expiry {
         is_new: false,
@@ -100,44 +101,45 @@ mod tests {
     #[test]
     fn a_lease_that_is_renewed_after_a_pause_costs_clients_nothing() {
         let mut lease = LeaseWatch::default();
-        let mut now_ms = 0;
-        let mut check = |is_leased, after_ms| {
-            now_ms += after_ms;
-            lease.check(is_leased, now_ms * 1_000_000)
+        let mut now = BootTime::ZERO;
+        let pause = Duration::from_millis(1_900);
+        let mut check = |is_leased, after| {
+            now += after;
+            lease.check(is_leased, now)
         };
-        assert_eq!(check(true, CHECK_MS), NONE);
+        assert_eq!(check(true, CHECK), NONE);
         assert_eq!(
-            check(false, CHECK_MS),
+            check(false, CHECK),
             Expiry {
                 is_new: true,
                 is_confirmed: true
             },
             "without a pause"
         );
-        assert_eq!(check(true, CHECK_MS), NONE);
+        assert_eq!(check(true, CHECK), NONE);
         assert_eq!(
-            check(false, 1_900),
+            check(false, pause),
             Expiry {
                 is_new: true,
                 is_confirmed: false
             }
         );
-        assert_eq!(check(true, CHECK_MS), NONE);
+        assert_eq!(check(true, CHECK), NONE);
         assert_eq!(
-            check(false, 1_900),
+            check(false, pause),
             Expiry {
                 is_new: true,
                 is_confirmed: false
             }
         );
         assert_eq!(
-            check(false, 1_900),
+            check(false, pause),
             Expiry {
                 is_new: false,
                 is_confirmed: true
             },
             "paused or not"
         );
-        assert_eq!(check(false, CHECK_MS), NONE, "once for each lease");
+        assert_eq!(check(false, CHECK), NONE, "once for each lease");
     }
 }

@@ -37,7 +37,7 @@ use super::second_opinion::{self, Opinion};
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
 use crate::tick;
-use larder_base::clock::Clock;
+use larder_base::clock::{BootTime, Clock};
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::generation::{Generation, Term};
@@ -58,14 +58,14 @@ const LARGE_CLUSTER_NODES: usize = 12;
 
 /// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not
 /// count as pauses, because the leader still answers in time.
-const PAUSE_CHECK_MS: u64 = tick::TICK_MS;
+const PAUSE_CHECK: Duration = tick::TICK;
 
 /// Grants leases while this node leads; see the module.
 pub struct LeaseGrantor {
     hub: Arc<Hub>,
     clock: Clock,
     consensus: Consensus,
-    lease_ns: u64,
+    lease: Duration,
     leadership: Mutex<Option<Leadership>>,
     confirmation_requests: mpsc::Sender<oneshot::Sender<bool>>,
 }
@@ -83,50 +83,50 @@ struct Leadership {
     generation_and_term: LeaderTerm,
     leases: LeaseTable,
     /// Arrival of the last request after which a quorum confirmed the leadership.
-    confirmed_at_ns: u64,
+    confirmed_at: BootTime,
     /// End of that confirmation. With a slow voter in the quorum, it is much later.
-    answered_at_ns: u64,
+    answered_at: BootTime,
 }
 
 impl Leadership {
     /// Whether the last confirmation is recent enough to rule out an unknown later generation.
-    fn is_active(&self, now_ns: u64) -> bool {
-        now_ns.saturating_sub(self.confirmed_at_ns) <= self.leases.lease_ns()
+    fn is_active(&self, now: BootTime) -> bool {
+        now.since(self.confirmed_at) <= self.leases.lease()
     }
 
     /// Whether the last confirmation is so recent that each member could have renewed its lease.
-    fn has_quorum(&self, now_ns: u64) -> bool {
-        now_ns.saturating_sub(self.answered_at_ns) <= self.leases.lease_ns() / 2
+    fn has_quorum(&self, now: BootTime) -> bool {
+        now.since(self.answered_at) <= self.leases.lease() / 2
     }
 
-    /// Records that a quorum confirmed the leadership after `asked_ns`. Returns false if the
+    /// Records that a quorum confirmed the leadership after `requested_at`. Returns false if the
     /// leadership is inactive. After a gap all members get a new timeout.
-    fn record_confirmation(&mut self, requested_ns: u64, now_ns: u64) -> bool {
-        if !self.is_active(requested_ns) {
+    fn record_confirmation(&mut self, requested_at: BootTime, now: BootTime) -> bool {
+        if !self.is_active(requested_at) {
             return false;
         }
-        if !self.has_quorum(requested_ns) {
-            self.leases.restart_timeouts(now_ns);
+        if !self.has_quorum(requested_at) {
+            self.leases.restart_timeouts(now);
         }
-        self.confirmed_at_ns = self.confirmed_at_ns.max(requested_ns);
+        self.confirmed_at = self.confirmed_at.max(requested_at);
         // A confirmation that took longer has spanned a pause, which must show as a gap.
-        let answered_ns = now_ns.min(requested_ns + self.leases.lease_ns() / 2);
-        self.answered_at_ns = self.answered_at_ns.max(answered_ns);
+        let answered_at = now.min(requested_at + self.leases.lease() / 2);
+        self.answered_at = self.answered_at.max(answered_at);
         true
     }
 }
 
 impl LeaseGrantor {
     /// Creates the grantor, and starts the tasks that confirm leadership and measure pauses.
-    pub fn start(hub: Arc<Hub>, consensus: Consensus, lease_ns: u64) -> Arc<Self> {
+    pub fn start(hub: Arc<Hub>, consensus: Consensus, lease: Duration) -> Arc<Self> {
         let (requests_sender, requests) = mpsc::channel(CLUSTER_NODES_MAX);
-        tokio::spawn(run_confirmations(consensus.clone(), requests, lease_ns));
+        tokio::spawn(run_confirmations(consensus.clone(), requests, lease));
         let clock = hub.clock.clone();
         let grantor = Arc::new(Self {
             hub,
             clock,
             consensus,
-            lease_ns,
+            lease,
             leadership: Mutex::default(),
             confirmation_requests: requests_sender,
         });
@@ -136,29 +136,29 @@ impl LeaseGrantor {
 
     /// Whether leases are granted under this leadership.
     pub fn is_active(&self, leadership: LeaderTerm) -> bool {
-        let now_ns = self.clock.boot_ns();
+        let now = self.clock.boot_time();
         self.leadership.lock().as_ref().is_some_and(|current| {
-            current.generation_and_term == leadership && current.is_active(now_ns)
+            current.generation_and_term == leadership && current.is_active(now)
         })
     }
 
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
     pub(crate) fn begin_leadership(&self, leadership: LeaderTerm, table: &Arc<SlotTable>) {
-        let now_ns = self.clock.boot_ns();
+        let now = self.clock.boot_time();
         match &mut *self.leadership.lock() {
             Some(current) if current.generation_and_term == leadership => {
-                current.leases.restart_timeouts(now_ns);
-                current.confirmed_at_ns = now_ns;
-                current.answered_at_ns = now_ns;
+                current.leases.restart_timeouts(now);
+                current.confirmed_at = now;
+                current.answered_at = now;
             }
             current => {
-                let mut leases = LeaseTable::begin(table, self.lease_ns, now_ns);
-                leases.inherit(self.consensus.earlier_leases_ns(leadership.term), now_ns);
+                let mut leases = LeaseTable::begin(table, self.lease, now);
+                leases.inherit(self.consensus.earlier_leases(leadership.term), now);
                 *current = Some(Leadership {
                     generation_and_term: leadership,
                     leases,
-                    confirmed_at_ns: now_ns,
-                    answered_at_ns: now_ns,
+                    confirmed_at: now,
+                    answered_at: now,
                 });
                 increment(&self.hub.cluster.counters.elections_won);
             }
@@ -168,14 +168,13 @@ impl LeaseGrantor {
     /// Confirms the leadership if no lease request did so recently, so that dead members can be
     /// detected.
     pub(crate) async fn confirm_leadership(&self) {
-        let requested_ns = self.clock.boot_ns();
-        let is_outdated = |current: &Leadership| {
-            requested_ns.saturating_sub(current.confirmed_at_ns) > self.lease_ns / 4
-        };
+        let requested_at = self.clock.boot_time();
+        let is_outdated =
+            |current: &Leadership| requested_at.since(current.confirmed_at) > self.lease / 4;
         if self.leadership.lock().as_ref().is_some_and(is_outdated)
             && self.request_confirmation().await
         {
-            self.record_confirmation(requested_ns);
+            self.record_confirmation(requested_at);
         }
     }
 
@@ -185,7 +184,7 @@ impl LeaseGrantor {
         self.confirmation_requests.send(sender).await.is_ok() && receiver.await.unwrap_or(false)
     }
 
-    fn record_confirmation(&self, requested_ns: u64) {
+    fn record_confirmation(&self, requested_at: BootTime) {
         let leadership = generation_and_term(&self.consensus);
         if let Some(current) = self
             .leadership
@@ -193,15 +192,15 @@ impl LeaseGrantor {
             .as_mut()
             .filter(|current| current.generation_and_term == leadership)
         {
-            current.record_confirmation(requested_ns, self.clock.boot_ns());
+            current.record_confirmation(requested_at, self.clock.boot_time());
         }
     }
 
     /// Returns the members whose leases have certainly expired although they could have renewed
     /// them. They get no further lease.
     pub(crate) async fn expire(&self, rpc: &RpcClient, table: &Arc<SlotTable>) -> Vec<Member> {
-        let checked_ns = self.clock.boot_ns();
-        let expired = self.expired_at(table, checked_ns);
+        let checked_at = self.clock.boot_time();
+        let expired = self.expired_at(table, checked_at);
         if expired.is_empty() {
             return Vec::new();
         }
@@ -213,10 +212,10 @@ impl LeaseGrantor {
         // pause are answered by the same confirmation, and their grants are recorded before this
         // task continues.
         let (opinion, ()) = tokio::join!(
-            second_opinion::ask(rpc, &other_voters, &expired, self.lease_ns),
+            second_opinion::ask(rpc, &other_voters, &expired, self.lease),
             sleep(Duration::from_millis(1))
         );
-        let requested_ns = self.clock.boot_ns();
+        let requested_at = self.clock.boot_time();
         if !self.request_confirmation().await {
             return Vec::new();
         }
@@ -224,7 +223,7 @@ impl LeaseGrantor {
 
         if let Opinion::Unconfirmed { objectors } = opinion {
             // A request that was only on its way has been granted by now.
-            if self.expired_at(table, checked_ns) == expired {
+            if self.expired_at(table, checked_at) == expired {
                 // The next round repeats it if it fails.
                 let _ = self.consensus.resign(&objectors).await;
             }
@@ -241,39 +240,34 @@ impl LeaseGrantor {
         };
         // A grant in the meantime may have ended an inherited lease, about which nobody was asked.
         let is_agreed = |member: &Member| expired.contains(&member.process());
-        if current.record_confirmation(requested_ns, self.clock.boot_ns())
-            && current.leases.expired(checked_ns).all(is_agreed)
+        if current.record_confirmation(requested_at, self.clock.boot_time())
+            && current.leases.expired(checked_at).all(is_agreed)
         {
-            current.leases.expire(checked_ns)
+            current.leases.expire(checked_at)
         } else {
             Vec::new()
         }
     }
 
-    /// The members to declare dead, by the grants so far and the timeouts at `at_ns`.
-    fn expired_at(&self, table: &Arc<SlotTable>, at_ns: u64) -> Vec<NodeProcess> {
+    /// The members to declare dead, by the grants so far and the timeouts at `at`.
+    fn expired_at(&self, table: &Arc<SlotTable>, at: BootTime) -> Vec<NodeProcess> {
         let mut leadership = self.leadership.lock();
         let Some(current) = leadership.as_mut() else {
             return Vec::new();
         };
-        current.leases.update_table(table, at_ns);
-        if current.has_quorum(at_ns) && current.leases.has_expired(at_ns) {
-            current.leases.expired(at_ns).map(Member::process).collect()
+        current.leases.update_table(table, at);
+        if current.has_quorum(at) && current.leases.has_expired(at) {
+            current.leases.expired(at).map(Member::process).collect()
         } else {
             Vec::new()
         }
     }
 
     /// Time until the timeout of a further member ends, unless it renews its lease.
-    pub(crate) fn until_next_expiry_ms(&self) -> Option<u64> {
-        let now_ns = self.clock.boot_ns();
-        let expiry_ns = self
-            .leadership
-            .lock()
-            .as_ref()?
-            .leases
-            .next_expiry_ns(now_ns)?;
-        Some((expiry_ns - now_ns).div_ceil(1_000_000))
+    pub(crate) fn until_next_expiry(&self) -> Option<Duration> {
+        let now = self.clock.boot_time();
+        let expiry = self.leadership.lock().as_ref()?.leases.next_expiry(now)?;
+        Some(expiry.since(now))
     }
 
     /// Grants or refuses a lease. The response includes the current table if the requester has
@@ -282,7 +276,7 @@ impl LeaseGrantor {
         &self,
         request: LeaseRequest,
     ) -> (RpcResponse, Option<Arc<SlotTable>>) {
-        let requested_ns = self.clock.boot_ns();
+        let requested_at = self.clock.boot_time();
         if !self.request_confirmation().await {
             return (
                 RpcResponse::NotLeader(self.consensus.status().borrow().leader),
@@ -290,7 +284,7 @@ impl LeaseGrantor {
             );
         }
         let leadership = generation_and_term(&self.consensus);
-        let now_ns = self.clock.boot_ns();
+        let now = self.clock.boot_time();
         let mut current = self.leadership.lock();
         // Read under the lock, so that no request is checked against an older table than the one
         // before.
@@ -302,7 +296,7 @@ impl LeaseGrantor {
             .as_mut()
             .filter(|current| current.generation_and_term == leadership);
         let active = current.and_then(|current| {
-            if current.record_confirmation(requested_ns, now_ns) {
+            if current.record_confirmation(requested_at, now) {
                 Some(current)
             } else {
                 None
@@ -312,16 +306,16 @@ impl LeaseGrantor {
             let reason = "the leader was just elected or lost its quorum";
             return (RpcResponse::Refused(reason.to_owned()), None);
         };
-        leases.update_table(&table, now_ns);
+        leases.update_table(&table, now);
         let newer = (request.table_version != table.full_version()).then(|| Arc::clone(&table));
         if request.table_version.generation != table.generation {
             (RpcResponse::StaleTable, newer)
-        } else if leases.grant(member, now_ns) {
+        } else if leases.grant(member, now) {
             increment(&self.hub.cluster.counters.leases_issued);
             let voters = self.consensus.status().borrow().voters.clone();
             let unknown_voters =
                 Some(voters).filter(|voters| voters_digest(voters) != request.voters_digest);
-            let lease_ns = member.lease_ns();
+            let lease_ns = member.lease().as_nanos() as u64;
             let table_version = table.full_version();
             (
                 RpcResponse::LeaseGranted {
@@ -354,15 +348,15 @@ pub(crate) fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
 
 /// Measures how late a timer ends, and excludes that time from the timeouts of the members.
 async fn measure_pauses(grantor: Arc<LeaseGrantor>) {
-    let mut checked_ns = grantor.clock.boot_ns();
+    let mut checked_at = grantor.clock.boot_time();
     loop {
-        tick::within_ms(PAUSE_CHECK_MS).await;
-        let now_ns = grantor.clock.boot_ns();
-        let expected_ns = checked_ns + 2 * PAUSE_CHECK_MS * 1_000_000;
-        let pause_ns = now_ns.saturating_sub(expected_ns);
-        checked_ns = now_ns;
+        tick::within(PAUSE_CHECK).await;
+        let now = grantor.clock.boot_time();
+        let expected = checked_at + 2 * PAUSE_CHECK;
+        let pause = now.since(expected);
+        checked_at = now;
         if let Some(current) = &mut *grantor.leadership.lock() {
-            current.leases.record_pause(pause_ns);
+            current.leases.record_pause(pause);
         }
     }
 }
@@ -372,7 +366,7 @@ async fn measure_pauses(grantor: Arc<LeaseGrantor>) {
 async fn run_confirmations(
     consensus: Consensus,
     mut requests: mpsc::Receiver<oneshot::Sender<bool>>,
-    lease_ns: u64,
+    lease: Duration,
 ) {
     let mut round = Vec::new();
     let table = consensus.table();
@@ -384,20 +378,20 @@ async fn run_confirmations(
         }
         round.push(first);
         round.extend(from_fn(|| requests.try_recv().ok()).take(CLUSTER_NODES_MAX));
-        let (members, shortest_ns) = {
+        let (members, shortest) = {
             let table = table.borrow();
-            let shortest_ns = table
+            let shortest = table
                 .present()
-                .map(Member::lease_ns)
-                .fold(lease_ns, u64::min);
-            (table.members.len(), shortest_ns)
+                .map(Member::lease)
+                .fold(lease, Duration::min);
+            (table.members.len(), shortest)
         };
         let rounds = if members < LARGE_CLUSTER_NODES {
             CONFIRMATIONS_PER_LEASE
         } else {
             CONFIRMATIONS_PER_LEASE_LARGE
         };
-        pause = Some(sleep(Duration::from_nanos(shortest_ns) / rounds));
+        pause = Some(sleep(shortest / rounds));
         let is_leader = consensus.status().borrow().is_leader;
         let is_confirmed = is_leader && consensus.confirm().await.is_ok();
         for requester in round.drain(..) {

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use crate::node::Node;
 use crate::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
 use crate::tick;
+use larder_base::clock::BootTime;
 use larder_cluster::lease::Lease;
 use larder_hub::cluster::counters::increment;
 
@@ -53,7 +54,7 @@ impl RenewalPath {
 
 /// Renews the lease as long as the node runs.
 pub(crate) async fn renew_forever(node: Arc<Node>) {
-    let lease = Duration::from_nanos(node.local().lease_ns());
+    let lease = node.local().lease();
     let (deferred, leases) = watch::channel(None);
     node.threads()
         .control()
@@ -62,12 +63,12 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
     let mut redundant_rounds = 0_u32;
     let mut had_lease = false;
     loop {
-        let began_ns = node.clock().boot_ns();
+        let began = node.now();
         // Finished attempts have had their effect.
         while attempts.try_join_next().is_some() {}
         let paths: &[RenewalPath] = if redundant_rounds == 0 {
             &[RenewalPath::Direct]
-        } else if node.hub().cluster.router.is_leased(began_ns) {
+        } else if node.hub().cluster.router.is_leased(began) {
             &RenewalPath::ALL
         } else {
             // This node may be able to send but not to receive, and then each request that arrives
@@ -94,10 +95,10 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         } else {
             &counters.leases_refused
         });
-        let took = Duration::from_nanos(node.clock().boot_ns().saturating_sub(began_ns));
+        let took = node.now().since(began);
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
-        tick::about_ms((period.saturating_sub(took).as_millis() as u64).max(5)).await;
+        tick::about(period.saturating_sub(took).max(Duration::from_millis(5))).await;
     }
 }
 
@@ -124,7 +125,7 @@ async fn apply_deferred(node: Arc<Node>, mut leases: watch::Receiver<Option<Leas
 
         let table = node.ownership().table();
         if let Some(lease) = lease
-            && lease.end_ns(table.full_version()).is_some()
+            && lease.end(table.full_version()).is_some()
         {
             hub.settings_installer.confirm(hub, &table);
             node.ownership().extend_lease(lease);
@@ -141,7 +142,7 @@ async fn renew(
 ) -> bool {
     let tables = node.tables();
     for _ in 0..TABLES_PER_RENEWAL {
-        let requested_ns = node.clock().boot_ns();
+        let requested_at = node.now();
         let version = node.ownership().newest().full_version();
         let request = LeaseRequest {
             id: node.id(),
@@ -168,14 +169,14 @@ async fn renew(
                 }
                 let newest = node.ownership().newest().full_version();
                 let granted = Lease {
-                    requested_ns,
-                    duration_ns: lease_ns,
+                    requested_at,
+                    duration: Duration::from_nanos(lease_ns),
                     table: table_version,
                 };
-                if granted.end_ns(newest).is_some() {
+                if granted.end(newest).is_some() {
                     // The first lease of a process or generation confirms the agreed settings,
                     // which may lock shards.
-                    let is_first = node.hub().cluster.router.lease_until_ns() == 0;
+                    let is_first = node.hub().cluster.router.lease_until() == BootTime::ZERO;
                     if is_first || !node.ownership().extend_lease(granted) {
                         deferred.send_replace(Some(granted));
                     }
@@ -205,7 +206,7 @@ async fn send_request(
     if leader == node.id() {
         return Some(node.handle_lease_request(request).await);
     }
-    let timeout = Duration::from_nanos(node.local().lease_ns());
+    let timeout = node.local().lease();
     let message = RpcRequest::RenewLease(request);
     let direct = match path {
         RenewalPath::Direct => Some(node.rpc().call(leader, &message, &[], timeout).await),

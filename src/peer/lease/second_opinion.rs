@@ -11,32 +11,33 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
+use larder_base::clock::BootTime;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 
-/// The time of each process's last lease request at this node, on the boot clock.
+/// The time of each process's last lease request at this node.
 #[derive(Default)]
-pub(crate) struct SignsOfLife(Mutex<BTreeMap<NodeProcess, u64>>);
+pub(crate) struct SignsOfLife(Mutex<BTreeMap<NodeProcess, BootTime>>);
 
 impl SignsOfLife {
     /// Records a request. If the table is full, it forgets the process that is silent the longest.
-    pub(crate) fn record(&self, sender: NodeProcess, now_ns: u64) {
-        let mut times_ns = self.0.lock();
-        times_ns.insert(sender, now_ns);
-        if times_ns.len() > CLUSTER_NODES_MAX
-            && let Some((&oldest, _)) = times_ns.iter().min_by_key(|(_, time_ns)| **time_ns)
+    pub(crate) fn record(&self, sender: NodeProcess, now: BootTime) {
+        let mut times = self.0.lock();
+        times.insert(sender, now);
+        if times.len() > CLUSTER_NODES_MAX
+            && let Some((&oldest, _)) = times.iter().min_by_key(|(_, time)| **time)
         {
-            times_ns.remove(&oldest);
+            times.remove(&oldest);
         }
     }
 
-    /// The processes that have sent a request after `since_ns`.
-    pub(crate) fn since(&self, since_ns: u64) -> Vec<NodeProcess> {
+    /// The processes that have sent a request after `since`.
+    pub(crate) fn since(&self, since: BootTime) -> Vec<NodeProcess> {
         self.0
             .lock()
             .iter()
-            .filter(|(_, time_ns)| **time_ns > since_ns)
+            .filter(|(_, time)| **time > since)
             .map(|(sender, _)| *sender)
             .collect()
     }
@@ -51,19 +52,18 @@ pub(super) enum Opinion {
 }
 
 /// Asks the voters other than the leader, until they make a majority with it. A request within the
-/// last `lease_ns` would have prevented the expiry, if it had reached the leader.
+/// last `lease` would have prevented the expiry, if it had reached the leader.
 pub(super) async fn ask(
     rpc: &RpcClient,
     other_voters: &[NodeId],
     expired: &[NodeProcess],
-    lease_ns: u64,
+    lease: Duration,
 ) -> Opinion {
     let request = &RpcRequest::GetAlive {
-        within_ns: lease_ns,
+        within_ns: lease.as_nanos() as u64,
     };
-    let timeout = Duration::from_nanos(lease_ns);
     let call = |voter| async move {
-        let reply = rpc.call(voter, request, &[], timeout).await;
+        let reply = rpc.call(voter, request, &[], lease).await;
         (voter, reply.map(|reply| reply.response))
     };
     let mut calls: FuturesUnordered<_> = other_voters.iter().copied().map(call).collect();

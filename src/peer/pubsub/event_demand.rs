@@ -18,7 +18,7 @@ use larder_cluster::id::NodeId;
 
 /// Period of the checks for the end of a demand, and of the attempts to reach a member that has not
 /// responded.
-const CHECK_MS: u64 = 500;
+const CHECK: Duration = Duration::from_millis(500);
 
 /// Keeps the present members informed as long as the node runs, if it has a gateway.
 pub(crate) async fn announce(node: Arc<Node>) {
@@ -30,7 +30,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
     let mut informed: BTreeMap<NodeId, DemandNotice> = BTreeMap::new();
     for number in 0..u64::MAX {
         let table = Arc::clone(&tables.borrow_and_update());
-        let is_wanted = demand.begin_announcement(node.clock().mono_ns());
+        let is_wanted = demand.begin_announcement(node.clock().mono_time());
         informed.retain(|id, notice| {
             notice.is_wanted == is_wanted
                 && table
@@ -60,7 +60,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
             () = demand.wait_for_rise() => {}
-            () = tick::within_ms(CHECK_MS), if is_wanted || must_repeat => {}
+            () = tick::within(CHECK), if is_wanted || must_repeat => {}
         }
     }
 }
@@ -71,7 +71,7 @@ async fn inform(
     id: NodeId,
     notice: DemandNotice,
 ) -> Option<(NodeId, DemandNotice)> {
-    let timeout = Duration::from_millis(node.local().patience_ms() / 4);
+    let timeout = node.local().patience() / 4;
     let reply = node
         .rpc()
         .call(id, &RpcRequest::EventDemand(notice), &[], timeout)

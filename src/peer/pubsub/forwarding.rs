@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -23,7 +22,7 @@ use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, RpcRequest};
 use crate::transport::frame::PeerHello;
 use larder_base::limits::{
-    PUBSUB_COALESCE_AFTER, PUBSUB_COALESCE_MS, PUBSUB_PEER_QUEUE_BYTES, PUBSUB_PEER_QUEUE_MAX,
+    PUBSUB_COALESCE, PUBSUB_COALESCE_AFTER, PUBSUB_PEER_QUEUE_BYTES, PUBSUB_PEER_QUEUE_MAX,
 };
 use larder_cluster::id::NodeId;
 use larder_hub::Hub;
@@ -61,7 +60,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 outgoing.set_peers(!queues.is_empty(), has_gateways);
                 update_event_receivers(&node);
             }
-            () = sleep(Duration::from_millis(PUBSUB_COALESCE_MS)), if coalesces => has_coalesced = true,
+            () = sleep(PUBSUB_COALESCE), if coalesces => has_coalesced = true,
             Batch { scope, messages, records } = outgoing.next_outgoing(), if !coalesces => {
                 has_coalesced = false;
                 number += 1;

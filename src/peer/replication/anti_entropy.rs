@@ -36,15 +36,15 @@ use larder_store::shard_set::ShardSet;
 use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
 /// Time between two samples.
-const SAMPLE_PERIOD_MS: u64 = 1_000;
+const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 /// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and
 /// large.
-const PERIOD_MS: u64 = 4_000;
+const PERIOD: Duration = Duration::from_secs(4);
 /// Time between two passes over the slots that are compared in samples.
-const BETWEEN_PASSES_MS: u64 = 60_000;
+const BETWEEN_PASSES: Duration = Duration::from_secs(60);
 /// Time in which the replica applies the last changes.
-const SETTLE_MS: u64 = 20;
-const RESPONSE_TIMEOUT_MS: u64 = 30_000;
+const SETTLE: Duration = Duration::from_millis(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Compares all replicated slots of this node, over and over.
 pub async fn run(node: Arc<Node>) {
@@ -53,7 +53,7 @@ pub async fn run(node: Arc<Node>) {
 
 async fn compare_small_slots(node: &Node) {
     loop {
-        sleep(Duration::from_millis(PERIOD_MS)).await;
+        sleep(PERIOD).await;
         for replica in node.streams().replicas() {
             let mut left = node.streams().slots(replica);
             while !left.is_empty() {
@@ -64,7 +64,7 @@ async fn compare_small_slots(node: &Node) {
                     &slots.without(&sampled_slots(node.hub(), &slots)),
                 )
                 .await;
-                sleep(Duration::from_millis(PERIOD_MS)).await;
+                sleep(PERIOD).await;
                 left = left
                     .without(&slots)
                     .intersection(&node.streams().slots(replica));
@@ -75,7 +75,7 @@ async fn compare_small_slots(node: &Node) {
 
 async fn compare_sampled_slots(node: &Node) {
     loop {
-        sleep(Duration::from_millis(BETWEEN_PASSES_MS)).await;
+        sleep(BETWEEN_PASSES).await;
         for replica in node.streams().replicas() {
             for slot in sampled_slots(node.hub(), &node.streams().slots(replica))
                 .iter()
@@ -83,7 +83,7 @@ async fn compare_sampled_slots(node: &Node) {
             {
                 let mut sampler = KeySampler::new(node, replica, slot);
                 while sampler.verify_next().await {
-                    sleep(Duration::from_millis(SAMPLE_PERIOD_MS)).await;
+                    sleep(SAMPLE_PERIOD).await;
                 }
             }
         }
@@ -98,7 +98,7 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     }
     // A replica removes expired keys with a delay. A difference that lasts twice as long has
     // another cause.
-    sleep(Duration::from_millis(2 * node.local().patience_ms())).await;
+    sleep(2 * node.local().patience()).await;
     let second = differences(node, replica, &first.keys().copied().collect()).await;
     let diverged: SlotSet = first
         .keys()
@@ -148,7 +148,7 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
         let position = &mut positions[node.hub().keyspace.shard_map().shard_of(*slot)];
         *position = (*changeset).max(*position);
     }
-    sleep(Duration::from_millis(SETTLE_MS)).await;
+    sleep(SETTLE).await;
     // Checksums of slots that have changed since cannot be compared, so a busy node computes few.
     let slots = &at_rest();
     if slots.is_empty() || !streams.has_applied(replica, &positions) {
@@ -160,12 +160,7 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     };
     let reply = node
         .rpc()
-        .call(
-            replica.id,
-            &request,
-            &[],
-            Duration::from_millis(RESPONSE_TIMEOUT_MS),
-        )
+        .call(replica.id, &request, &[], RESPONSE_TIMEOUT)
         .await;
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
@@ -294,7 +289,7 @@ impl<'a> KeySampler<'a> {
         let first = self.differences(at_rest()).await;
         let mut second = Vec::new();
         if first.iter().any(|difference| is_at_rest(&difference.name)) {
-            sleep(Duration::from_millis(2 * self.node.local().patience_ms())).await;
+            sleep(2 * self.node.local().patience()).await;
             second = self.differences(at_rest()).await;
         }
         for (name, flag) in &flags {
@@ -318,7 +313,7 @@ impl<'a> KeySampler<'a> {
             .node
             .streams()
             .log_positions(&SlotSet::from_iter([self.slot]));
-        sleep(Duration::from_millis(SETTLE_MS)).await;
+        sleep(SETTLE).await;
         if names.is_empty() || !self.node.streams().has_applied(self.replica, &positions) {
             return Vec::new();
         }
@@ -348,11 +343,10 @@ impl<'a> KeySampler<'a> {
     }
 
     async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
-        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let reply = self
             .node
             .rpc()
-            .call_bulk(self.replica.id, request, &[], timeout)
+            .call_bulk(self.replica.id, request, &[], RESPONSE_TIMEOUT)
             .await;
         reply.ok().map(|reply| reply.response)
     }

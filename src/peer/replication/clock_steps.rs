@@ -23,14 +23,14 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 
 /// Longest time between two checks.
-const CHECK_MS: u64 = tick::TICK_MS;
+const CHECK: Duration = tick::TICK;
 /// A smaller change against the boot clock is no step. NTP corrects such errors gradually.
 const STEP_MIN_MS: i64 = 500;
 /// Time for which a step is announced. Slots that change their primary in this time are repaired,
 /// too.
-const RECENT_MS: u64 = 300_000;
+const RECENT: Duration = Duration::from_secs(300);
 /// Time between two searches for copies to repair, while a step is recent.
-const REPAIR_PERIOD_MS: u64 = 250;
+const REPAIR_PERIOD: Duration = Duration::from_millis(250);
 
 /// Watches the wall clock and repairs copies, as long as the node runs.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -55,12 +55,13 @@ fn recent_steps(node: &Node, replica: NodeProcess) -> [u64; 2] {
 }
 
 async fn announce_steps(node: &Node) {
-    let offset_ms = || node.clock().wall_ms().cast_signed() - node.now_ms().cast_signed();
+    let boot_ms = || node.now().as_nanos() / 1_000_000;
+    let offset_ms = || node.clock().wall_ms().cast_signed() - boot_ms().cast_signed();
     let mut known_ms = offset_ms();
     let mut steps = 0;
-    let mut recent_until_ms = None;
+    let mut recent_until = None;
     loop {
-        tick::within_ms(CHECK_MS).await;
+        tick::within(CHECK).await;
         let step_ms = offset_ms() - known_ms;
         known_ms += step_ms;
         if step_ms.abs() >= STEP_MIN_MS {
@@ -70,13 +71,10 @@ async fn announce_steps(node: &Node) {
             // The step may have ended keys, which no journal records.
             node.hub().keyspace.forget_journals(SlotSet::all().iter());
             steps += 1;
-            recent_until_ms = Some(node.now_ms() + RECENT_MS);
+            recent_until = Some(node.now() + RECENT);
             node.gossip()
                 .update_metadata(|metadata| metadata.clock_step = Some(steps));
-        } else if recent_until_ms
-            .take_if(|until_ms| node.now_ms() >= *until_ms)
-            .is_some()
-        {
+        } else if recent_until.take_if(|until| node.now() >= *until).is_some() {
             node.gossip()
                 .update_metadata(|metadata| metadata.clock_step = Some(0));
         }
@@ -118,6 +116,6 @@ async fn repair_copies(node: &Arc<Node>) {
                 *done = slots;
             }
         }
-        sleep(Duration::from_millis(REPAIR_PERIOD_MS)).await;
+        sleep(REPAIR_PERIOD).await;
     }
 }

@@ -4,6 +4,7 @@
 //! copied before the hash slots: the loss of a queue costs more than a miss.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -11,6 +12,7 @@ use crate::node::Node;
 use crate::replication::copy_source::FirstCopy;
 use crate::replication::error::TransferError;
 use crate::replication::journals::differences::Differences;
+use larder_base::clock::MonoTime;
 use larder_base::slot::Slot;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -22,13 +24,13 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 const BYTES_PER_NAME_BYTE: u64 = 16;
 /// Pause after a failed batch. The next one is half as large, so a full replica receives all that
 /// fits.
-const RETRY_MS: u64 = 20;
+const RETRY: Duration = Duration::from_millis(20);
 /// Pause after a single slot has failed, or an in-sync replica has lost copies.
-const BACKOFF_MS: u64 = 1_000;
+const BACKOFF: Duration = Duration::from_secs(1);
 /// Shortest time between two log lines for one replica.
-const LOG_PERIOD_MS: u64 = 60_000;
+const LOG_PERIOD: Duration = Duration::from_secs(60);
 
-/// State of the copies to one replica. Times are those of the monotonic clock.
+/// State of the copies to one replica.
 #[derive(Default)]
 pub(crate) struct CopyBatches {
     current: SlotSet,
@@ -38,8 +40,8 @@ pub(crate) struct CopyBatches {
     slots_max: Option<usize>,
     /// A slot that failed alone. The slots behind it come first, so that it does not delay them.
     failed: Option<Slot>,
-    next_ns: u64,
-    log_ns: u64,
+    next_at: MonoTime,
+    log_at: MonoTime,
 }
 
 impl CopyBatches {
@@ -49,8 +51,8 @@ impl CopyBatches {
     }
 
     /// Chooses the candidates for the next batch among the `missing` slots; `None` if it must wait.
-    pub(crate) fn begin(&mut self, missing: &SlotSet, now_ns: u64) -> Option<SlotSet> {
-        if now_ns < self.next_ns || !self.current.is_empty() || missing.is_empty() {
+    pub(crate) fn begin(&mut self, missing: &SlotSet, now: MonoTime) -> Option<SlotSet> {
+        if now < self.next_at || !self.current.is_empty() || missing.is_empty() {
             return None;
         }
         let failed = self.failed.map(rank);
@@ -97,7 +99,7 @@ impl CopyBatches {
     }
 
     /// Records the result of the current batch.
-    pub(crate) fn end(&mut self, to: NodeId, batch: EndedBatch, now_ns: u64) {
+    pub(crate) fn end(&mut self, to: NodeId, batch: EndedBatch, now: MonoTime) {
         let EndedBatch {
             slots,
             has_unknown_copy,
@@ -107,7 +109,7 @@ impl CopyBatches {
         if std::mem::take(&mut self.current) != slots {
             self.slots_max = Some(slots.len());
         }
-        if has_unknown_copy && result.is_ok() && self.may_log(now_ns) {
+        if has_unknown_copy && result.is_ok() && self.may_log(now) {
             tracing::info!(
                 "node {} gets some slots anew, because it is not certain what it has missed: \
                  there was a flush, a step of a clock, an incomplete copy, or more writes than the journals hold",
@@ -117,7 +119,7 @@ impl CopyBatches {
 
         match result {
             Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
-            Err(TransferError::Outdated) => self.next_ns = now_ns + RETRY_MS * 1_000_000,
+            Err(TransferError::Outdated) => self.next_at = now + RETRY,
             Err(error) if slots.len() > 1 => {
                 tracing::debug!(
                     "cannot copy {} slots to node {}: {error}",
@@ -125,12 +127,12 @@ impl CopyBatches {
                     to.short()
                 );
                 self.slots_max = Some(slots.len() / 2);
-                self.next_ns = now_ns + RETRY_MS * 1_000_000;
+                self.next_at = now + RETRY;
             }
             Err(error) => {
                 self.failed = slots.iter().next();
-                self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
-                if self.may_log(now_ns) {
+                self.next_at = now + BACKOFF;
+                if self.may_log(now) {
                     tracing::info!(
                         "cannot copy slots to their replica on node {}: {error}",
                         to.short()
@@ -140,18 +142,18 @@ impl CopyBatches {
         }
     }
 
-    fn may_log(&mut self, now_ns: u64) -> bool {
-        let is_due = now_ns >= self.log_ns;
+    fn may_log(&mut self, now: MonoTime) -> bool {
+        let is_due = now >= self.log_at;
         if is_due {
-            self.log_ns = now_ns + LOG_PERIOD_MS * 1_000_000;
+            self.log_at = now + LOG_PERIOD;
         }
         is_due
     }
 
     /// Records that the replica has lost copies. It may be too slow for the writes, and copies
     /// would not help.
-    pub(crate) fn note_loss(&mut self, now_ns: u64) {
-        self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
+    pub(crate) fn note_loss(&mut self, now: MonoTime) {
+        self.next_at = now + BACKOFF;
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
 use crate::replication::error::TransferError;
-use crate::replication::handover::PAUSE_MAX_MS;
+use crate::replication::handover::PAUSE_MAX;
 use crate::replication::journals::differences::Differences;
 use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::{RpcError, RpcReply};
@@ -28,7 +28,7 @@ use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
 use crate::slots::pause::Pause;
 use crate::task_yield::{wait_for_shards, yield_to_others};
 use crate::transport::threads::task_result;
-use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -40,13 +40,13 @@ use larder_store::transfer::send_buffer::SendBuffer;
 /// Timeout of a message.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit until a stream to the node is open, and no other copy uses the slots.
-const BEGIN_TIMEOUT_MS: u64 = 5_000;
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log takes over after a round of this size at most. It takes some milliseconds.
 const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 /// Rounds with more than half of the smallest earlier one, until the rounds count as stalled.
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
-const JOIN_TIMEOUT_MS: u64 = 1_000;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Changes from which the scan waits until they are sent. The set of dirty keys has room for many
 /// more.
 const WAITING_CHANGES_MAX: usize = 8_192;
@@ -55,20 +55,22 @@ const CHANGES_PER_PORTION: usize = 2_048;
 /// The slots are paused unless each portion reduces the waiting changes by this many on average.
 const GAIN_PER_PORTION_MIN: usize = CHANGES_PER_PORTION / 4;
 /// Time between two such pauses, in which the waiting commands run.
-const BETWEEN_PAUSES_MS: u64 = 20;
+const BETWEEN_PAUSES: Duration = Duration::from_millis(20);
 /// Longest pause for the rest of a copy whose rounds do not shrink.
-const LONG_PAUSE_MAX_MS: u64 = 4_000;
+const LONG_PAUSE_MAX: Duration = Duration::from_secs(4);
 // Paused clients wait no longer than this.
-const _: () = assert!(LONG_PAUSE_MAX_MS + 2 * PAUSE_MAX_MS < MIGRATION_PAUSE_MAX_MS);
+const _: () = assert!(
+    LONG_PAUSE_MAX.as_millis() + 2 * PAUSE_MAX.as_millis() < MIGRATION_PAUSE_MAX.as_millis()
+);
 /// Part of the backlog that changed long strings may take when the log takes over.
 const DEFERRED_SHARE: usize = 4;
 /// Messages that may await their response. So both nodes work at the same time, and the round trip
 /// does not set the pace.
 const IN_FLIGHT_MAX: usize = 4;
 /// Pause while a script runs.
-const SCRIPT_WAIT_MS: u64 = 20;
+const SCRIPT_WAIT: Duration = Duration::from_millis(20);
 /// Pause while the stream opens or catches up.
-const RETRY_MS: u64 = 1;
+const RETRY: Duration = Duration::from_millis(1);
 
 /// A first copy in progress. If it is dropped before it has joined the stream, the other node drops
 /// its part.
@@ -111,7 +113,7 @@ impl<'a> FirstCopy<'a> {
         // Some slots may have joined the stream during the wait for the turn.
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
-        let deadline_ns = node.clock().boot_ns() + BEGIN_TIMEOUT_MS * 1_000_000;
+        let deadline = node.now() + BEGIN_TIMEOUT;
         let export = loop {
             let is_open = streams.open_stream(to).is_some();
             // A slot that is not served yet may have stale keys.
@@ -122,14 +124,14 @@ impl<'a> FirstCopy<'a> {
             if !is_current(node, to, &slots, &table) {
                 return Err(TransferError::Outdated);
             }
-            if node.clock().boot_ns() >= deadline_ns {
+            if node.now() >= deadline {
                 return Err(if is_open {
                     TransferError::SlotsInUse
                 } else {
                     TransferError::ReplicaBehind
                 });
             }
-            sleep(Duration::from_millis(RETRY_MS)).await;
+            sleep(RETRY).await;
         };
         let mut copy = Self {
             node,
@@ -165,8 +167,7 @@ impl<'a> FirstCopy<'a> {
         let Some(round) = self.send_rounds().await? else {
             return self.join().await;
         };
-        let longest = Duration::from_millis(LONG_PAUSE_MAX_MS);
-        if 2 * round > longest {
+        if 2 * round > LONG_PAUSE_MAX {
             // The rest would not fit into the longest pause. The log may still keep up, even if the
             // rounds do not shrink.
             return self.join().await;
@@ -178,7 +179,7 @@ impl<'a> FirstCopy<'a> {
             self.send_rounds().await?;
             self.join().await
         };
-        timeout(longest, rest)
+        timeout(LONG_PAUSE_MAX, rest)
             .await
             .map_err(|_| TransferError::ChangesTooFast)?
     }
@@ -227,7 +228,7 @@ impl<'a> FirstCopy<'a> {
     /// # Errors
     /// A message failed.
     async fn send_rounds(&mut self) -> Result<Option<Duration>, TransferError> {
-        let began_ns = self.node.clock().mono_ns();
+        let began = self.node.clock().mono_time();
         let bytes_before = self.sent_bytes;
         let mut smallest = u64::MAX;
         let mut stalled = 0;
@@ -242,14 +243,14 @@ impl<'a> FirstCopy<'a> {
                 // The log cannot take over in the middle of a script. No message may be sent during
                 // this wait, so no call would notice a new table.
                 self.check_current()?;
-                sleep(Duration::from_millis(SCRIPT_WAIT_MS)).await;
+                sleep(SCRIPT_WAIT).await;
             } else {
                 return Ok(None);
             }
         }
-        let took_ns = self.node.clock().mono_ns().saturating_sub(began_ns);
+        let took = self.node.clock().mono_time().since(began);
         let share = smallest as f64 / (self.sent_bytes - bytes_before).max(1) as f64;
-        Ok(Some(Duration::from_nanos((took_ns as f64 * share) as u64)))
+        Ok(Some(took.mul_f64(share)))
     }
 
     /// Sends the rest of the scan, and the keys that changed until its end.
@@ -319,13 +320,11 @@ impl<'a> FirstCopy<'a> {
         });
         loop {
             let pause = Pause::begin(node.ownership(), &slots);
-            if let Ok(result) = timeout(Duration::from_millis(PAUSE_MAX_MS), &mut sending).await {
+            if let Ok(result) = timeout(PAUSE_MAX, &mut sending).await {
                 return result;
             }
             drop(pause);
-            if let Ok(result) =
-                timeout(Duration::from_millis(BETWEEN_PAUSES_MS), &mut sending).await
-            {
+            if let Ok(result) = timeout(BETWEEN_PAUSES, &mut sending).await {
                 return result;
             }
         }
@@ -422,7 +421,7 @@ impl<'a> FirstCopy<'a> {
     /// # Errors
     /// A message failed, or the step took too long.
     async fn join(&mut self) -> Result<(), TransferError> {
-        let joined = timeout(Duration::from_millis(JOIN_TIMEOUT_MS), self.switch_to_log()).await;
+        let joined = timeout(JOIN_TIMEOUT, self.switch_to_log()).await;
         joined.unwrap_or(Err(TransferError::ReplicaBehind))
     }
 
@@ -448,7 +447,7 @@ impl<'a> FirstCopy<'a> {
                 if pause.is_none() {
                     pause = Pause::begin(self.node.ownership(), &slots);
                 }
-                sleep(Duration::from_millis(RETRY_MS)).await;
+                sleep(RETRY).await;
                 self.send_round().await?;
             }
         }
@@ -472,7 +471,7 @@ impl<'a> FirstCopy<'a> {
             if self.has_joined {
                 return Ok(());
             }
-            sleep(Duration::from_millis(RETRY_MS)).await;
+            sleep(RETRY).await;
         }
     }
 

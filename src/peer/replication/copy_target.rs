@@ -71,7 +71,7 @@ impl IncomingCopy {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
-        let primary_ms = self.clock.wall_ms(sent, self.hub.clock.boot_ns());
+        let primary_ms = self.clock.wall_ms(sent, self.hub.clock.boot_time());
         self.incoming
             .set_clock_offset(primary_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;

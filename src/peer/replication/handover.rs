@@ -26,18 +26,18 @@ use larder_cluster::slot_table::{SlotTable, TableChange};
 use larder_hub::cluster::counters::increment;
 
 /// Longest pause before the change is proposed.
-pub(crate) const PAUSE_MAX_MS: u64 = 400;
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// Longest wait for the replicas before the pause.
-const CATCH_UP_MAX_MS: u64 = 1_000;
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// Longest pause at a sick node. Its round trips are long, and its replicas may catch up only while
 /// its clients wait.
-const SICK_PAUSE_MAX_MS: u64 = 3_000;
+const SICK_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// While first copies run, a hand-over waits until it has this many slots.
 const STEP_SLOTS: usize = 1024;
 /// Pause before a retry of one step.
-const RETRY_MS: u64 = 20;
+const RETRY: Duration = Duration::from_millis(20);
 /// Time between two attempts, in which clients are served.
-const ATTEMPT_MS: u64 = 100;
+const ATTEMPT: Duration = Duration::from_millis(100);
 
 /// Hands slots over whenever the slot table calls for it.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -45,12 +45,12 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut ages = OwnerAges::default();
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
-        let delay_ms = node.hub().config.load().cluster_join_delay * 1_000;
-        ages.update(&table, delay_ms, node.now_ms());
+        let delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
+        ages.update(&table, delay, node.now());
         let own = table
             .current_member(node.id(), node.incarnation())
             .filter(|_| table.is_placed());
-        let newcomers = ages.newcomers(&table, delay_ms, node.now_ms());
+        let newcomers = ages.newcomers(&table, delay, node.now());
         let hand_overs = own
             .map(|own| rebalance::hand_overs(&table, own, &newcomers))
             .unwrap_or_default();
@@ -74,7 +74,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
-            () = sleep(Duration::from_millis(ATTEMPT_MS)), if is_pending => {}
+            () = sleep(ATTEMPT), if is_pending => {}
         }
     }
 }
@@ -169,13 +169,12 @@ impl HandOver<'_> {
         add_checkpoints(self.node, false).await;
 
         let longest_pause = if self.node.listed().is_some_and(|own| own.is_slow()) {
-            Duration::from_millis(SICK_PAUSE_MAX_MS)
+            SICK_PAUSE_MAX
         } else {
             // The pause is short only if the replicas have almost all changes before it.
-            let limit = Duration::from_millis(CATCH_UP_MAX_MS);
-            let caught_up = timeout(limit, self.wait_for_replicas()).await;
+            let caught_up = timeout(CATCH_UP_MAX, self.wait_for_replicas()).await;
             caught_up.map_err(|_| TransferError::ReplicaBehind)??;
-            Duration::from_millis(PAUSE_MAX_MS)
+            PAUSE_MAX
         };
 
         let _pause =
@@ -226,7 +225,7 @@ impl HandOver<'_> {
             }
             self.node.hub().replication.flush_requests().notify_one();
             // The slot table may also release a replica.
-            let _ = timeout(Duration::from_millis(RETRY_MS), progress).await;
+            let _ = timeout(RETRY, progress).await;
         }
     }
 
@@ -268,7 +267,7 @@ impl HandOver<'_> {
                 Ok(version) => tables.wait_for_version(version).await,
                 // There was another decision, which the slot table will show.
                 Err(SubmitError::Rejected(_)) => tables.refresh().await,
-                Err(SubmitError::NoLeader) => sleep(Duration::from_millis(RETRY_MS)).await,
+                Err(SubmitError::NoLeader) => sleep(RETRY).await,
             }
         }
         let has_arrived = self

@@ -4,11 +4,14 @@
 //! Only the clock of the primary matters, so a replica that sends no acknowledgement lags, too.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use larder_base::clock::MonoTime;
 
 /// Age of a change that a replica lacks, from which SETs of new keys wait.
-const LAG_MAX_MS: u64 = 100;
+const LAG_MAX: Duration = Duration::from_millis(100);
 /// Shortest time between two samples.
-const SAMPLE_MS: u64 = 5;
+const SAMPLE: Duration = Duration::from_millis(5);
 
 /// The last sealed changeset of each shard at recent times, oldest first.
 #[derive(Debug, Default)]
@@ -16,59 +19,58 @@ pub(crate) struct SealHistory(VecDeque<Sample>);
 
 #[derive(Debug)]
 struct Sample {
-    /// On the monotonic clock.
-    taken_ns: u64,
+    taken_at: MonoTime,
     changesets: Vec<u64>,
 }
 
 impl SealHistory {
     /// Takes a sample. `sealed` has the next changeset of each shard.
-    pub(crate) fn record(&mut self, sealed: &[u64], now_ns: u64) {
+    pub(crate) fn record(&mut self, sealed: &[u64], now: MonoTime) {
         let changesets = || sealed.iter().map(|end| end.saturating_sub(1));
         let is_outdated = |last: &Sample| {
-            now_ns >= last.taken_ns + SAMPLE_MS * 1_000_000
-                && !changesets().eq(last.changesets.iter().copied())
+            now >= last.taken_at + SAMPLE && !changesets().eq(last.changesets.iter().copied())
         };
         if self.0.back().is_none_or(is_outdated) {
             self.0.push_back(Sample {
-                taken_ns: now_ns,
+                taken_at: now,
                 changesets: changesets().collect(),
             });
         }
-        while self.0.get(1).is_some_and(|next| next.is_due(now_ns)) {
+        while self.0.get(1).is_some_and(|next| next.is_due(now)) {
             self.0.pop_front();
         }
     }
 
-    /// For each shard the last changeset that was sealed `LAG_MAX_MS` ago; empty if there is no
+    /// For each shard the last changeset that was sealed `LAG_MAX` ago; empty if there is no
     /// such sample.
-    pub(crate) fn due_changesets(&self, now_ns: u64) -> &[u64] {
+    pub(crate) fn due_changesets(&self, now: MonoTime) -> &[u64] {
         self.0
             .front()
-            .filter(|first| first.is_due(now_ns))
+            .filter(|first| first.is_due(now))
             .map_or(&[], |first| &first.changesets)
     }
 }
 
 impl Sample {
-    fn is_due(&self, now_ns: u64) -> bool {
-        now_ns >= self.taken_ns + LAG_MAX_MS * 1_000_000
+    fn is_due(&self, now: MonoTime) -> bool {
+        now >= self.taken_at + LAG_MAX
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{LAG_MAX_MS, SAMPLE_MS, SealHistory};
+    use super::{LAG_MAX, SAMPLE, SealHistory};
+    use larder_base::clock::{MonoTime, millis};
 
     #[test]
     fn changesets_are_due_after_the_longest_lag() {
         let mut history = SealHistory::default();
-        let steps = LAG_MAX_MS / SAMPLE_MS;
+        let steps = millis(LAG_MAX) / millis(SAMPLE);
         for changeset in 0..10 * steps {
-            let now_ns = changeset * SAMPLE_MS * 1_000_000;
-            history.record(&[changeset + 1], now_ns);
+            let now = MonoTime::ZERO + SAMPLE * changeset as u32;
+            history.record(&[changeset + 1], now);
             assert_eq!(
-                history.due_changesets(now_ns),
+                history.due_changesets(now),
                 changeset.checked_sub(steps).as_slice()
             );
             assert!(history.0.len() as u64 <= steps + 1);

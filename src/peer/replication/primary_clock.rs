@@ -6,6 +6,7 @@
 //! set.
 
 use crate::rpc::message::SendTime;
+use larder_base::clock::BootTime;
 
 /// Two clocks differ in their rates by at most one part in this many, as for leases (R4).
 const DRIFT_MAX: u64 = 9;
@@ -28,11 +29,11 @@ struct Transit {
 }
 
 impl PrimaryClock {
-    /// The primary's Unix time now, when this node takes the next message at `boot_ns`.
-    pub(crate) fn wall_ms(&mut self, sent: SendTime, boot_ns: u64) -> u64 {
+    /// The primary's Unix time at `now`, when this node takes the next message.
+    pub(crate) fn wall_ms(&mut self, sent: SendTime, now: BootTime) -> u64 {
         let transit = Transit {
             sent_ms: sent.boot_ms,
-            received_ms: boot_ns / 1_000_000,
+            received_ms: now.as_nanos() / 1_000_000,
         };
         let prompt = self.prompt.unwrap_or(transit);
         let between_ms = transit.sent_ms.saturating_sub(prompt.sent_ms);
@@ -52,7 +53,7 @@ impl PrimaryClock {
 
 #[cfg(test)]
 mod tests {
-    use super::{PrimaryClock, SendTime};
+    use super::{BootTime, PrimaryClock, SendTime};
 
     /// The delay that a clock finds for a message.
     fn delay_ms(clock: &mut PrimaryClock, sent_ms: u64, received_ms: u64) -> u64 {
@@ -60,7 +61,7 @@ mod tests {
             wall_ms: 0,
             boot_ms: sent_ms,
         };
-        clock.wall_ms(sent, received_ms * 1_000_000)
+        clock.wall_ms(sent, BootTime::from_nanos(received_ms * 1_000_000))
     }
 
     #[test]

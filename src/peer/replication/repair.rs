@@ -26,7 +26,7 @@ use larder_store::transfer::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
 /// backlog.
 const REPAIR_BATCH_KEYS: usize = 2_048;
 /// Time between two checks whether the replica has such a batch.
-const APPLIED_CHECK_MS: u64 = 5;
+const APPLIED_CHECK: Duration = Duration::from_millis(5);
 /// Longest wait of a repair for the replica.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -241,7 +241,7 @@ impl Repair {
         self.node.hub().replication.flush_requests().notify_one();
         let waiting = async {
             while !streams.has_applied(self.replica, &positions) {
-                sleep(Duration::from_millis(APPLIED_CHECK_MS)).await;
+                sleep(APPLIED_CHECK).await;
             }
         };
         timeout(REPAIR_TIMEOUT, waiting).await.ok()

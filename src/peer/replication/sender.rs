@@ -1,7 +1,7 @@
 //! Sender: seals the logs of changed shards, and sends their changesets to each replica.
 //!
 //! One task closes changesets, and each replica has a task that sends them. Writes are batched for
-//! `GATHER_MS`, or until a reply waits for them and the last messages are answered.
+//! `GATHER`, or until a reply waits for them and the last messages are answered.
 //! A replica without credit gets no changesets. They stay in the log, which is bounded. Even SETs
 //! of new keys wait for a replica that lags.
 //!
@@ -16,43 +16,44 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::replication::receiver::RESPONSE_WAIT_MS;
-use crate::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES, Reach};
+use crate::replication::receiver::RESPONSE_WAIT;
+use crate::replication::stream::{KEEPALIVE, MESSAGE_BYTES, Reach};
 use crate::replication::streams::UnsealedShards;
 use crate::rpc::client::RpcError;
 use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
-use crate::tick::{self, TICK_MS};
+use crate::tick::{self, TICK};
 use crate::transport::pool::{LinkError, Occupant};
 use crate::transport::threads::run_on;
+use larder_base::clock::MonoTime;
 use larder_cluster::id::NodeProcess;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
 
 /// Time for which changes gather in a changeset if no reply waits for them. A longer time spreads
 /// the fixed cost of a message over more writes, but a crash loses more of them.
-const GATHER_MS: u64 = 3;
+const GATHER: Duration = Duration::from_millis(3);
 /// The same after a time without changes, while a replica is behind.
-const IDLE_GATHER_MS: u64 = 10;
+const IDLE_GATHER: Duration = Duration::from_millis(10);
 /// Time without changes from which the longer pause is used.
-const IDLE_AFTER_MS: u64 = 1_000;
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time between two checks for an overdue response, unless the streams rest.
-const RESPONSE_CHECK_MS: u64 = 500;
+const RESPONSE_CHECK: Duration = Duration::from_millis(500);
 /// Message buffers up to this size are reused, which avoids page faults.
 const RETAINED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
 /// Timeout of the request that opens a stream.
-const OPEN_TIMEOUT_MS: u64 = 2_000;
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two streams.
-const REOPEN_MS: u64 = 2;
+const REOPEN: Duration = Duration::from_millis(2);
 /// Pause before a retry.
-const RETRY_MS: u64 = 50;
+const RETRY: Duration = Duration::from_millis(50);
 
 /// Seals the changes of all replicated slots.
 pub(crate) async fn seal_changesets(node: Arc<Node>) {
     let hub = node.hub();
     let streams = node.streams();
     let mut unsealed = UnsealedShards::default();
-    let mut changed_ns = 0;
+    let mut changed_at = MonoTime::ZERO;
     let mut activity = streams.subscribe_to_activity();
 
     loop {
@@ -62,13 +63,12 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
                 () = poll_fn(|cx| hub.keyspace.poll_logged_shards(cx)) => {}
                 _ = activity.changed() => {}
             }
-            changed_ns = hub.clock.mono_ns();
+            changed_at = hub.clock.mono_time();
         }
 
         if unsealed.unfinished.is_empty() {
-            let is_idle =
-                hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
-            let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
+            let is_idle = hub.clock.mono_time() > changed_at + IDLE_AFTER;
+            let pause = if is_idle { IDLE_GATHER } else { GATHER };
             let flush = async {
                 hub.replication.flush_requests().notified().await;
                 // This is a group commit: the writes that arrive during one round trip share the
@@ -76,12 +76,12 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
                 streams.wait_for_responses().await;
             };
             // Either way there may be changes.
-            let _ = timeout(Duration::from_millis(pause_ms), flush).await;
+            let _ = timeout(pause, flush).await;
         }
 
         let changed = hub.keyspace.take_logged_shards();
         if !changed.is_empty() {
-            changed_ns = hub.clock.mono_ns();
+            changed_at = hub.clock.mono_time();
         }
         unsealed = streams.seal(changed | unsealed.all());
 
@@ -117,9 +117,9 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
     };
 
     while is_current(&node, to, &wake) {
-        let opened_ns = node.clock().mono_ns();
+        let opened_at = node.clock().mono_time();
         if !open(&node, to).await {
-            sleep(Duration::from_millis(RETRY_MS)).await;
+            sleep(RETRY).await;
             continue;
         }
 
@@ -133,8 +133,8 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
         }
 
         // A replica may refuse each stream.
-        if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
-            sleep(Duration::from_millis(REOPEN_MS)).await;
+        if node.clock().mono_time() < opened_at + REOPEN {
+            sleep(REOPEN).await;
         }
     }
 }
@@ -149,7 +149,7 @@ async fn fetch_responses(node: &Node, from: NodeProcess) {
         sent: SendTime::default(),
         known_missing: 0,
     };
-    let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);
+    let limit = 2 * RESPONSE_WAIT;
 
     while tables
         .wait_for(|table| table.is_link_broken(from.id, node.id()))
@@ -163,7 +163,7 @@ async fn fetch_responses(node: &Node, from: NodeProcess) {
             .and_then(|reply| message::decode::<RpcRequest>(&reply.payload))
         {
             Some((response, _)) => node.streams().receive_applied(from, &response),
-            None => sleep(Duration::from_millis(RETRY_MS)).await,
+            None => sleep(RETRY).await,
         }
     }
 }
@@ -193,12 +193,12 @@ async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
         } else if streams.open_stream(to).is_some() {
             // After the timeout, the next call sends a heartbeat or detects an unresponsive
             // replica. An idle stream frees its buffer.
-            let wait_ms = if *activity.borrow() {
-                RESPONSE_CHECK_MS
+            let wait = if *activity.borrow() {
+                RESPONSE_CHECK
             } else {
-                KEEPALIVE_MS + TICK_MS
+                KEEPALIVE + TICK
             };
-            if tick::wait_for(wait_ms, wake.notified()).await.is_none() {
+            if tick::wait_for(wait, wake.notified()).await.is_none() {
                 buffer = Vec::new();
             }
         }
@@ -221,10 +221,9 @@ async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
         return false;
     };
 
-    let limit = Duration::from_millis(OPEN_TIMEOUT_MS);
     match node
         .rpc()
-        .call(to.id, &request, &[], limit)
+        .call(to.id, &request, &[], OPEN_TIMEOUT)
         .await
         .map(|reply| reply.response)
     {

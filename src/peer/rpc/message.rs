@@ -37,7 +37,7 @@ impl SendTime {
     pub fn now(clock: &Clock) -> Self {
         Self {
             wall_ms: clock.wall_ms(),
-            boot_ms: clock.boot_ns() / 1_000_000,
+            boot_ms: clock.boot_time().as_nanos() / 1_000_000,
         }
     }
 }

@@ -16,7 +16,7 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 
 /// Time between two checks for the last claims of a node that has stopped.
-const STOP_CHECK_MS: u64 = 1;
+const STOP_CHECK: Duration = Duration::from_millis(1);
 
 /// The right to change the copies of some slots. When the value is dropped, this node serves those
 /// that it has received in the meantime.
@@ -60,7 +60,7 @@ impl SlotOwnership {
     /// further claims.
     pub(super) async fn wait_for_claims(&self) {
         while !self.state.lock().claimed.is_empty() {
-            sleep(Duration::from_millis(STOP_CHECK_MS)).await;
+            sleep(STOP_CHECK).await;
         }
     }
 }

@@ -25,7 +25,7 @@ use larder_hub::tracking::SlotLoss;
 /// Number of clients in a batch. A worker needs some 300 µs for their reactions.
 const CLIENTS_PER_BATCH: usize = 64;
 /// Pause after a batch.
-const PAUSE_MS: u64 = 1;
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// Slots whose clients [`run`] has to notify.
 #[derive(Default)]
@@ -90,7 +90,7 @@ async fn wake_blocked(hub: &Hub, is_affected: impl Fn(usize, &[u8]) -> bool) {
         for waiter in batch {
             waiter.request_retry();
         }
-        sleep(Duration::from_millis(PAUSE_MS)).await;
+        sleep(PAUSE).await;
     }
 }
 
@@ -100,11 +100,11 @@ async fn end_subscriptions(hub: &Hub, lost: &SlotSet) {
     for (name, clients) in hub.pubsub.shard_channels(|slot| lost.contains(slot)) {
         for batch in clients.chunks(CLIENTS_PER_BATCH) {
             hub.pubsub
-                .end_shard_subscriptions(&name, batch, &limits, hub.clock.wall_ms());
+                .end_shard_subscriptions(&name, batch, &limits, hub.clock.unix_time());
             notified += batch.len();
             if notified >= CLIENTS_PER_BATCH {
                 notified = 0;
-                sleep(Duration::from_millis(PAUSE_MS)).await;
+                sleep(PAUSE).await;
             }
         }
     }

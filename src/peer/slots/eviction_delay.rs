@@ -9,10 +9,11 @@
 //! The delay begins with the first refusal of each shortage. In a rolling restart, the refusals for
 //! one node must not count for the next.
 
-use larder_base::budget::COPY_WAIT_MS;
+use larder_base::budget::COPY_WAIT;
+use larder_base::clock::MonoTime;
 use larder_cluster::slot_table::SlotTable;
 
-/// The state of the delay; see the module. Times are monotonic milliseconds.
+/// The state of the delay; see the module.
 #[derive(Default)]
 pub(super) struct EvictionDelay {
     /// The refusals of the present shortage; `None` before the first.
@@ -21,8 +22,8 @@ pub(super) struct EvictionDelay {
 
 #[derive(Clone, Copy)]
 struct Refusals {
-    first_ms: u64,
-    last_ms: u64,
+    first: MonoTime,
+    last: MonoTime,
 }
 
 impl EvictionDelay {
@@ -36,20 +37,15 @@ impl EvictionDelay {
 
     /// Records that a copy does not fit. Returns whether the delay is over, unless a node is
     /// missing.
-    pub(super) fn record_refusal(&mut self, now_ms: u64) -> bool {
-        let first_ms = match self.refusals {
+    pub(super) fn record_refusal(&mut self, now: MonoTime) -> bool {
+        let first = match self.refusals {
             // A primary tries other nodes in between. After a longer gap, its copies have found
             // room elsewhere.
-            Some(earlier) if now_ms.saturating_sub(earlier.last_ms) <= 2 * COPY_WAIT_MS => {
-                earlier.first_ms
-            }
-            _ => now_ms,
+            Some(earlier) if now.since(earlier.last) <= 2 * COPY_WAIT => earlier.first,
+            _ => now,
         };
-        self.refusals = Some(Refusals {
-            first_ms,
-            last_ms: now_ms,
-        });
-        now_ms.saturating_sub(first_ms) >= COPY_WAIT_MS
+        self.refusals = Some(Refusals { first, last: now });
+        now.since(first) >= COPY_WAIT
     }
 }
 

@@ -198,7 +198,7 @@ impl SlotOwnership {
     pub(crate) fn extend_lease(&self, lease: Lease) -> bool {
         let cluster = &self.hub.cluster;
         let newest = self.newest.borrow();
-        let Some(end_ns) = lease.end_ns(newest.full_version()) else {
+        let Some(end) = lease.end(newest.full_version()) else {
             return false;
         };
 
@@ -217,7 +217,7 @@ impl SlotOwnership {
             }
         }
 
-        cluster.router.extend_lease(end_ns);
+        cluster.router.extend_lease(end);
         true
     }
 
@@ -288,7 +288,7 @@ impl SlotOwnership {
         router.install_view(Arc::clone(&view));
         self.hub
             .cluster
-            .record_table(&view, self.hub.clock.wall_ms());
+            .record_table(&view, self.hub.clock.unix_time());
         let before = std::mem::replace(&mut state.view, view);
         for dead in table.deaths_since(&before.table) {
             self.hub.cluster.fences.close(dead, self.process);

@@ -1,14 +1,14 @@
 //! Pause of slots: commands on them wait while their last changes reach the next owner.
 
 use crate::slots::ownership::SlotOwnership;
+use larder_base::clock::MonoTime;
 use larder_cluster::slot_set::SlotSet;
 
 /// Paused slots. When the value is dropped, this node serves those that it still owns.
 pub struct Pause<'a> {
     ownership: &'a SlotOwnership,
     slots: &'a SlotSet,
-    /// On the monotonic clock.
-    began_ns: u64,
+    began: MonoTime,
 }
 
 impl<'a> Pause<'a> {
@@ -21,7 +21,7 @@ impl<'a> Pause<'a> {
         let pause = Self {
             ownership,
             slots,
-            began_ns: ownership.hub.clock.mono_ns(),
+            began: ownership.hub.clock.mono_time(),
         };
         // A script may have begun before the slots were withdrawn.
         if ownership.has_running_script(slots) {
@@ -35,13 +35,13 @@ impl<'a> Pause<'a> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let hub = &self.ownership.hub;
-        let pause_ns = hub.clock.mono_ns().saturating_sub(self.began_ns);
-        hub.cluster.record_pause(pause_ns);
+        let pause = hub.clock.mono_time().since(self.began);
+        hub.cluster.record_pause(pause);
         self.ownership.resume(self.slots);
         tracing::debug!(
             "paused {} slots for {} us",
             self.slots.len(),
-            pause_ns / 1_000
+            pause.as_micros()
         );
     }
 }

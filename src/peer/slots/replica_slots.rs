@@ -235,7 +235,7 @@ impl SlotOwnership {
 
         // The plan avoids sick nodes and broken links, but the copies are needed again afterwards.
         let is_avoided = member.is_sick() || !table.broken_links().is_empty();
-        let may_return = is_avoided && table.awaits_node(self.hub.clock.wall_ms());
+        let may_return = is_avoided && table.awaits_node(self.hub.clock.unix_time());
         if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(
                 &mut state,
@@ -292,8 +292,8 @@ impl SlotOwnership {
         if keyspace.evicts()
             && state
                 .eviction_delay
-                .record_refusal(self.hub.clock.mono_ms())
-            && !state.view.table.awaits_node(self.hub.clock.wall_ms())
+                .record_refusal(self.hub.clock.mono_time())
+            && !state.view.table.awaits_node(self.hub.clock.unix_time())
         {
             return true;
         }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
 use super::frame::LinkClass;
+use larder_base::clock::UnixTime;
 use larder_base::limits::PEER_QUEUE_BYTES;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
@@ -63,8 +64,8 @@ pub struct PeerConnectionState {
     pub class: LinkClass,
     /// Whether this node opened the connection.
     pub outgoing: bool,
-    /// Time of the handshake, in Unix ms.
-    pub since_ms: u64,
+    /// Time of the handshake.
+    pub since: UnixTime,
     /// Unsent bytes, encrypted or not.
     pub used_bytes: u64,
     /// Unsent bytes and the unused capacity of buffers.
@@ -75,8 +76,8 @@ pub struct PeerConnectionState {
 pub(crate) struct PeerConnection {
     pub node: NodeId,
     pub class: LinkClass,
-    /// Time of the handshake, in Unix ms.
-    pub since_ms: u64,
+    /// Time of the handshake.
+    pub since: UnixTime,
     /// Unsent bytes, without those in the queue of an outbound connection.
     pub backlog: Arc<SendBacklog>,
     /// Free part of an outbound connection's queue of [`PEER_QUEUE_BYTES`]; `None` for an inbound
@@ -97,7 +98,7 @@ impl PeerConnection {
             node: self.node,
             class: self.class,
             outgoing: self.byte_budget.is_some(),
-            since_ms: self.since_ms,
+            since: self.since,
             used_bytes: queued + encrypted,
             // The counters are read one after the other: never report less than the used bytes.
             allocated_bytes: queued + of(&self.backlog.buffers).max(encrypted),

@@ -15,7 +15,6 @@ use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use ring::hmac;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -29,7 +28,7 @@ use super::noise::{
 use super::outbound;
 use super::peer_error::PeerError;
 use super::shared::PoolState;
-use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE_MS};
+use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE};
 use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
@@ -67,7 +66,7 @@ async fn dial(inner: &Arc<PoolState>, address: SocketAddr) -> io::Result<Link> {
         let session = connection.sender.into_session(connection.receiver)?;
         into_link(inner, session, connection.peer.process())
     };
-    let dialed = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), dialing).await;
+    let dialed = timeout(PEER_HANDSHAKE, dialing).await;
     let end = match dialed {
         Ok(Ok(link)) => return Ok(link),
         Ok(Err(end)) => end,

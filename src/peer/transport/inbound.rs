@@ -1,6 +1,6 @@
 //! Inbound connections from other nodes: accept, authenticate, and serve requests.
 //!
-//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`],
+//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE`],
 //! until the peer has proved that it knows the secret and has sent its hello. A newer one may
 //! displace it. After that its requests run concurrently as tasks. Requests beyond
 //! [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of the same peer replaces the
@@ -29,9 +29,8 @@ use crate::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, 
 use crate::transport::threads::run_on;
 use larder_base::clock::Clock;
 use larder_base::limits::{
-    PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS,
-    PEER_INBOUND_MAX, PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER_MS,
-    PEER_QUEUE_MAX,
+    PEER_BACKOFF, PEER_HANDSHAKE, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE, PEER_INBOUND_MAX,
+    PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER, PEER_QUEUE_MAX,
 };
 use larder_hub::cluster::links::Link;
 use larder_hub::security::admission::{Admission, Displaced};
@@ -61,7 +60,7 @@ pub(crate) async fn serve(
             }
             Err(error) => {
                 warn!("cannot accept peer connections: {error}");
-                sleep(Duration::from_millis(*PEER_BACKOFF_MS.end())).await;
+                sleep(*PEER_BACKOFF.end()).await;
             }
         }
     }
@@ -77,10 +76,7 @@ async fn handle_connection(
 ) {
     let mut closed = inner.closed.subscribe();
     let serving = async {
-        let greeting = timeout(
-            Duration::from_millis(PEER_HANDSHAKE_MS),
-            accept_handshake(&inner, &*handler, stream),
-        );
+        let greeting = timeout(PEER_HANDSHAKE, accept_handshake(&inner, &*handler, stream));
         let session = tokio::select! {
             biased;
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
@@ -233,7 +229,7 @@ impl InboundConnection {
         let _stands = inner.connections.register(PeerConnection {
             node: self.peer.node_id,
             class: self.peer.class,
-            since_ms: inner.clock.wall_ms(),
+            since: inner.clock.unix_time(),
             backlog: backlog.clone(),
             byte_budget: None,
         });
@@ -391,13 +387,13 @@ async fn write_replies(
 
 /// Ends a connection on which nothing has arrived for longer than the peer keeps an idle one.
 async fn close_when_idle(clock: &Clock, has_received: &AtomicBool) -> DisconnectReason {
-    let mut idle_ms = 0;
-    while idle_ms < PEER_INBOUND_IDLE_MS {
-        let passed_ms = next_tick(clock, PEER_PROBE_AFTER_MS).await;
-        idle_ms = if has_received.swap(false, Ordering::Relaxed) {
-            0
+    let mut idle = Duration::ZERO;
+    while idle < PEER_INBOUND_IDLE {
+        let passed = next_tick(clock, PEER_PROBE_AFTER).await;
+        idle = if has_received.swap(false, Ordering::Relaxed) {
+            Duration::ZERO
         } else {
-            idle_ms + passed_ms
+            idle + passed
         };
     }
     PeerError::Unresponsive.into()

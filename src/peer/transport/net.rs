@@ -8,15 +8,12 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use larder_base::limits::{
-    PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS,
-};
+use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT, PEER_KEEPALIVE, PEER_PROBE_TIMEOUT};
 use larder_base::os::{OS, OperatingSystem};
 pub use larder_net::transport::ByteStream;
 use larder_net::transport::Transport;
@@ -61,7 +58,7 @@ pub trait PeerListener: Send + Sync {
 
 /// Access to the network.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to `to`, or fails within [`PEER_CONNECT_MS`].
+    /// Connects to `to`, or fails within [`PEER_CONNECT`].
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>>;
 
     /// Listens on `at`; port 0 selects a free port.
@@ -78,10 +75,7 @@ pub struct TcpNet;
 impl Net for TcpNet {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
-            let connecting = timeout(
-                Duration::from_millis(PEER_CONNECT_MS),
-                TcpStream::connect(to),
-            );
+            let connecting = timeout(PEER_CONNECT, TcpStream::connect(to));
             let stream = connecting
                 .await
                 .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
@@ -140,15 +134,15 @@ impl PeerListener for TcpPeerListener {
 }
 
 /// Sends small messages at once, and detects dead peers: unacknowledged data times out after
-/// [`PEER_PROBE_TIMEOUT_MS`], and keepalive covers idle connections.
+/// [`PEER_PROBE_TIMEOUT`], and keepalive covers idle connections.
 ///
 /// Retransmissions keep an even pace. With a fifth of all packets lost, growing pauses let leases
 /// expire before the third attempt.
 fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
-    let period = Duration::from_millis(PEER_KEEPALIVE_MS);
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(period).with_interval(period))?;
+    let keepalive = TcpKeepalive::new().with_time(PEER_KEEPALIVE);
+    socket.set_tcp_keepalive(&keepalive.with_interval(PEER_KEEPALIVE))?;
     OS.retransmit_evenly(&socket);
-    OS.set_delivery_timeout(&socket, Some(Duration::from_millis(PEER_PROBE_TIMEOUT_MS)))
+    OS.set_delivery_timeout(&socket, Some(PEER_PROBE_TIMEOUT))
 }

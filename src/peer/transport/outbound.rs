@@ -27,21 +27,22 @@ use crate::transport::shared::{
 };
 use larder_base::clock::Clock;
 use larder_base::limits::{
-    PEER_BACKOFF_MS, PEER_CALLS_MAX, PEER_HANDSHAKE_MS, PEER_IDLE_MS, PEER_PROBE_AFTER_MS,
-    PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS,
+    PEER_BACKOFF, PEER_CALLS_MAX, PEER_HANDSHAKE, PEER_IDLE, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT,
+    PEER_TICK,
 };
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 
 /// Time between two checks of a connection for changes, which has no requests, unless a ping is
 /// unanswered.
-const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
+const SLOW_TICK: Duration = PEER_PROBE_AFTER.checked_div(2).unwrap();
 /// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node
 /// that restarts at a new address waits this long if its old machine is gone.
-const IDENTIFY_CONNECT_MS: u64 = 250;
+const IDENTIFY_CONNECT: Duration = Duration::from_millis(250);
 /// Time in which the process then answers. A connection that waits for the result must not seem to
 /// be dead.
-const IDENTIFY_HANDSHAKE_MS: u64 = PEER_PROBE_TIMEOUT_MS - 2 * IDENTIFY_CONNECT_MS;
+const IDENTIFY_HANDSHAKE: Duration =
+    PEER_PROBE_TIMEOUT.saturating_sub(IDENTIFY_CONNECT.saturating_mul(2));
 
 type OutboundKey = (SocketAddr, LinkClass);
 
@@ -67,9 +68,9 @@ async fn connect_while_needed(
     budget: &Arc<Semaphore>,
     retry: &Notify,
 ) {
-    let mut backoff_ms = *PEER_BACKOFF_MS.start();
+    let mut backoff = *PEER_BACKOFF.start();
     loop {
-        let Ok(first) = timeout(Duration::from_millis(PEER_IDLE_MS), queue.recv()).await else {
+        let Ok(first) = timeout(PEER_IDLE, queue.recv()).await else {
             if remove_if_idle(inner, key, queue) {
                 return;
             }
@@ -80,7 +81,7 @@ async fn connect_while_needed(
         };
         let (to, class) = key;
         let connecting = dial(inner, to, class);
-        let connected = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), connecting);
+        let connected = timeout(PEER_HANDSHAKE, connecting);
         let end = match connected
             .await
             .unwrap_or(Err(PeerError::HandshakeTimeout.into()))
@@ -99,7 +100,7 @@ async fn connect_while_needed(
                     let _ = inner.disconnects.send(peer);
                 }
                 if has_lasted {
-                    backoff_ms = *PEER_BACKOFF_MS.start();
+                    backoff = *PEER_BACKOFF.start();
                 }
                 end
             }
@@ -117,8 +118,8 @@ async fn connect_while_needed(
             continue;
         }
         debug!(to = %key.0, class = ?key.1, "connection ended: {end}");
-        fail_during_backoff(queue, &end, backoff_ms, retry).await;
-        backoff_ms = (backoff_ms * 2).min(*PEER_BACKOFF_MS.end());
+        fail_during_backoff(queue, &end, backoff, retry).await;
+        backoff = (backoff * 2).min(*PEER_BACKOFF.end());
     }
 }
 
@@ -138,14 +139,14 @@ fn remove_if_idle(
     true
 }
 
-/// Fails queued and new messages for `pause_ms`, or until the peer connects to this node.
+/// Fails queued and new messages for `backoff`, or until the peer connects to this node.
 async fn fail_during_backoff(
     queue: &mut mpsc::Receiver<QueuedMessage>,
     end: &DisconnectReason,
-    pause_ms: u64,
+    backoff: Duration,
     retry: &Notify,
 ) {
-    let pause = sleep(Duration::from_millis(pause_ms));
+    let pause = sleep(backoff);
     tokio::pin!(pause);
     loop {
         tokio::select! {
@@ -185,12 +186,7 @@ pub(crate) async fn dial(
 
 /// Finds out which process listens at an address, over a connection that ends after the hellos.
 pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
-    let stream = match timeout(
-        Duration::from_millis(IDENTIFY_CONNECT_MS),
-        inner.net.connect(to),
-    )
-    .await
-    {
+    let stream = match timeout(IDENTIFY_CONNECT, inner.net.connect(to)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,
         _ => return Occupant::Unknown,
@@ -201,7 +197,7 @@ pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant
         SocketAddr::new(to.ip(), IDENTIFY_PORT),
         LinkClass::Control,
     );
-    match timeout(Duration::from_millis(IDENTIFY_HANDSHAKE_MS), greeting).await {
+    match timeout(IDENTIFY_HANDSHAKE, greeting).await {
         Ok(Ok(connection)) => Occupant::Process(connection.peer.process()),
         Ok(Err(DisconnectReason::PeerError(PeerError::SelfConnection))) => {
             let own = inner.identity.borrow();
@@ -270,7 +266,7 @@ impl OutboundConnection<'_> {
         PeerConnection {
             node: self.peer.node_id,
             class: self.class,
-            since_ms: self.inner.clock.wall_ms(),
+            since: self.inner.clock.unix_time(),
             backlog: self.sender.backlog(),
             byte_budget: Some(Arc::clone(budget)),
         }
@@ -443,7 +439,7 @@ async fn receive(
 ///
 /// A ping is needed while a reply is pending, and after a message for another node was refused.
 /// Connections that carry only notifications, such as gossip, are pinged every
-/// [`PEER_PROBE_AFTER_MS`]. Pings at every tick would cost each of thirty nodes 4 KB/s.
+/// [`PEER_PROBE_AFTER`]. Pings at every tick would cost each of thirty nodes 4 KB/s.
 async fn monitor_liveness(
     shared: &Shared,
     class: LinkClass,
@@ -451,16 +447,16 @@ async fn monitor_liveness(
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
-    let period_ms = if class == LinkClass::Replication {
-        SLOW_TICK_MS
+    let period = if class == LinkClass::Replication {
+        SLOW_TICK
     } else {
-        PEER_TICK_MS
+        PEER_TICK
     };
-    let mut silent_ms = 0;
-    let mut quiet_ms = 0;
-    let mut idle_ms = 0;
-    let mut passed_ms = PEER_TICK_MS;
-    sleep(Duration::from_millis(passed_ms)).await;
+    let mut silent = Duration::ZERO;
+    let mut quiet = Duration::ZERO;
+    let mut idle = Duration::ZERO;
+    let mut passed = PEER_TICK;
+    sleep(passed).await;
     loop {
         let is_waiting = {
             let mut pending = shared.pending.lock();
@@ -469,37 +465,29 @@ async fn monitor_liveness(
         };
         let is_used = shared.is_used.swap(false, Ordering::Relaxed) || is_waiting;
         let is_doubted = shared.has_wrong_peer.swap(false, Ordering::Relaxed);
-        idle_ms = if is_used || is_doubted {
-            0
+        idle = if is_used || is_doubted {
+            Duration::ZERO
         } else {
-            idle_ms + passed_ms
+            idle + passed
         };
-        quiet_ms += passed_ms;
-        let is_probe_due = quiet_ms + period_ms > PEER_PROBE_AFTER_MS + PEER_TICK_MS;
+        quiet += passed;
+        let is_probe_due = quiet + period > PEER_PROBE_AFTER + PEER_TICK;
         if has_received.swap(false, Ordering::Relaxed) {
             has_lasted.store(true, Ordering::Relaxed);
-            silent_ms = 0;
+            silent = Duration::ZERO;
             // It may have arrived just after the last check.
-            quiet_ms = passed_ms;
-        } else if is_waiting || is_doubted || is_used && is_probe_due || silent_ms > 0 {
-            silent_ms += PEER_TICK_MS;
+            quiet = passed;
+        } else if is_waiting || is_doubted || is_used && is_probe_due || !silent.is_zero() {
+            silent += PEER_TICK;
             shared.ping.notify_one();
         }
-        if silent_ms >= PEER_PROBE_TIMEOUT_MS {
+        if silent >= PEER_PROBE_TIMEOUT {
             return PeerError::Unresponsive.into();
         }
-        if idle_ms >= PEER_IDLE_MS {
+        if idle >= PEER_IDLE {
             return DisconnectReason::Idle;
         }
-        passed_ms = next_tick(
-            clock,
-            if silent_ms > 0 {
-                PEER_TICK_MS
-            } else {
-                period_ms
-            },
-        )
-        .await;
+        passed = next_tick(clock, if silent.is_zero() { period } else { PEER_TICK }).await;
     }
 }
 
@@ -513,13 +501,13 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::{
-        Clock, LinkClass, PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared,
-        monitor_liveness,
+        Clock, LinkClass, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK, Shared, monitor_liveness,
     };
+    use larder_base::clock::millis;
     use larder_base::lock::Mutex;
 
     /// Time for which a test watches a connection.
-    const WATCHED_MS: u64 = 4 * PEER_PROBE_AFTER_MS;
+    const WATCHED: Duration = PEER_PROBE_AFTER.saturating_mul(4);
 
     /// Number of pings on a connection in constant use, or `None` if the connection ends.
     async fn pings(shared: &Shared, class: LinkClass, is_answered: bool) -> Option<u64> {
@@ -530,7 +518,7 @@ mod tests {
         let using = async {
             loop {
                 shared.is_used.store(true, Ordering::Relaxed);
-                sleep(Duration::from_millis(PEER_TICK_MS / 2)).await;
+                sleep(PEER_TICK / 2).await;
             }
         };
         let answering = async {
@@ -547,7 +535,7 @@ mod tests {
                 () = answering => {}
             }
         };
-        let watched = timeout(Duration::from_millis(WATCHED_MS), watching).await;
+        let watched = timeout(WATCHED, watching).await;
         watched.is_err().then(|| pings.get())
     }
 
@@ -559,13 +547,13 @@ mod tests {
             has_wrong_peer: AtomicBool::new(false),
             ping: Notify::new(),
         };
-        const { assert!(PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS < WATCHED_MS) };
+        assert!(PEER_PROBE_AFTER + PEER_PROBE_TIMEOUT < WATCHED);
         for class in [LinkClass::Control, LinkClass::Replication] {
             let seldom = pings(&shared, class, true)
                 .await
                 .expect("the pings are answered");
             assert!(
-                (1..=WATCHED_MS / PEER_PROBE_AFTER_MS).contains(&seldom),
+                (1..=millis(WATCHED) / millis(PEER_PROBE_AFTER)).contains(&seldom),
                 "{seldom}"
             );
             assert_eq!(
@@ -579,6 +567,6 @@ mod tests {
         let often = pings(&shared, LinkClass::Bulk, true)
             .await
             .expect("the pings are answered");
-        assert!(often >= WATCHED_MS / PEER_TICK_MS / 3, "{often}");
+        assert!(often >= millis(WATCHED) / millis(PEER_TICK) / 3, "{often}");
     }
 }

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use larder_base::clock::Clock;
-use larder_base::limits::{PEER_FAULT_RECENT_MS, PEER_LOG_PERIOD_MS};
+use larder_base::clock::{Clock, MonoTime};
+use larder_base::limits::{PEER_FAULT_RECENT, PEER_LOG_PERIOD};
 use larder_base::lock::Mutex;
 
 /// Reason that a connection or message of a peer was rejected.
@@ -186,10 +186,10 @@ pub struct PeerErrorCounters {
 #[derive(Debug, Default)]
 struct PeerErrorCounter {
     count: AtomicU64,
-    /// Time of the last error, in monotonic ms.
-    seen_ms: AtomicU64,
-    /// Time of the last log line, in monotonic ms, and the count then.
-    logged: Mutex<Option<(u64, u64)>>,
+    /// Time of the last error, as a [`MonoTime`].
+    seen_at: AtomicU64,
+    /// Time of the last log line, and the count then.
+    logged: Mutex<Option<(MonoTime, u64)>>,
 }
 
 impl PeerErrorCounters {
@@ -202,19 +202,19 @@ impl PeerErrorCounters {
     }
 
     /// Counts an error of `peer`, and logs it unless the reason was logged within
-    /// [`PEER_LOG_PERIOD_MS`].
+    /// [`PEER_LOG_PERIOD`].
     pub fn record(&self, error: PeerError, peer: SocketAddr) {
         let counter = &self.counters[error as usize];
         let count = counter.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let now_ms = self.clock.mono_ns() / 1_000_000;
-        counter.seen_ms.store(now_ms, Ordering::Relaxed);
+        let now = self.clock.mono_time();
+        counter.seen_at.store(now.as_nanos(), Ordering::Relaxed);
         if error.is_expected() {
             return;
         }
         let mut logged = counter.logged.lock();
-        let (last_ms, last_count) = logged.unwrap_or((0, 0));
-        if logged.is_none() || now_ms.saturating_sub(last_ms) >= PEER_LOG_PERIOD_MS {
-            *logged = Some((now_ms, count));
+        let (logged_at, last_count) = logged.unwrap_or_default();
+        if logged.is_none() || now.since(logged_at) >= PEER_LOG_PERIOD {
+            *logged = Some((now, count));
             let times = count - last_count;
             warn!(%peer, reason = error.name(), times, "{}: {error}", error.consequence());
         }
@@ -222,12 +222,12 @@ impl PeerErrorCounters {
 
     /// Returns the current reason to reject peers, if it is their configuration or version.
     pub(crate) fn misconfigured(&self) -> Option<PeerError> {
-        let now_ms = self.clock.mono_ns() / 1_000_000;
+        let now = self.clock.mono_time();
         let is_recent = |error: &PeerError| {
-            let seen_ms = self.counters[*error as usize]
-                .seen_ms
+            let seen_at = self.counters[*error as usize]
+                .seen_at
                 .load(Ordering::Relaxed);
-            self.get(*error) > 0 && now_ms.saturating_sub(seen_ms) < PEER_FAULT_RECENT_MS
+            self.get(*error) > 0 && now.since(MonoTime::from_nanos(seen_at)) < PEER_FAULT_RECENT
         };
         [
             PeerError::WrongSecret,
@@ -248,8 +248,8 @@ impl PeerErrorCounters {
 #[cfg(test)]
 mod tests {
     use super::{PeerError, PeerErrorCounters};
-    use larder_base::clock::Clock;
-    use larder_base::limits::PEER_FAULT_RECENT_MS;
+    use larder_base::clock::{Clock, millis};
+    use larder_base::limits::PEER_FAULT_RECENT;
 
     #[test]
     fn a_misconfiguration_expires_when_it_is_no_longer_seen() {
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(errors.misconfigured(), None);
         errors.record(PeerError::WrongSecret, peer);
         assert_eq!(errors.misconfigured(), Some(PeerError::WrongSecret));
-        clock.advance_ms(PEER_FAULT_RECENT_MS);
+        clock.advance_ms(millis(PEER_FAULT_RECENT));
         assert_eq!(errors.misconfigured(), None);
     }
 

@@ -34,7 +34,7 @@ use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
 use crate::transport::peer_error::PeerErrorCounters;
 use crate::transport::{gateway, inbound, outbound};
 use larder_base::clock::Clock;
-use larder_base::limits::{PEER_HANDSHAKE_MS, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
+use larder_base::limits::{PEER_HANDSHAKE, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use larder_cluster::id::NodeId;
 use larder_hub::cluster::links::DialRequest;
 
@@ -226,7 +226,7 @@ impl ConnectionPool {
                 .await
                 .is_ok()
         };
-        tokio::time::timeout(Duration::from_millis(PEER_HANDSHAKE_MS), probing)
+        tokio::time::timeout(PEER_HANDSHAKE, probing)
             .await
             .unwrap_or(false)
     }

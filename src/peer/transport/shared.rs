@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
@@ -17,7 +18,7 @@ use super::peer_error::{PeerError, PeerErrorCounters};
 use super::threads::NodeThreads;
 use crate::tick;
 use crate::transport::noise::Secrets;
-use larder_base::clock::Clock;
+use larder_base::clock::{Clock, millis};
 use larder_base::format::FormatLevels;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
@@ -159,13 +160,15 @@ pub(crate) struct PoolState {
     pub threads: NodeThreads,
 }
 
-/// Waits for about one period, and returns the time in ms. The wait ends at the last tick before a
+/// Waits for about one period, and returns that time. The wait ends at the last tick before a
 /// multiple of the period, so a thread wakes once for the checks of all its connections.
-pub(crate) async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
+pub(crate) async fn next_tick(clock: &Clock, period: Duration) -> Duration {
+    let period_ms = millis(period);
     let now_ms = clock.mono_ns() / 1_000_000;
-    let wait = tick::time_within_ms((now_ms + period_ms / 2).next_multiple_of(period_ms) - now_ms);
+    let end_ms = (now_ms + period_ms / 2).next_multiple_of(period_ms);
+    let wait = tick::time_within(Duration::from_millis(end_ms - now_ms));
     sleep(wait).await;
-    wait.as_millis() as u64
+    wait
 }
 
 /// Sender side of an outbound connection's task.

@@ -75,7 +75,7 @@ pub(crate) fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping:
     if receiver.is_replica {
         hub.persistence.replica_feed.set_open(false);
         if receiver.version == RdbVersion::Redis74 && !receiver.is_online.load(Ordering::Acquire) {
-            status.unloaded_ms = hub.clock.wall_ms();
+            status.unloaded_at = hub.clock.unix_time();
         }
     }
     status
@@ -192,7 +192,7 @@ impl Write for Link<'_> {
         client.push(
             Bytes::copy_from_slice(frame),
             OutputBufferLimit::default(),
-            self.hub.clock.wall_ms(),
+            self.hub.clock.unix_time(),
         );
         self.check().map(|()| frame.len())
     }
@@ -316,7 +316,7 @@ impl ChangeStream<'_> {
                 receiver.version,
                 &keys,
                 &hub.config.load(),
-                hub.clock.wall_ms(),
+                hub.clock.unix_time(),
             )?;
         }
         value_dump::close_body(&mut key.value);

@@ -20,7 +20,8 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Scratch, reply_buffer};
-use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
+use larder_base::clock::UnixTime;
+use larder_base::limits::MIGRATION_PAUSE_RETRY;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_command::core::session::{Closing, ReplyMode, Session};
@@ -145,7 +146,7 @@ impl Connection {
                 .hub
                 .cluster
                 .router
-                .has_lasting_lease(worker.state.clock.boot_ns());
+                .has_lasting_lease(worker.state.clock.boot_time());
         match reason {
             UnblockReason::Timeout if is_held => return self.retry_request(cx, scratch, *parked),
             UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
@@ -228,9 +229,7 @@ impl Connection {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
                 });
-                self.pause = Some(Box::pin(sleep(Duration::from_millis(
-                    MIGRATION_PAUSE_RETRY_MS,
-                ))));
+                self.pause = Some(Box::pin(sleep(MIGRATION_PAUSE_RETRY)));
                 scratch
                     .worker
                     .hub
@@ -247,7 +246,7 @@ impl Connection {
                 let command = RemoteBlockingCommand::after_migration(
                     parked.command,
                     parked.args,
-                    blocked.deadline_ms,
+                    blocked.deadline_ms.map(UnixTime::from_millis),
                 );
                 self.block_remotely(scratch, parked.slot, command);
             }

@@ -4,7 +4,6 @@
 use std::mem;
 use std::sync::atomic::Ordering;
 use std::task::Context;
-use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::info;
@@ -13,7 +12,7 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exc
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, READ_BYTES, YIELD_AFTER_NS};
+use larder_base::limits::{MIGRATION_PAUSE_RETRY, READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, ReplyMemory};
@@ -320,12 +319,12 @@ impl Connection {
 
         // A client without the password gets its errors at once, so that it cannot fill the input
         // buffer.
-        if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
+        if let Some((_, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
             && self.movable.session.authenticated
             && paused_by(worker, &self.movable.session, args).is_some()
         {
-            let wait_ms = deadline_ms.saturating_sub(worker.state.now_ms);
-            self.pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
+            let wait = deadline.since(worker.state.unix_time());
+            self.pause = Some(Box::pin(sleep(wait)));
             worker.hub.clients.set_blocked(&self.guard.client, true);
             return false;
         }
@@ -406,9 +405,7 @@ impl Connection {
                 {
                     return false;
                 }
-                self.pause = Some(Box::pin(sleep(Duration::from_millis(
-                    MIGRATION_PAUSE_RETRY_MS,
-                ))));
+                self.pause = Some(Box::pin(sleep(MIGRATION_PAUSE_RETRY)));
                 worker.hub.clients.set_blocked(&self.guard.client, true);
                 worker.hub.cluster.wake_when_resumed(&self.guard.client);
                 return false;

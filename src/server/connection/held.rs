@@ -155,6 +155,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::{HeldReplies, UnknownOutcome};
+    use larder_base::clock::UnixTime;
     use larder_base::limits::HELD_BATCHES_MAX;
     use larder_base::slot::Slot;
     use larder_cluster::id::NodeId;
@@ -187,7 +188,7 @@ mod tests {
             }
             Self {
                 replication,
-                client: Client::detached(0),
+                client: Client::detached(UnixTime::ZERO),
                 writes: ReplicatedWrites::default(),
                 held: HeldReplies::default(),
                 reply: Reply::new(Proto::Resp2),

@@ -591,7 +591,7 @@ impl Connection {
             self.backpressure.on_progress();
         }
         let limit = client.output_limit(&worker.state.config().client_output_buffer_limit);
-        if client.exceeds_output_limit(client.unsent_bytes(), limit, worker.state.now_ms) {
+        if client.exceeds_output_limit(client.unsent_bytes(), limit, worker.state.unix_time()) {
             self.close_over_output_limit(worker);
         }
     }

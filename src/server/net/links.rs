@@ -47,7 +47,7 @@ impl Acceptor {
         let worker = self.least_loaded();
         let mut new = NewClient {
             worker,
-            now_ms: self.hub.clock.wall_ms(),
+            now: self.hub.clock.unix_time(),
             ..NewClient::default()
         };
         if let Transport::Detached(socket) = &link.socket {

@@ -463,11 +463,11 @@ impl Acceptor {
             .passes_protected_mode(connection.is_local, tls.is_some())
         {
             if config.audit_log {
-                let now_ms = self.hub.clock.wall_ms();
+                let now = self.hub.clock.unix_time();
                 let client = Client::detached_between(
                     connection.peer.clone(),
                     connection.local.clone(),
-                    now_ms,
+                    now,
                 );
                 self.hub.audit(
                     &client,
@@ -485,7 +485,7 @@ impl Acceptor {
             unix: connection.is_unix,
             worker,
             descriptor: connection.socket.as_raw_fd(),
-            now_ms: self.hub.clock.wall_ms(),
+            now: self.hub.clock.unix_time(),
         };
 
         let is_admin = self.listener_kind == ListenerKind::Admin;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use larder::base::clock::BootTime;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::generation::Generation;
 use larder::cluster::id::{ClusterId, NodeProcess};
@@ -36,7 +37,10 @@ impl Process {
             },
             ClusterId::default(),
         ));
-        node.hub.cluster.router.extend_lease(u64::MAX - 1);
+        node.hub
+            .cluster
+            .router
+            .extend_lease(BootTime::from_nanos(u64::MAX - 1));
         let client = node.connect(false);
         Self {
             node,
@@ -292,6 +296,12 @@ fn no_key_returns_with_a_recovery() {
         },
     );
     scene.install();
-    scene.own.node.hub.cluster.router.extend_lease(u64::MAX - 1);
+    scene
+        .own
+        .node
+        .hub
+        .cluster
+        .router
+        .extend_lease(BootTime::from_nanos(u64::MAX - 1));
     scene.check_own("EXISTS @kept @deleted @list", "0");
 }

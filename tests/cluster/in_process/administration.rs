@@ -1,5 +1,6 @@
 //! The cluster as operators see it: `larder cluster …`, probes and metrics.
 
+use larder::base::clock::UnixTime;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::command::acl::rules;
@@ -11,6 +12,7 @@ use larder::monitor::{Exporter, NotReady, readiness};
 use serde_json::{Value, json};
 use std::process::{Command, Output};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::in_process::nodes::{
     Node, bootstrapped_table, cluster, commit, id, member, migrate, set_target, start_node,
@@ -150,10 +152,10 @@ fn status_estimates_the_end_of_rebalancing() {
     // Three quarters took an hour, so that the rest should take at most half an hour, and at least
     // some minutes.
     hub.cluster
-        .record_table(&first, hub.clock.wall_ms() - 3_600_000);
+        .record_table(&first, hub.clock.unix_time() - Duration::from_secs(3600));
     hub.cluster.record_table(
         &Arc::new(RoutingView::new(table, id(0))),
-        hub.clock.wall_ms(),
+        hub.clock.unix_time(),
     );
     let shown = printed(&larder(&nodes[0], &["status"]));
     assert!(
@@ -396,7 +398,7 @@ fn metrics_include_the_view_of_other_members() {
     let stranger = PeerStatus {
         id: id(7),
         alive: true,
-        last_heard_ms: 0,
+        last_heard: UnixTime::ZERO,
         table_version: 0,
     };
     nodes[1].set_node_status(&table, |node_status| node_status.peers.push(stranger));

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use larder::base::clock::{BootTime, UnixTime};
 use larder::base::slot::slot_of;
 use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
@@ -47,7 +48,7 @@ fn block_client(worker: &mut WorkerLocal) -> Arc<Waiter> {
         unix: false,
         worker: 0,
         descriptor: -1,
-        now_ms: 0,
+        now: UnixTime::ZERO,
     };
     let client = worker
         .hub
@@ -87,7 +88,9 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     commit(&mut table, &TableChange::Join(target.clone()));
     ownership.install(Arc::new(table.clone()));
     migrate(&mut table, &[(slot, slot)], target.id);
-    hub.cluster.router.extend_lease(u64::MAX - 1);
+    hub.cluster
+        .router
+        .extend_lease(BootTime::from_nanos(u64::MAX - 1));
     let mut worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let waiters: Vec<Arc<Waiter>> = (0..CLIENTS).map(|_| block_client(&mut worker)).collect();
 

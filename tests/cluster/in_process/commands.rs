@@ -1,5 +1,6 @@
 //! Replies of CLUSTER and related commands.
 
+use larder::base::clock::UnixTime;
 use larder::base::slot::slot_of;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::SlotTable;
@@ -212,7 +213,7 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
         node_status.peers = vec![PeerStatus {
             id: id(1),
             alive: false,
-            last_heard_ms: 0,
+            last_heard: UnixTime::ZERO,
             table_version: 0,
         }];
     });
@@ -270,7 +271,7 @@ fn cluster_links_lists_connections_with_their_queued_bytes() {
     let link = |outgoing, used_bytes| PeerConnectionStatus {
         node: id(1),
         outgoing,
-        opened_ms: 1_700_000_000_000,
+        opened: UnixTime::from_millis(1_700_000_000_000),
         queued_bytes: used_bytes,
         allocated_bytes: used_bytes + 64,
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use larder::base::clock::BootTime;
 use larder::base::rules::definition::parse_lines;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::routing::RoutingView;
@@ -37,7 +38,10 @@ fn node_with_rules(policy: &str, rules: &str) -> EmbeddedServer {
     // for a dictionary.
     let node = EmbeddedServer::with_manual_clock(compression::with(config, compression::NEVER));
     node.hub.cluster.router.serve(&SlotSet::all());
-    node.hub.cluster.router.extend_lease(u64::MAX - 1);
+    node.hub
+        .cluster
+        .router
+        .extend_lease(BootTime::from_nanos(u64::MAX - 1));
     node.hub
         .config
         .set(&[(b"maxmemory-policy", policy.as_bytes())])

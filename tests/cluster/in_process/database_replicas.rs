@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use larder::base::clock::BootTime;
 use larder::base::slot::Slot;
 use larder::cluster::slot_set::SlotSet;
 use larder::peer::node::Node;
@@ -41,7 +42,11 @@ impl Database {
             std::mem::swap(&mut primary, &mut replica);
         }
         // The commands of a test run on the thread that renews the lease.
-        primary.hub().cluster.router.extend_lease(u64::MAX - 1);
+        primary
+            .hub()
+            .cluster
+            .router
+            .extend_lease(BootTime::from_nanos(u64::MAX - 1));
         let mut client = EmbeddedServer::on(Arc::clone(primary.hub()));
         client.session.db = number;
         let database = Self {

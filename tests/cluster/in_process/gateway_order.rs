@@ -1,7 +1,7 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes
 //! owner. The other nodes are fakes that learn of the change at different times.
 
-use larder::base::limits::GATEWAY_SILENCE_MS;
+use larder::base::limits::GATEWAY_SILENCE;
 use larder::base::slot::slot_of;
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_table::{Member, SlotTable};
@@ -503,7 +503,7 @@ fn a_write_is_not_sent_into_a_silent_link() {
     let [mut first, mut second] = [stage.connect(), stage.connect()];
     send(&mut first, &stage.key, &["INCR #"]);
     assert!(log.has(&format!("INCR {}", stage.key), LIMIT));
-    thread::sleep(Duration::from_millis(GATEWAY_SILENCE_MS));
+    thread::sleep(GATEWAY_SILENCE);
     send(&mut second, &stage.key, &["INCR #"]);
     let forwarded = || {
         stage

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use larder::app;
-use larder::base::clock::Clock;
+use larder::base::clock::{BootTime, Clock};
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
@@ -126,7 +126,7 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let me = member(2, 7002);
     let empty = hub();
     let hub = hub();
-    hub.cluster.router.extend_lease(u64::MAX);
+    hub.cluster.router.extend_lease(BootTime::MAX);
     let ownership = Arc::new(SlotOwnership::new(
         Arc::clone(&hub),
         NodeProcess {

@@ -1,6 +1,7 @@
 //! Nodes in this process whose slot table comes from the test.
 
 use larder::app;
+use larder::base::clock::{BootTime, UnixTime};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
@@ -67,7 +68,7 @@ impl Node {
         }
         routes.install_view(view);
         routes.serve(&mine);
-        routes.extend_lease(u64::MAX - 1);
+        routes.extend_lease(BootTime::from_nanos(u64::MAX - 1));
         self.set_node_status(table, |_| {});
     }
 
@@ -112,7 +113,7 @@ impl Node {
                 .map(|member| PeerStatus {
                     id: member.id,
                     alive: true,
-                    last_heard_ms: 0,
+                    last_heard: UnixTime::ZERO,
                     table_version: table.version,
                 })
                 .collect(),
@@ -190,7 +191,7 @@ pub fn declare_dead(table: &mut SlotTable, id: NodeId, wait_s: u32) {
         id,
         joined_at,
         state: MembershipState::Active,
-        since_ms: 0,
+        since: UnixTime::ZERO,
         wait_s,
         has_failed: true,
     };
@@ -213,7 +214,7 @@ pub fn set_target(table: &mut SlotTable, slot: u16, target: NodeId) {
             targets,
             owners: Vec::new(),
             known: table.version,
-            now_ms: 0,
+            now: UnixTime::ZERO,
         }),
     );
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use larder::app;
-use larder::base::clock::Clock;
+use larder::base::clock::{BootTime, Clock};
 use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
@@ -112,7 +112,7 @@ impl Pair {
             accepted_secret: None,
             seeds,
             expected_nodes: 2,
-            node_timeout_ms: 2_000,
+            node_timeout: Duration::from_secs(2),
             listen: vec![address],
             peer_address: address,
             detects_address: false,
@@ -492,7 +492,11 @@ impl Copied {
             },
             ClusterId::default(),
         ));
-        replica.hub.cluster.router.extend_lease(u64::MAX - 1);
+        replica
+            .hub
+            .cluster
+            .router
+            .extend_lease(BootTime::from_nanos(u64::MAX - 1));
         primary.follow(&Arc::new(table.clone()));
         let is_own = |key: &String| {
             table

@@ -3,6 +3,7 @@
 
 use crate::in_process::nodes::{bootstrapped_table, declare_dead, migrate};
 use larder::app;
+use larder::base::clock::BootTime;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::routing::RoutingView;
@@ -99,7 +100,7 @@ impl Node {
             mine.insert(slot);
         }
         routes.serve(&mine);
-        routes.extend_lease(u64::MAX);
+        routes.extend_lease(BootTime::MAX);
         node
     }
 
@@ -215,7 +216,7 @@ fn data_commands_fail_without_a_lease() {
 #[test]
 fn a_slot_without_an_owner_returns_clusterdown() {
     let mut node = Node::new(Config::default());
-    node.hub.cluster.router.extend_lease(u64::MAX);
+    node.hub.cluster.router.extend_lease(BootTime::MAX);
     node.assert_reply(&["GET", "k"], "-CLUSTERDOWN Hash slot not served\r\n");
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use larder::base::clock::Clock;
 use larder::base::format::FormatLevels;
 use larder::base::limits::{
-    PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES, PEER_TICK_MS,
+    PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES, PEER_TICK,
 };
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
@@ -276,7 +276,7 @@ async fn gated_proxy(to: SocketAddr, mut is_open: watch::Receiver<bool>) -> Sock
 fn connections_report_their_peer_and_queued_bytes() {
     run(async {
         let clock = Clock::system();
-        let started_ms = clock.wall_ms();
+        let started = clock.unix_time();
         let a = Node::new(1).await;
         let b = Node::new(2).await;
         assert!(a.links.connections().is_empty());
@@ -294,9 +294,9 @@ fn connections_report_their_peer_and_queued_bytes() {
             (far[0].node, far[0].outgoing, far[0].class),
             (a.id(), false, LinkClass::Control)
         );
-        let times = started_ms..=clock.wall_ms();
+        let times = started..=clock.unix_time();
         assert!(
-            times.contains(&near[0].since_ms) && times.contains(&far[0].since_ms),
+            times.contains(&near[0].since) && times.contains(&far[0].since),
             "{times:?}"
         );
         eventually("no data is queued", || {
@@ -777,7 +777,7 @@ fn a_new_node_at_the_address_of_a_vanished_one_is_reached() {
         );
         vanish.send_replace(true);
         // The probe of an idle connection depends on time alone.
-        sleep(Duration::from_millis(3 * PEER_TICK_MS)).await;
+        sleep(3 * PEER_TICK).await;
         let reaching = async {
             while a
                 .ask(Destination::node(addr, new.id()), b"y")

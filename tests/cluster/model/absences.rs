@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
@@ -418,7 +419,7 @@ impl Absences {
                 id,
                 joined_at,
                 state: membership,
-                since_ms: 0,
+                since: UnixTime::ZERO,
                 wait_s,
                 has_failed: true,
             })

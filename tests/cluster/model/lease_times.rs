@@ -7,14 +7,16 @@
 //! ticks: a lease has ended at its holder when the leader declares that node dead.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use larder_base::clock::BootTime;
 use larder_cluster::lease::{Lease, LeaseTable};
 use larder_cluster::slot_table::SlotTable;
 use larder_cluster::slot_table::examples::new_cluster;
 use stateright::{Model, Property};
 
 /// The leader's own timeout, and that of the first member.
-const LEASE_NS: u64 = 2_000_000_000;
+const LEASE: Duration = Duration::from_secs(2);
 const STEPS_MAX: u8 = 9;
 
 pub struct LeaseTimes {
@@ -26,23 +28,23 @@ pub struct LeaseTimes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Holder {
     /// The time of a request that is granted, and whose response is under way.
-    requested_ns: Option<u64>,
-    end_ns: u64,
+    requested_at: Option<BootTime>,
+    end: BootTime,
     is_dead: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     steps: u8,
-    now_ns: u64,
-    last_grant_ns: u64,
+    now: BootTime,
+    last_grant_at: BootTime,
     leader: LeaseTable,
     holders: [Holder; 2],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    WaitUntil(u64),
+    WaitUntil(BootTime),
     Pause,
     Interrupt,
     NewLeader,
@@ -61,8 +63,8 @@ impl LeaseTimes {
         }
     }
 
-    fn holder_ns(&self, state: &State) -> u64 {
-        state.now_ns * 100 / (100 + self.drift_percent)
+    fn holder_time(&self, state: &State) -> BootTime {
+        BootTime::from_nanos(state.now.as_nanos() * 100 / (100 + self.drift_percent))
     }
 }
 
@@ -71,11 +73,11 @@ impl Model for LeaseTimes {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let leader = LeaseTable::begin(&self.table, LEASE_NS, 0);
+        let leader = LeaseTable::begin(&self.table, LEASE, BootTime::ZERO);
         vec![State {
             steps: 0,
-            now_ns: 0,
-            last_grant_ns: 0,
+            now: BootTime::ZERO,
+            last_grant_at: BootTime::ZERO,
             leader,
             holders: Default::default(),
         }]
@@ -85,13 +87,8 @@ impl Model for LeaseTimes {
         if state.steps == STEPS_MAX {
             return;
         }
-        actions.extend(
-            state
-                .leader
-                .next_expiry_ns(state.now_ns)
-                .map(Action::WaitUntil),
-        );
-        actions.push(Action::WaitUntil(state.now_ns + LEASE_NS / 2));
+        actions.extend(state.leader.next_expiry(state.now).map(Action::WaitUntil));
+        actions.push(Action::WaitUntil(state.now + LEASE / 2));
         actions.extend([Action::Pause, Action::Interrupt, Action::Expire]);
         // Raft commits a death before the next leader grants a lease, or never.
         if state.holders.iter().all(|holder| !holder.is_dead) {
@@ -102,36 +99,36 @@ impl Model for LeaseTimes {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
-        let now_ns = state.now_ns;
+        let now = state.now;
         state.steps += 1;
         match action {
-            Action::WaitUntil(end_ns) => state.now_ns = end_ns,
+            Action::WaitUntil(end) => state.now = end,
             Action::Pause => {
-                state.now_ns += LEASE_NS;
-                state.leader.record_pause(LEASE_NS);
+                state.now += LEASE;
+                state.leader.record_pause(LEASE);
             }
-            Action::Interrupt => state.leader.restart_timeouts(now_ns),
+            Action::Interrupt => state.leader.restart_timeouts(now),
             Action::NewLeader => {
-                state.leader = LeaseTable::begin(&self.table, LEASE_NS, now_ns);
-                state.leader.inherit(state.last_grant_ns, now_ns);
+                state.leader = LeaseTable::begin(&self.table, LEASE, now);
+                state.leader.inherit(state.last_grant_at, now);
             }
             Action::Grant(node) => {
-                if state.leader.grant(&self.table.members[node], now_ns) {
-                    state.last_grant_ns = now_ns;
-                    state.holders[node].requested_ns = Some(self.holder_ns(last));
+                if state.leader.grant(&self.table.members[node], now) {
+                    state.last_grant_at = now;
+                    state.holders[node].requested_at = Some(self.holder_time(last));
                 }
             }
             Action::Respond(node) => {
                 let holder = &mut state.holders[node];
                 let lease = Lease {
-                    requested_ns: holder.requested_ns.take()?,
-                    duration_ns: self.table.members[node].lease_ns(),
+                    requested_at: holder.requested_at.take()?,
+                    duration: self.table.members[node].lease(),
                     table: self.table.full_version(),
                 };
-                holder.end_ns = lease.end_ns(lease.table)?;
+                holder.end = lease.end(lease.table)?;
             }
             Action::Expire => {
-                for member in state.leader.expire(now_ns) {
+                for member in state.leader.expire(now) {
                     state.holders[self.table.index_of(member.id)?].is_dead = true;
                 }
             }
@@ -145,13 +142,13 @@ impl Model for LeaseTimes {
                 state
                     .holders
                     .iter()
-                    .all(|holder| !holder.is_dead || holder.end_ns <= model.holder_ns(state))
+                    .all(|holder| !holder.is_dead || holder.end <= model.holder_time(state))
             }),
             Property::sometimes("both die after a lease", |_, state: &State| {
                 state
                     .holders
                     .iter()
-                    .all(|holder| holder.is_dead && holder.end_ns > 0)
+                    .all(|holder| holder.is_dead && holder.end > BootTime::ZERO)
             }),
         ]
     }

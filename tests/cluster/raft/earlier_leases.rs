@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use larder::base::clock::BootTime;
 use larder::cluster::generation::Term;
 use larder::cluster::id::NodeId;
 use larder::raft::{Consensus, RaftStorage};
@@ -16,9 +17,9 @@ const DELIVERY: Duration = Duration::from_millis(10);
 
 /// Moves the clock on, so that the next contacts differ from all earlier ones. Returns the new
 /// time.
-fn advance(net: &Net) -> u64 {
+fn advance(net: &Net) -> BootTime {
     net.clock.advance_ms(100);
-    net.clock.boot_ns()
+    net.clock.boot_time()
 }
 
 /// Confirms the leader of three voters with only one of the others. Returns the leader, that voter
@@ -35,11 +36,11 @@ async fn confirm_with_one_voter(net: &Net) -> [NodeId; 3] {
 }
 
 /// The time from which a leader counts earlier leases. Its own confirmations must not change that.
-async fn counted_from_ns(net: &Net, leader: &Consensus) -> u64 {
+async fn counted_from(net: &Net, leader: &Consensus) -> BootTime {
     advance(net);
     assert_eq!(leader.confirm().await, Ok(()));
     let term = leader.status().borrow().term;
-    leader.earlier_leases_ns(term)
+    leader.earlier_leases(term)
 }
 
 #[test]
@@ -48,15 +49,15 @@ fn a_new_leader_learns_of_a_confirmation_that_it_has_missed() {
         run(async {
             let net = Net::bootstrapped(seed, 3, 3).await;
             let [old, witness, third] = confirm_with_one_voter(&net).await;
-            let confirmed_ns = net.clock.boot_ns();
+            let confirmed_at = net.clock.boot_time();
             net.kill(old).await;
             sleep(DELIVERY).await;
             advance(&net);
             net.heal();
             let leader = net.leader_among(&[witness, third]).await;
             assert_eq!(
-                counted_from_ns(&net, &leader).await,
-                confirmed_ns,
+                counted_from(&net, &leader).await,
+                confirmed_at,
                 "seed {seed}"
             );
         });
@@ -77,15 +78,11 @@ fn a_restarted_voter_assumes_a_confirmation_at_its_start() {
             let [old, witness, third] = confirm_with_one_voter(&net).await;
             net.kill(old).await;
             net.kill(witness).await;
-            let started_ns = advance(&net);
+            let started_at = advance(&net);
             net.open(storages[usize::from(witness.0[0])].clone()).await;
             net.heal();
             let leader = net.leader_among(&[witness, third]).await;
-            assert_eq!(
-                counted_from_ns(&net, &leader).await,
-                started_ns,
-                "seed {seed}"
-            );
+            assert_eq!(counted_from(&net, &leader).await, started_at, "seed {seed}");
         });
     }
 }
@@ -95,8 +92,8 @@ fn a_leader_remembers_its_own_confirmations_for_later_terms() {
     run(async {
         let net = Net::bootstrapped(1, 1, 1).await;
         let leader = net.node(0);
-        assert_eq!(counted_from_ns(&net, &leader).await, 0);
+        assert_eq!(counted_from(&net, &leader).await, BootTime::ZERO);
         let next = Term(leader.status().borrow().term.0 + 1);
-        assert_eq!(leader.earlier_leases_ns(next), net.clock.boot_ns());
+        assert_eq!(leader.earlier_leases(next), net.clock.boot_time());
     });
 }

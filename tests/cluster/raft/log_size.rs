@@ -3,6 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
+use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
 use larder::base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
 use larder::base::rng::Rng;
@@ -39,7 +40,7 @@ async fn open(net: &Net, dirs: &[TempDir]) -> Vec<RaftStorage> {
             Some(dir.path()),
             WriteMode::Blocking(Arc::default()),
             known,
-            0,
+            UnixTime::ZERO,
             &mut Rng::seeded(seed),
         );
         let storage = storage.expect("a file");

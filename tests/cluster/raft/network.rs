@@ -12,13 +12,13 @@ use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_table::{ChangeError, ChangeResult, Member, SlotTable, TableChange};
 use larder::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
 
-/// The node timeout of all tests, which is the server's default.
+/// The timing of all tests.
 pub const TIMING: Timing = Timing {
-    node_timeout_ms: 700,
-    align_pause: Duration::from_millis,
+    node_timeout: TIMEOUT,
+    align_pause: |pause| pause,
 };
-/// The node timeout as a duration.
-pub const TIMEOUT: Duration = Duration::from_millis(TIMING.node_timeout_ms);
+/// The node timeout of all tests, which is the server's default.
+pub const TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Runs a test with tokio's time paused.
 pub fn run<F: Future>(test: F) -> F::Output {

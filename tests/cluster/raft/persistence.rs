@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
@@ -24,7 +25,7 @@ fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, St
         Some(dir),
         WriteMode::Background,
         known,
-        0,
+        UnixTime::ZERO,
         &mut Rng::seeded(seed),
     );
     storage.map_err(|error| error.to_string())

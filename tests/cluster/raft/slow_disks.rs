@@ -7,6 +7,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
+use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::health::{Bottleneck, TimeoutAdvice};
@@ -38,8 +39,13 @@ impl Voters {
                 WriteMode::Blocking(Arc::clone(&write_ms))
             };
             let path = dir.path().join(number.to_string());
-            let storage =
-                node_identity::open(Some(&path), mode, FormatLevels::default(), 0, &mut rng);
+            let storage = node_identity::open(
+                Some(&path),
+                mode,
+                FormatLevels::default(),
+                UnixTime::ZERO,
+                &mut rng,
+            );
             storages.push(storage.expect("a state file"));
         }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use larder::base::limits::DEMOTION_TIMEOUT_MS;
+use larder::base::limits::DEMOTION_TIMEOUT;
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::cluster::voters::VoterCandidate;
@@ -147,7 +147,7 @@ fn a_removed_voter_starts_no_election() {
 fn a_dead_former_voter_does_not_delay_the_next_change_for_a_long_node_timeout() {
     run(async {
         let mut net = Net::new(31);
-        net.timing.node_timeout_ms = 15_000;
+        net.timing.node_timeout = Duration::from_secs(15);
         for number in 0..3 {
             net.open(RaftStorage::in_memory(id(number))).await;
         }
@@ -158,8 +158,7 @@ fn a_dead_former_voter_does_not_delay_the_next_change_for_a_long_node_timeout() 
             adjust(&net, &[0]).await;
             adjust(&net, &[1]).await;
         };
-        let limit = Duration::from_millis(DEMOTION_TIMEOUT_MS);
-        tokio::time::timeout(limit, shrink)
+        tokio::time::timeout(DEMOTION_TIMEOUT, shrink)
             .await
             .expect("the vote moves before its node stops");
     });

@@ -267,7 +267,7 @@ impl Seen {
                 ));
             }
             let routes = &node.hub().cluster.router;
-            if !routes.is_leased(node.clock().boot_ns()) {
+            if !routes.is_leased(node.clock().boot_time()) {
                 return Some(format!(
                     "{} has no lease: {}",
                     node.id().short(),

@@ -172,7 +172,7 @@ impl Host {
             accepted_secret: None,
             seeds: seeds.collect(),
             expected_nodes: plan.expect,
-            node_timeout_ms: plan.node_timeout_ms,
+            node_timeout: Duration::from_millis(plan.node_timeout_ms),
             listen: vec![([0, 0, 0, 0], PEER_PORT).into()],
             peer_address: (ip, PEER_PORT).into(),
             detects_address: false,
@@ -251,10 +251,9 @@ impl Host {
         let process = self.process.borrow();
         if let Some(process) = process.as_ref().filter(|_| self.frozen_until_ms.is_none()) {
             let now_ms = shown_ms(elapsed, self.rate, self.offset_ms);
-            process
-                .hub
-                .clock
-                .advance_ms(now_ms.saturating_sub(process.hub.clock.boot_ns() / 1_000_000));
+            process.hub.clock.advance_ms(
+                now_ms.saturating_sub(process.hub.clock.boot_time().as_nanos() / 1_000_000),
+            );
             process.hub.clock.set_wall_offset_ms(self.wall_ahead_ms);
             if let Some(node) = &process.node {
                 self.known_as = Some(node.id());
@@ -293,7 +292,7 @@ impl Host {
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, node.clock().wall_ms(), true);
         }
-        node.hub().finish_maintenance(0, node.clock().wall_ms());
+        node.hub().finish_maintenance(0, node.clock().unix_time());
     }
 
     /// Whether this machine has the keys of a process, and the cluster must still wait for them.
@@ -359,9 +358,12 @@ impl Host {
     /// Whether its node has a valid lease, and can use it.
     pub fn is_leased(&self) -> bool {
         self.frozen_until_ms.is_none()
-            && self
-                .node()
-                .is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
+            && self.node().is_some_and(|node| {
+                node.hub()
+                    .cluster
+                    .router
+                    .is_leased(node.clock().boot_time())
+            })
     }
 
     /// The slots for which its node answers. `None` without a valid lease.
@@ -517,7 +519,7 @@ async fn live(
         settings.client_address.gateway_port != 0,
     );
     let new = NewClient {
-        now_ms: hub.clock.wall_ms(),
+        now: hub.clock.unix_time(),
         ..NewClient::default()
     };
     let client = hub

@@ -79,7 +79,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use larder::base::budget::COPY_WAIT_MS;
+use larder::base::budget::COPY_WAIT;
+use larder::base::clock::millis;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cluster::slot_table::TableVersion;
@@ -566,7 +567,7 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     faults.end(&mut world);
     // A full node refuses slots for a while, before it evicts keys for them.
     let refusal_ms = if world.seen.are_nodes_full {
-        COPY_WAIT_MS
+        millis(COPY_WAIT)
     } else {
         0
     };

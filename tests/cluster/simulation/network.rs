@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use larder::base::limits::PEER_CONNECT_MS;
+use larder::base::limits::PEER_CONNECT;
 use larder::base::lock::Mutex;
 use larder::peer::transport::net::{BoxFuture, ByteStream, Net, PeerListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -253,7 +253,7 @@ impl SimNet {
 impl Net for SimNet {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
-            let stream = timeout(Duration::from_millis(PEER_CONNECT_MS), self.shake_hands(to))
+            let stream = timeout(PEER_CONNECT, self.shake_hands(to))
                 .await
                 .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
             Ok(self.wrap(stream, to, [self.ip, to.ip()]))

@@ -1,7 +1,8 @@
 //! Partitions of four or five nodes, in both directions or in one, while clients read and write at
 //! every node.
 
-use larder::base::limits::{PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS};
+use larder::base::clock::millis;
+use larder::base::limits::{PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK};
 
 use crate::failover::{NEW_LEADER_MS, PROMISED_MS, PROMISED_SILENCE_MS};
 use crate::faults::heal;
@@ -11,7 +12,9 @@ use crate::{Roles, SETTLE_MS, World};
 /// Shortest duration of a fault.
 const FAULT_MS: u64 = 8_000;
 /// Longest time until a node closes a link on which it receives no messages.
-const LINK_TIMEOUT_MS: u64 = PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS + 2 * PEER_TICK_MS;
+const LINK_TIMEOUT_MS: u64 = (PEER_PROBE_AFTER.as_millis()
+    + PEER_PROBE_TIMEOUT.as_millis()
+    + 2 * PEER_TICK.as_millis()) as u64;
 /// Longest time until the cluster is healthy after the network was repaired. The simulated TCP
 /// never retransmits, so a link that has lost a message must time out first.
 const REJOIN_MS: u64 = LINK_TIMEOUT_MS + 5_000;
@@ -101,7 +104,7 @@ pub fn a_node_that_cannot_send_is_replaced(seed: u64) {
 pub fn a_node_that_cannot_receive_is_replaced(seed: u64) {
     let (world, roles) = start(seed, 4);
     // Each link that carries requests has an unanswered one by the end of the lease.
-    let last_request_ms = PROMISED_SILENCE_MS + PEER_PROBE_TIMEOUT_MS + PEER_TICK_MS;
+    let last_request_ms = PROMISED_SILENCE_MS + millis(PEER_PROBE_TIMEOUT + PEER_TICK);
     cut_off(
         world,
         &[roles.non_voters[0]],

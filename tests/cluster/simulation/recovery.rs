@@ -1,7 +1,8 @@
 //! Recovery by an operator: at the last voter, while old voters return, at two nodes at once, and
 //! in a healthy cluster. No slot has two owners at any step, and all nodes end in one cluster.
 
-use larder::base::limits::PEER_BACKOFF_MS;
+use larder::base::clock::millis;
+use larder::base::limits::PEER_BACKOFF;
 use larder::cluster::slot_set::SlotSet;
 use larder::hub::cluster::{AdminError, AdminRequest};
 use tokio::sync::oneshot::Receiver;
@@ -213,7 +214,7 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     assert_eq!(order.try_recv(), Ok(Ok(())));
     // The survivor has to win an election, and tries to announce it to the lost nodes. Then it
     // waits for their leases, and for their return.
-    let announcement_ms = NODE_TIMEOUT_MS / 4 + PEER_BACKOFF_MS.end();
+    let announcement_ms = NODE_TIMEOUT_MS / 4 + millis(*PEER_BACKOFF.end());
     let served_ms = world.wait(
         NEW_LEADER_MS + announcement_ms + GRACE_S * 1_000,
         "all slots are served",

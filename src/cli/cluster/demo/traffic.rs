@@ -12,7 +12,7 @@ use std::time::Duration;
 use redis_protocol::resp2::types::OwnedFrame;
 
 use super::records::Records;
-use larder_base::clock::Clock;
+use larder_base::clock::{Clock, millis};
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
 use larder_client::connection::ServerConnection;
@@ -151,7 +151,7 @@ impl Shop {
         connection: &mut ServerConnection,
         commands: &[Vec<String>],
     ) -> anyhow::Result<Vec<OwnedFrame>> {
-        let began_ms = self.clock.mono_ms();
+        let began = self.clock.mono_time();
         let mut replies = Vec::new();
         let mut result = connection.send_commands(commands);
         while result.is_ok() && replies.len() < commands.len() {
@@ -164,7 +164,7 @@ impl Shop {
         self.outcomes.lock().add(Outcomes {
             requests: commands.len() as u64,
             failed: (commands.len() - served) as u64,
-            longest_wait_ms: self.clock.mono_ms() - began_ms,
+            longest_wait_ms: millis(self.clock.mono_time().since(began)),
         });
         result.map(|()| replies)
     }

@@ -186,9 +186,9 @@ impl Sampler {
     }
 
     fn run(&mut self, seconds: u64, report: Report<'_>) -> anyhow::Result<()> {
-        let end_ms = self.clock.mono_ms() + seconds * 1000;
-        let mut timer = ProgressTimer::new(self.clock.mono_ms());
-        while self.clock.mono_ms() < end_ms {
+        let end_ms = self.mono_ms() + seconds * 1000;
+        let mut timer = ProgressTimer::new(self.mono_ms());
+        while self.mono_ms() < end_ms {
             let open = self
                 .strata
                 .iter()
@@ -199,12 +199,12 @@ impl Sampler {
             else {
                 break;
             };
-            let began_ms = self.clock.mono_ms();
+            let began_ms = self.mono_ms();
             let names = self.scan(number)?;
             let keys = BATCH_KEYS.max(names.len() as u64);
             self.read(number, names)?;
             self.wait_until(began_ms + (keys * 1000).div_ceil(KEYS_PER_SECOND));
-            if timer.has_elapsed(self.clock.mono_ms()) {
+            if timer.has_elapsed(self.mono_ms()) {
                 report(&format!(
                     "{} keys sampled, at most {} s to go",
                     count(self.scanned_keys()),
@@ -219,10 +219,12 @@ impl Sampler {
         self.strata.iter().map(|stratum| stratum.scanned_keys).sum()
     }
 
+    fn mono_ms(&self) -> u64 {
+        self.clock.mono_ns() / 1_000_000
+    }
+
     fn wait_until(&self, due_ms: u64) {
-        thread::sleep(Duration::from_millis(
-            due_ms.saturating_sub(self.clock.mono_ms()),
-        ));
+        thread::sleep(Duration::from_millis(due_ms.saturating_sub(self.mono_ms())));
     }
 
     /// Selects the database of a stratum, and returns its next names.
@@ -287,7 +289,7 @@ impl Sampler {
 
     /// Measures a batch of keys, and waits for as long as their bytes may take.
     fn read_values(&mut self, server: usize, keys: Vec<SampledKey>) -> anyhow::Result<()> {
-        let began_ms = self.clock.mono_ms();
+        let began_ms = self.mono_ms();
         let connection = &mut self.connections[server];
         let sizes = memory_usage(connection, keys.iter().map(|key| &*key.name), ALL_SAMPLES)?;
 

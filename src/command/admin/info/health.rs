@@ -17,7 +17,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     if !cx.hub.cluster.is_enabled() {
         return;
     }
-    if let Some(loss) = losses::describe_recent(&cx.hub.events.recent(), cx.now_ms) {
+    if let Some(loss) = losses::describe_recent(&cx.hub.events.recent(), cx.unix_time()) {
         text.field("health_loss", loss);
     }
     let view = cx.hub.cluster.router.view();
@@ -49,7 +49,9 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             Some(_) => "down",
             None => "up",
         };
-        let since_ms = member.absence.map_or(0, |absence| absence.since_ms);
+        let since_ms = member
+            .absence
+            .map_or(0, |absence| absence.since.as_millis());
         // The name comes last, because it may contain a comma.
         text.field(
             &format!("health_node_{}", member.id),

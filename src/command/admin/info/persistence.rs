@@ -7,17 +7,18 @@ use super::sections::zeros;
 use super::{InfoContext, InfoText};
 use crate::admin::persistence::replication::replicas;
 use crate::admin::persistence::save::last_save_seconds;
+use larder_base::clock::UnixTime;
 use larder_hub::mailboxes::persistence::{ImportPhase, PrimaryLink, Restriction};
 
 pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
-    let now_ms = context.cx.now_ms;
+    let now = context.cx.unix_time();
     let (load, save) = {
         let status = hub.persistence.status();
         (status.load, status.save.clone())
     };
     let is_loading = hub.persistence.has(Restriction::Loading);
-    let seconds = |(from_ms, to_ms): (u64, u64)| (to_ms.saturating_sub(from_ms) / 1000) as i64;
+    let seconds = |(from, to): (UnixTime, UnixTime)| to.since(from).as_secs() as i64;
     text.field("loading", u8::from(is_loading));
     text.field("async_loading", 0);
     zeros(
@@ -56,8 +57,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     );
     text.field(
         "rdb_current_bgsave_time_sec",
-        save.running
-            .map_or(-1, |(since_ms, _)| seconds((since_ms, now_ms))),
+        save.running.map_or(-1, |(since, _)| seconds((since, now))),
     );
     text.field("rdb_saves", save.successes);
     text.field("rdb_last_cow_size", 0);
@@ -88,15 +88,15 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         &["module_fork_in_progress", "module_fork_last_cow_size"],
     );
     if is_loading {
-        text.field("loading_start_time", load.started_ms / 1000);
+        text.field("loading_start_time", load.started_at.as_millis() / 1000);
         text.field("loading_total_bytes", load.total_bytes);
         text.field("loading_loaded_bytes", load.loaded_bytes);
         text.field("loading_loaded_perc", format_args!("{:.2}", load.percent()));
-        text.field("loading_eta_seconds", load.eta_seconds(now_ms));
+        text.field("loading_eta_seconds", load.eta_seconds(now));
     }
     text.field(
         "rdb_last_bgsave_longest_step_us",
-        save.longest_step_ns / 1000,
+        save.longest_step.as_micros() as u64,
     );
     text.field("rdb_last_load_keys_skipped", load.skipped_keys);
     text.field("rdb_last_load_sections_damaged", load.damaged_sections);

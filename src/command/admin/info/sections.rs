@@ -8,6 +8,7 @@ use crate::cache::rule_effects;
 use crate::cluster::{owned_slot_count, reachable_member_count};
 use crate::core::context::Cx;
 use crate::core::registry;
+use larder_base::clock::millis;
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::text::human_memory as human;
 use larder_base::version::{self, LARDER_VERSION};
@@ -20,7 +21,11 @@ use larder_hub::stats::errors::ErrorCounts;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
-    let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
+    let uptime_seconds = context
+        .cx
+        .unix_time()
+        .since(hub.process.started_at)
+        .as_secs();
     let clustered = context.cx.shows_cluster();
     let by_gateway = context.cx.session.serves_gateway();
     let config = context.cx.worker.config();
@@ -467,14 +472,18 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     }
     let view = cluster.router.view();
     let vitals = cluster.status();
-    let left_ns = cluster
+    let left = cluster
         .router
-        .lease_until_ns()
-        .saturating_sub(context.cx.worker.clock.boot_ns());
-    let (state, reason) = vitals.state(left_ns > 0);
+        .lease_until()
+        .since(context.cx.worker.clock.boot_time());
+    let (state, reason) = vitals.state(!left.is_zero());
     text.field("cluster_node_state", state.name());
     // The complete text, whereas CLUSTER INFO must omit the colons.
-    let loading = context.cx.hub.persistence.load_progress(context.cx.now_ms);
+    let loading = context
+        .cx
+        .hub
+        .persistence
+        .load_progress(context.cx.unix_time());
     text.field(
         "cluster_node_state_reason",
         loading.as_deref().unwrap_or(reason),
@@ -490,7 +499,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "cluster_slots_owned",
         owned_slot_count(&view.table, view.node_id),
     );
-    text.field("cluster_lease_ms", left_ns / 1_000_000);
+    text.field("cluster_lease_ms", millis(left));
     text.field(
         "cluster_leads",
         u8::from(vitals.leader == Some(vitals.node_id)),

@@ -30,7 +30,11 @@ pub(super) const SECTIONS: &[InfoSection] = &[
 
 fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
-    let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
+    let uptime_seconds = context
+        .cx
+        .unix_time()
+        .since(hub.process.started_at)
+        .as_secs();
     text.field("redis_version", context.cx.worker.config().redis_version);
     text.field("larder_version", LARDER_VERSION);
     text.field("redis_mode", "sentinel");

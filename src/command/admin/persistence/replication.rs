@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::cluster::{gateway, own_replicas, sentinel};
 use crate::core::context::Cx;
@@ -24,7 +25,7 @@ use larder_store::capture::walk::find_field_ttl_keys;
 /// Clients that receive a snapshot or wait for one. Each has a thread.
 const RECEIVERS_MAX: usize = 4;
 /// Time for which an unknown replica gets no snapshot with field TTLs, after one was not loaded.
-const UNLOADED_PAUSE_MS: u64 = 10_000;
+const UNLOADED_PAUSE: Duration = Duration::from_secs(10);
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -322,7 +323,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             }
             // Redis 7.4 introduces itself just as the releases before it. Those refuse the header
             // of the snapshot.
-            None if is_replica && cx.now_ms < status.unloaded_ms + UNLOADED_PAUSE_MS => {
+            None if is_replica && cx.unix_time() < status.unloaded_at + UNLOADED_PAUSE => {
                 return refuse(&format!(
                     "{field_ttl_keys}, and the last snapshot was not loaded: use Redis 7.4 or later, {cure}"
                 ));
@@ -340,7 +341,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let version = options.rdb_version.unwrap_or_else(|| {
         cx.hub
             .persistence
-            .lowest_version(&field_ttl_keys, cx.now_ms)
+            .lowest_version(&field_ttl_keys, cx.unix_time())
     });
     if is_replica {
         cx.hub.persistence.replica_feed.set_open(true);

@@ -57,8 +57,9 @@ pub(crate) fn last_save_seconds(hub: &Hub) -> u64 {
     hub.persistence
         .status()
         .save
-        .succeeded_ms
-        .max(hub.process.started_ms)
+        .succeeded_at
+        .max(hub.process.started_at)
+        .as_millis()
         / 1000
 }
 
@@ -72,7 +73,7 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<u64, Error> {
     }
     cx.hub
         .persistence
-        .request_save(pace, cx.now_ms)
+        .request_save(pace, cx.unix_time())
         .ok_or(Error::Fixed("ERR Background save already in progress"))
 }
 

@@ -8,7 +8,8 @@
 use super::PartTarget;
 use crate::core::context::WorkerState;
 use crate::core::session::Session;
-use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::clock::MonoTime;
+use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_cluster::routing::{RoutingView, SlotLocation};
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
@@ -19,8 +20,8 @@ use larder_resp::error::Error;
 #[derive(Clone, Copy, Debug)]
 pub struct Hold {
     pub target: PartTarget,
-    /// Monotonic time at which its wait began.
-    pub since_ms: u64,
+    /// Time at which its wait began.
+    pub since: MonoTime,
 }
 
 impl Hold {
@@ -29,13 +30,13 @@ impl Hold {
     /// # Errors
     /// CLUSTERDOWN, with the slot and the node that it waits for.
     #[cold]
-    pub fn check(self, hub: &Hub, now_ms: u64) -> Result<(), Error> {
+    pub fn check(self, hub: &Hub, now: MonoTime) -> Result<(), Error> {
         let router = &hub.cluster.router;
         let view = router.view();
-        let timeout_ms = hub.config.load().gateway_hold_ms();
-        let waited_ms = now_ms.saturating_sub(self.since_ms);
+        let timeout = hub.config.load().gateway_hold();
+        let waited = now.since(self.since);
         let location = self.target.slot().map(|slot| router.locate(&view, slot));
-        let is_serving = router.has_lasting_lease(hub.clock.boot_ns());
+        let is_serving = router.has_lasting_lease(hub.clock.boot_time());
         let error = match location {
             Some(SlotLocation::Unplaced) => Error::DatabaseNotPlaced,
             Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => {
@@ -44,15 +45,15 @@ impl Hold {
             _ => {
                 let node = self.target.member(&view).map(|member| member.id);
                 let outages = &hub.cluster.gateway_outages;
-                if waited_ms < timeout_ms && !outages.lasts(node, self.since_ms) {
+                if waited < timeout && !outages.lasts(node, self.since) {
                     return Ok(());
                 }
-                outages.record(node, now_ms);
+                outages.record(node, now);
                 return Err(self.error(hub, &view));
             }
         };
         // A migration or a placement is no outage, and must cause no error whatever the timeout.
-        if waited_ms < timeout_ms.max(MIGRATION_PAUSE_MAX_MS) {
+        if waited < timeout.max(MIGRATION_PAUSE_MAX) {
             Ok(())
         } else {
             Err(error)
@@ -67,7 +68,7 @@ impl Hold {
         };
         let is_starting =
             hub.persistence.has(Restriction::Loading) || hub.persistence.has(Restriction::Joining);
-        let has_lease = hub.cluster.router.is_leased(hub.clock.boot_ns());
+        let has_lease = hub.cluster.router.is_leased(hub.clock.boot_time());
         let awaited = match self.target.member(view) {
             _ if is_starting => "this node, which has not joined its cluster yet".to_owned(),
             None => "a node to serve it".to_owned(),
@@ -83,7 +84,7 @@ impl Hold {
                     "is down"
                 } else if member.id != view.node_id {
                     "is unreachable or has no lease"
-                } else if !hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
+                } else if !hub.cluster.router.has_lasting_lease(hub.clock.boot_time()) {
                     "has no lease"
                 } else if self
                     .target
@@ -114,15 +115,12 @@ pub(crate) fn hold_request(
     session: &mut Session,
     target: PartTarget,
 ) -> Result<(), Error> {
-    if session.retrying_since_ms == 0 {
+    if session.retrying_since.is_none() {
         increment(&hub.cluster.counters.commands_paused);
     }
-    session.note_retry(worker.mono_ms());
-    Hold {
-        target,
-        since_ms: session.retrying_since_ms,
-    }
-    .check(hub, worker.mono_ms())
+    let now = worker.mono_time();
+    let since = *session.retrying_since.get_or_insert(now);
+    Hold { target, since }.check(hub, now)
 }
 
 /// As [`hold_request`], for a request that waits until this node serves.

@@ -2,6 +2,7 @@
 
 use crate::core::context::Cx;
 use crate::data::elements::checked_pattern;
+use larder_base::clock::millis;
 use larder_base::glob;
 use larder_hub::scripting::functions::{Function, Library};
 use larder_resp::args::Args;
@@ -86,7 +87,7 @@ pub(crate) fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     match cx.hub.scripting.running.longest_running_function() {
         None => cx.reply.null(),
         Some(run) => {
-            let took_ns = cx.worker.clock.mono_ns().saturating_sub(run.started_ns);
+            let took = cx.worker.clock.mono_time().since(run.started_at);
             cx.reply.map(3);
             cx.reply.bulk(b"name");
             cx.reply.bulk(run.name.as_bytes());
@@ -96,7 +97,7 @@ pub(crate) fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
                 cx.reply.bulk(word);
             }
             cx.reply.bulk(b"duration_ms");
-            cx.reply.integer((took_ns / 1_000_000) as i64);
+            cx.reply.integer(millis(took) as i64);
         }
     }
     cx.reply.bulk(b"engines");

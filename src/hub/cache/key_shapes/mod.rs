@@ -17,16 +17,18 @@ mod record;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ahash::RandomState;
 
 use crate::cache::key_shapes::fold::{families_of, shape_of};
-pub use crate::cache::key_shapes::record::WAIT_MAX_MS;
+pub use crate::cache::key_shapes::record::WAIT_MAX;
 use crate::cache::key_shapes::record::{
     NARROW_TIMED_OUT_SHAPE_CREDIT, Record, TIMED_OUT_KEY_CREDIT, TIMED_OUT_SHAPE_CREDIT,
 };
 use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
+use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 
 const BUCKETS: usize = 256;
@@ -35,7 +37,7 @@ const WAYS: usize = 16;
 /// this many.
 const USES_PER_WAIT: u64 = 256;
 /// The uses of an entry are halved for each such time without one.
-const HALF_LIFE_MS: u64 = 3_600_000;
+const HALF_LIFE: Duration = Duration::from_secs(3600);
 /// Shapes that a prefix names as stopped.
 pub const STOPPED_SHAPES_MAX: usize = 3;
 
@@ -67,7 +69,7 @@ pub struct EndedWait {
     pub is_evidence: bool,
 }
 
-/// A key of a request, and the time of that in Unix ms.
+/// A key of a request, and the time of that.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyAt<'a> {
     pub db: usize,
@@ -75,7 +77,7 @@ pub struct KeyAt<'a> {
     /// the protection of another.
     pub user: u64,
     pub key: &'a [u8],
-    pub now_ms: u64,
+    pub now: UnixTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -116,14 +118,14 @@ struct Entry {
     hash: u64,
     name: EntryName,
     uses: u64,
-    used_ms: u64,
+    used_at: UnixTime,
     record: Record,
     counts: WaitCounts,
 }
 
 impl Entry {
-    fn uses_at(&self, now_ms: u64) -> u64 {
-        let halvings = now_ms.saturating_sub(self.used_ms) / HALF_LIFE_MS;
+    fn uses_at(&self, now: UnixTime) -> u64 {
+        let halvings = now.since(self.used_at).as_secs() / HALF_LIFE.as_secs();
         self.uses
             .unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
     }
@@ -154,11 +156,11 @@ impl KeyShapes {
     /// which may be 0.
     pub fn record_miss(&self, at: KeyAt<'_>) -> u64 {
         let shape = at.shape();
-        let record = self.update(&shape, 1, at.now_ms, |entry| {
-            entry.record.add_miss(at.now_ms);
+        let record = self.update(&shape, 1, at.now, |entry| {
+            entry.record.add_miss(at.now);
             entry.record
         });
-        let has_stopped = record.has_stopped(at.now_ms)
+        let has_stopped = record.has_stopped(at.now)
             || !record.is_tried() && self.is_in_stopped_family(at, &shape);
         if has_stopped { 0 } else { record.wait_ms() }
     }
@@ -166,7 +168,7 @@ impl KeyShapes {
     /// Counts the first fill of a key, `cost_ms` after its first miss. It `is_contended` if it had
     /// a second reader.
     pub fn record_fill(&self, at: KeyAt<'_>, cost_ms: u64, is_contended: bool) {
-        self.update(&at.shape(), 0, at.now_ms, |entry| {
+        self.update(&at.shape(), 0, at.now, |entry| {
             entry.record.add_fill(cost_ms, is_contended)
         });
     }
@@ -189,7 +191,7 @@ impl KeyShapes {
         self.update(
             &at.name(Kind::Prefix, prefix_of(&shape.text)),
             USES_PER_WAIT,
-            at.now_ms,
+            at.now,
             |prefix| {
                 prefix.counts.waits += 1;
                 prefix.counts.wait_timeouts += u64::from(wait.timed_out_ms.is_some());
@@ -200,8 +202,8 @@ impl KeyShapes {
 
     /// The prefixes that have had waits or have stopped shapes, those with the most time lost in
     /// wait timeouts first.
-    pub fn prefixes(&self, now_ms: u64) -> Vec<PrefixWaits> {
-        let matters = |entry: &&Entry| entry.counts.waits > 0 || entry.record.has_stopped(now_ms);
+    pub fn prefixes(&self, now: UnixTime) -> Vec<PrefixWaits> {
+        let matters = |entry: &&Entry| entry.counts.waits > 0 || entry.record.has_stopped(now);
         let mut entries = Vec::new();
         for bucket in &self.buckets {
             entries.extend(bucket.lock().iter().filter(matters).cloned());
@@ -226,7 +228,7 @@ impl KeyShapes {
                 row.counts = counts;
             }
             let has_room = row.stopped_shapes.len() < STOPPED_SHAPES_MAX;
-            if record.has_stopped(now_ms) && has_room && !row.stopped_shapes.contains(&name.text) {
+            if record.has_stopped(now) && has_room && !row.stopped_shapes.contains(&name.text) {
                 row.stopped_shapes.push(name.text);
             }
         }
@@ -249,7 +251,7 @@ impl KeyShapes {
     /// Adds an experience to the record of a shape, and its first one also to those of its
     /// families. `add` gets the credit that a wait timeout would cost the record.
     fn learn(&self, at: KeyAt<'_>, shape: &EntryName, add: impl Fn(&mut Record, u8)) {
-        let was_tried = self.update(shape, USES_PER_WAIT, at.now_ms, |entry| {
+        let was_tried = self.update(shape, USES_PER_WAIT, at.now, |entry| {
             let was_tried = entry.record.is_tried();
             add(&mut entry.record, TIMED_OUT_KEY_CREDIT);
             was_tried
@@ -266,11 +268,11 @@ impl KeyShapes {
             self.update(
                 &at.name(Kind::Family, family.text),
                 USES_PER_WAIT,
-                at.now_ms,
+                at.now,
                 |entry| {
                     add(&mut entry.record, credit);
                     self.has_stopped_family
-                        .fetch_or(entry.record.has_stopped(at.now_ms), Ordering::Relaxed);
+                        .fetch_or(entry.record.has_stopped(at.now), Ordering::Relaxed);
                 },
             );
         }
@@ -287,8 +289,8 @@ impl KeyShapes {
                 return false;
             };
             // A family that decides is in use, and must not age.
-            entry.used_ms = at.now_ms;
-            entry.record.has_stopped(at.now_ms)
+            entry.used_at = at.now;
+            entry.record.has_stopped(at.now)
         })
     }
 
@@ -297,7 +299,7 @@ impl KeyShapes {
         &self,
         name: &EntryName,
         uses: u64,
-        now_ms: u64,
+        now: UnixTime,
         edit: impl FnOnce(&mut Entry) -> T,
     ) -> T {
         // Two names with the same hash would only share their experience.
@@ -311,7 +313,7 @@ impl KeyShapes {
                     // Of equally used entries this is the oldest, so a new one gets the time to be
                     // used again.
                     let least_used = (0..WAYS)
-                        .min_by_key(|&at| bucket[at].uses_at(now_ms))
+                        .min_by_key(|&at| bucket[at].uses_at(now))
                         .unwrap_or(0);
                     bucket.remove(least_used);
                 }
@@ -319,15 +321,15 @@ impl KeyShapes {
                     hash,
                     name: name.clone(),
                     uses: 0,
-                    used_ms: now_ms,
+                    used_at: now,
                     record: Record::default(),
                     counts: WaitCounts::default(),
                 });
                 bucket.len() - 1
             });
         let entry = &mut bucket[at];
-        entry.uses = entry.uses_at(now_ms) + uses;
-        entry.used_ms = now_ms;
+        entry.uses = entry.uses_at(now) + uses;
+        entry.used_at = now;
         edit(entry)
     }
 }

@@ -1,8 +1,14 @@
 //! The experience with one shape or family, and the decision that follows from it: whether its
 //! readers wait, and how long.
 
+use std::time::Duration;
+
+use larder_base::clock::UnixTime;
+
 /// Longest time after a miss until which other readers wait. Rails times out after a second.
-pub const WAIT_MAX_MS: u64 = 500;
+pub const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Costs and waits are whole milliseconds, as in the fill leases of the store.
+const WAIT_MAX_MS: u64 = WAIT_MAX.as_millis() as u64;
 /// Readers wait for this many times the usual cost of a load, and a margin for a busy machine.
 const WAITED_COSTS: u64 = 3;
 const WAIT_MARGIN_MS: u64 = 50;
@@ -39,8 +45,8 @@ pub(super) struct Record {
     is_tried: bool,
     misses: u64,
     fills: u64,
-    /// Unix time since which the misses are almost never filled.
-    unfilled_since_ms: Option<u64>,
+    /// Time since which the misses are almost never filled.
+    unfilled_since: Option<UnixTime>,
     /// The usual cost of all loads, and of those with a second reader. A shape may have many cheap
     /// keys, and a few popular ones that are expensive.
     cost_ms: u64,
@@ -56,7 +62,7 @@ impl Default for Record {
             is_tried: false,
             misses: 0,
             fills: 0,
-            unfilled_since_ms: None,
+            unfilled_since: None,
             cost_ms: (WAIT_MAX_MS - WAIT_MARGIN_MS) / WAITED_COSTS,
             contended_cost_ms: 0,
         }
@@ -69,11 +75,11 @@ impl Record {
     }
 
     /// Whether readers do not wait.
-    pub(super) fn has_stopped(&self, now_ms: u64) -> bool {
+    pub(super) fn has_stopped(&self, now: UnixTime) -> bool {
         // At a cold start, many keys are missed before the first load ends.
         let is_unfilled = self
-            .unfilled_since_ms
-            .is_some_and(|since_ms| since_ms + WAIT_MAX_MS <= now_ms);
+            .unfilled_since
+            .is_some_and(|since| since + WAIT_MAX <= now);
         self.credit == 0 || !self.is_tried && is_unfilled
     }
 
@@ -82,17 +88,17 @@ impl Record {
         (WAITED_COSTS * self.cost_ms.max(self.contended_cost_ms) + WAIT_MARGIN_MS).min(WAIT_MAX_MS)
     }
 
-    pub(super) fn add_miss(&mut self, now_ms: u64) {
+    pub(super) fn add_miss(&mut self, now: UnixTime) {
         self.misses += 1;
         if self.is_almost_never_filled() {
-            self.unfilled_since_ms.get_or_insert(now_ms);
+            self.unfilled_since.get_or_insert(now);
         }
     }
 
     pub(super) fn add_fill(&mut self, cost_ms: u64, is_contended: bool) {
         self.fills += 1;
         if !self.is_almost_never_filled() {
-            self.unfilled_since_ms = None;
+            self.unfilled_since = None;
         }
         let updated = |usual_ms: u64| {
             cost_ms

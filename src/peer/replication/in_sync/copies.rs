@@ -1,6 +1,7 @@
 //! First copies to the replicas that the plan adds, and the slots for which no replica has room.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::InSyncSets;
 use crate::replication::copy_batches::EndedBatch;
@@ -14,7 +15,7 @@ use larder_config::choices::EvictionPolicy;
 /// Concurrent first copies from this node.
 const COPIES_MAX: usize = 2;
 /// Time for which the plan avoids a node that has refused even a one-slot batch for lack of memory.
-const OUT_OF_MEMORY_MS: u64 = 10_000;
+const OUT_OF_MEMORY: Duration = Duration::from_secs(10);
 
 impl InSyncSets {
     /// Copies slots to replicas that should have them.
@@ -31,12 +32,12 @@ impl InSyncSets {
             free = free.without(replica.batches.current());
             // The plan must not go back to a full node while a long copy to another one runs.
             if !replica.batches.current().database_part().is_empty() {
-                for (_, until_ns) in self
+                for (_, until) in self
                     .out_of_memory
                     .iter_mut()
                     .filter(|(id, _)| **id != replica.process.id)
                 {
-                    *until_ns = hub.clock.mono_ns() + OUT_OF_MEMORY_MS * 1_000_000;
+                    *until = hub.clock.mono_time() + OUT_OF_MEMORY;
                 }
             }
         }
@@ -60,7 +61,7 @@ impl InSyncSets {
             if missing.intersects(&due) {
                 missing = missing.intersection(&due);
             }
-            let Some(slots) = replica.batches.begin(&missing, hub.clock.mono_ns()) else {
+            let Some(slots) = replica.batches.begin(&missing, hub.clock.mono_time()) else {
                 continue;
             };
             free = free.without(&slots);
@@ -83,15 +84,14 @@ impl InSyncSets {
         let Some(replica) = self.replicas.get_mut(&process) else {
             return;
         };
-        let now_ns = self.node.clock().mono_ns();
+        let now = self.node.clock().mono_time();
         // A refused batch is halved first. Only a node without room for a single slot is left out
         // of the plan.
         if matches!(batch.result, Err(TransferError::NoRoom)) && batch.slots.len() == 1 {
-            self.out_of_memory
-                .insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
+            self.out_of_memory.insert(process.id, now + OUT_OF_MEMORY);
             self.planned = None;
         }
-        replica.batches.end(process.id, batch, now_ns);
+        replica.batches.end(process.id, batch, now);
     }
 
     /// Tells the commands which slots get no new replica for lack of memory.

@@ -29,7 +29,7 @@ const FAILED_COMPARISONS_MAX: u32 = 3;
 /// Slots of one comparison.
 const COMPARED_SLOTS_MAX: usize = 512;
 /// Pause after a failed comparison.
-const COMPARISON_RETRY_MS: u64 = 500;
+const COMPARISON_RETRY: Duration = Duration::from_millis(500);
 
 impl Replica {
     /// Records the slots that commands have written while they had a detached copy.
@@ -92,7 +92,7 @@ impl InSyncSets {
                 .slots_where(|range| range.epoch > joined_at)
                 .intersection(&unlogged.continued);
             let attached = streams.slots(*process).union(&continued);
-            let is_stalled = || streams.is_stalled(*process, self.node.limits().stall_ns);
+            let is_stalled = || streams.is_stalled(*process, self.node.limits().stall);
             let liveness = match member {
                 Some(member) if !member.is_restarting() => Liveness::Running,
                 Some(_) if replica.published.is_empty() || !is_stalled() => Liveness::Stopping,
@@ -280,7 +280,7 @@ impl InSyncSets {
 async fn compare_slots(repair: Repair) -> Option<SlotSet> {
     let unrepaired = repair.after_restart().await;
     if unrepaired.is_none() {
-        sleep(Duration::from_millis(COMPARISON_RETRY_MS)).await;
+        sleep(COMPARISON_RETRY).await;
     }
     unrepaired
 }

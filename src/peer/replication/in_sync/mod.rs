@@ -26,6 +26,7 @@ use crate::replication::copy_batches::{CopyBatches, EndedBatch};
 use crate::replication::sender;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
+use larder_base::clock::{BootTime, MonoTime};
 use larder_base::invariant;
 use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
@@ -33,11 +34,11 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 
 /// Time between two checks while there is work, and between two proposals of this node.
-const PERIOD_MS: u64 = 100;
-/// Time without a new slot table before the replicas are planned, unless `PERIOD_MS` has passed. A
+const PERIOD: Duration = Duration::from_millis(100);
+/// Time without a new slot table before the replicas are planned, unless `PERIOD` has passed. A
 /// plan takes milliseconds. New tables come in bursts during hand-overs, whose paused clients would
 /// wait for each plan.
-const SETTLE_MS: u64 = 20;
+const SETTLE: Duration = Duration::from_millis(20);
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -63,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     _ = activity.changed() => {}
                 }
             }
-            sleep(Duration::from_millis(PERIOD_MS)).await;
+            sleep(PERIOD).await;
         };
         tokio::select! {
             biased;
@@ -92,17 +93,17 @@ struct InSyncSets {
     /// At most one for each replica, with the slots that may still differ; `None` if the comparison
     /// has failed.
     comparisons: JoinSet<(NodeProcess, Option<SlotSet>)>,
-    /// Nodes that the plan avoids, each until a time on the monotonic clock.
-    out_of_memory: BTreeMap<NodeId, u64>,
+    /// Nodes that the plan avoids, each until some time.
+    out_of_memory: BTreeMap<NodeId, MonoTime>,
     /// At most one.
     proposal: JoinSet<()>,
     /// Table version on which the last proposal was based.
     proposed_on: u64,
-    /// Time of the last proposal, on the monotonic clock.
-    proposed_ns: u64,
-    /// The last check for a long command, and the last one that found any, on the boot clock.
-    checked_ns: u64,
-    blocked_ns: u64,
+    /// Time of the last proposal.
+    proposed_at: MonoTime,
+    /// The last check for a long command, and the last one that found any.
+    checked_at: BootTime,
+    blocked_at: BootTime,
 }
 
 /// A node that replicates own slots, or should.
@@ -126,8 +127,8 @@ struct Replica {
     is_stalled: bool,
     /// It is stalled or silent, or has just responded slowly.
     is_slow: bool,
-    /// Last time at which it was not stalled, on the boot clock.
-    responsive_ns: u64,
+    /// Last time at which it was not stalled.
+    responsive_at: BootTime,
     batches: CopyBatches,
 }
 
@@ -146,7 +147,7 @@ impl Replica {
             failed_comparisons: 0,
             is_stalled: false,
             is_slow: false,
-            responsive_ns: 0,
+            responsive_at: BootTime::ZERO,
             batches: CopyBatches::default(),
         }
     }
@@ -198,9 +199,9 @@ impl InSyncSets {
             out_of_memory: BTreeMap::new(),
             proposal: JoinSet::new(),
             proposed_on: 0,
-            proposed_ns: 0,
-            checked_ns: 0,
-            blocked_ns: 0,
+            proposed_at: MonoTime::ZERO,
+            checked_at: BootTime::ZERO,
+            blocked_at: BootTime::ZERO,
         }
     }
 
@@ -229,24 +230,24 @@ impl InSyncSets {
             && self.replicas.iter().all(is_settled)
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a
+    /// Applies new slot tables until none has arrived for `SETTLE`, `PERIOD` has passed, or a
     /// write misses a copy.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
-        let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
+        let deadline = self.node.clock().mono_time() + PERIOD;
         let mut has_missed = false;
         loop {
             // Each way out passes here, because the next step needs the newest table. With an
             // earlier one, it would serve the slots that have just arrived without a log, and their
             // replies would wait for no replica (R16).
             let table = tables.borrow_and_update().clone();
-            if !self.follow_table(table) || has_missed || self.node.clock().mono_ns() >= deadline_ns
+            if !self.follow_table(table) || has_missed || self.node.clock().mono_time() >= deadline
             {
                 return;
             }
             tokio::select! {
                 biased;
                 () = self.node.hub().replication.wait_for_missed() => has_missed = true,
-                _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()) => {}
+                _ = timeout(SETTLE, tables.changed()) => {}
             }
         }
     }
@@ -362,9 +363,9 @@ impl InSyncSets {
     }
 
     fn step(&mut self) {
-        let now_ns = self.node.clock().mono_ns();
+        let now = self.node.clock().mono_time();
         let avoided = self.out_of_memory.len();
-        self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
+        self.out_of_memory.retain(|_, until| now < *until);
         // A plan takes milliseconds, so it is kept until the table or the avoided nodes change.
         if self.planned.is_none() || self.out_of_memory.len() < avoided {
             self.planned = Some(self.plan());
@@ -454,13 +455,13 @@ impl InSyncSets {
         let mut changed = SlotSet::default();
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
-            replica.is_stalled = streams.is_stalled(*process, limits.stall_ns);
-            replica.is_slow = streams.has_been_slow(*process, limits.slow_ns) || replica.is_stalled;
+            replica.is_stalled = streams.is_stalled(*process, limits.stall);
+            replica.is_slow = streams.has_been_slow(*process, limits.slow) || replica.is_stalled;
             if replica.is_slow {
                 self.node.suspicions().add_own(process.id);
             }
             if !replica.is_stalled {
-                replica.responsive_ns = self.node.clock().boot_ns();
+                replica.responsive_at = self.node.now();
             }
             let attached = streams.slots(*process);
             // Replies wait for this replica although it has lost a copy (R6). A new copy at once
@@ -470,7 +471,7 @@ impl InSyncSets {
                 .slots(CopyState::may_be_in_sync)
                 .is_subset(&attached)
             {
-                replica.batches.note_loss(self.node.clock().mono_ns());
+                replica.batches.note_loss(self.node.clock().mono_time());
             }
             let is_stalled = replica.is_stalled;
             replica.apply_by(

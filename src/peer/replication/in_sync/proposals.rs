@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{InSyncSets, PERIOD_MS, Replica};
+use super::{InSyncSets, PERIOD, Replica};
 use crate::replication::streams::ReplicaStreams;
 use crate::table_client::SubmitError;
 use larder_cluster::copies::{CopyEvent, CopyState};
@@ -15,7 +15,7 @@ use larder_cluster::slot_table::{Sickness, TableChange};
 
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
 /// second.
-const PERIOD_PER_MEMBER_MS: u64 = 50;
+const PERIOD_PER_MEMBER: Duration = Duration::from_millis(50);
 /// A shard that stays locked for this long has a long command.
 const LONG_COMMAND: Duration = Duration::from_millis(50);
 
@@ -24,7 +24,7 @@ impl InSyncSets {
     /// can join.
     pub(super) fn propose(&mut self) {
         self.check_for_long_command();
-        let now_ns = self.node.clock().mono_ns();
+        let now = self.node.clock().mono_time();
         let missed = self.node.hub().replication.missed();
         // The replicas of a withheld slot have its only keys, so they stay in sync even without a
         // stream (R18).
@@ -79,16 +79,16 @@ impl InSyncSets {
             }
         }
         changes.retain(|change| !change.slots.is_empty());
-        let period_ms = if is_urgent {
-            PERIOD_MS
+        let period = if is_urgent {
+            PERIOD
         } else {
-            PERIOD_PER_MEMBER_MS * self.table.members.len() as u64
+            PERIOD_PER_MEMBER * self.table.members.len() as u32
         };
         // Only one proposal is open at a time, because `proposed_on` has one version. A write that
         // has missed a copy waits for the proposal, so it skips the pause.
         if changes.is_empty()
             || !self.proposal.is_empty()
-            || missed.is_empty() && now_ns < self.proposed_ns + period_ms * 1_000_000
+            || missed.is_empty() && now < self.proposed_at + period
         {
             return;
         }
@@ -108,7 +108,7 @@ impl InSyncSets {
                 .to_ranges();
         }
         self.proposed_on = self.table.version;
-        self.proposed_ns = now_ns;
+        self.proposed_at = now;
         let node = Arc::clone(&self.node);
         let known = self.table.version;
         let change = TableChange::SetInSync {
@@ -138,15 +138,15 @@ impl InSyncSets {
         }
 
         let limits = node.limits();
-        let now_ns = node.clock().boot_ns();
+        let now = node.now();
         // The leader's probes do not show a long command, which stalls the streams of its node.
-        if now_ns < self.blocked_ns + limits.stall_ns {
+        if now < self.blocked_at + limits.stall {
             return false;
         }
 
         let is_cut = self.table.is_link_broken(node.id(), id);
-        let is_overdue = now_ns > replica.responsive_ns + 2 * limits.observation_ms * 1_000_000;
-        let stall_began_ns = replica.responsive_ns.saturating_sub(limits.stall_ns);
+        let is_overdue = now > replica.responsive_at + limits.observation.saturating_mul(2);
+        let stall_began = replica.responsive_at - limits.stall;
         match sickness(node.id()) {
             // Its slots can go around a broken link only without that replica.
             Some(Sickness::CutOff) => is_cut,
@@ -154,7 +154,7 @@ impl InSyncSets {
             Some(Sickness::Slow) => is_cut && is_overdue,
             // The leader finds nobody well or sick if it has no link to compare with, as with two
             // nodes. Replies must not wait for ever then.
-            None => node.suspicions().well_since_ns() >= Some(stall_began_ns) || is_overdue,
+            None => node.suspicions().well_since() >= Some(stall_began) || is_overdue,
         }
     }
 
@@ -166,11 +166,11 @@ impl InSyncSets {
         let is_blocked = self.replicas.values().any(|replica| replica.is_slow)
             && (0..keyspace.shards()).any(is_held);
 
-        let now_ns = self.node.clock().boot_ns();
-        if is_blocked || now_ns > self.checked_ns + self.node.limits().stall_ns / 2 {
-            self.blocked_ns = now_ns;
+        let now = self.node.now();
+        if is_blocked || now > self.checked_at + self.node.limits().stall / 2 {
+            self.blocked_at = now;
         }
-        self.checked_ns = now_ns;
+        self.checked_at = now;
     }
 
     fn log_lost_replicas(&self) {

@@ -18,10 +18,10 @@ use larder_store::transfer::journal::Checkpoint;
 use larder_store::value::digest::of_bytes;
 
 /// Time between two rounds. A node that returns also gets the keys of the last one before it left.
-const PERIOD_MS: u64 = 1_000;
+const PERIOD: Duration = Duration::from_secs(1);
 /// A new slot table begins a round after this time, because it may have a new replica that is
 /// about to stop.
-const AFTER_TABLE_MS: u64 = 50;
+const AFTER_TABLE: Duration = Duration::from_millis(50);
 /// Rounds after the last change, until the task rests. The first may not trim yet.
 const QUIET_ROUNDS: u32 = 2;
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             if quiet_rounds >= QUIET_ROUNDS {
                 let _ = activity.clone().changed().await;
             }
-            sleep(Duration::from_millis(PERIOD_MS)).await;
+            sleep(PERIOD).await;
         };
         tokio::select! {
             biased;
@@ -46,7 +46,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     return;
                 }
                 positions = None;
-                sleep(Duration::from_millis(AFTER_TABLE_MS)).await;
+                sleep(AFTER_TABLE).await;
             }
             () = next_round => {}
         }
@@ -71,7 +71,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Whether no node is likely to ask for what it has missed.
 fn is_whole(node: &Node, table: &SlotTable) -> bool {
     table.is_placed()
-        && !table.awaits_node(node.clock().wall_ms())
+        && !table.awaits_node(node.clock().unix_time())
         && table.misplaced_slots().is_empty()
         && table.under_replicated() == 0
         && !node.streams().copy_work().is_planned

@@ -50,13 +50,13 @@ const QUEUE_MAX: usize = 1024;
 /// Longest atomic batch: a value of the largest size, and the changes around it.
 const ATOMIC_BATCH_MAX_BYTES: usize = 1 << 30;
 /// Time between two requests for free memory.
-const PRESSURE_PERIOD_MS: u64 = 50;
+const PRESSURE_PERIOD: Duration = Duration::from_millis(50);
 /// Bytes of lost keys that are reported at a time. The copies of slots with further ones end.
 const MISSING_MAX_BYTES: usize = 64 * 1024;
 /// A stream without messages for this long has ended. An idle primary sends heartbeats.
-const STREAM_IDLE_MS: u64 = 10_000;
+const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// Longest time for which a request for the next response waits.
-pub(super) const RESPONSE_WAIT_MS: u64 = 1_000;
+pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The copies that this node has as a replica, by primary.
 pub struct ReplicaReceiver {
@@ -215,12 +215,9 @@ impl ReplicaReceiver {
     /// encodes it. `None` if there is none soon.
     pub(crate) async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
         let primary = self.primary(from)?;
-        timeout(
-            Duration::from_millis(RESPONSE_WAIT_MS),
-            primary.has_responded.notified(),
-        )
-        .await
-        .ok()?;
+        timeout(RESPONSE_WAIT, primary.has_responded.notified())
+            .await
+            .ok()?;
         let response = primary.response.lock().take()?;
         Some(message::encode(&response, &[]))
     }
@@ -230,7 +227,8 @@ impl ReplicaReceiver {
         primary: NodeId,
         slots: &[(u16, u16)],
     ) -> Result<RpcResponse, RequestRefused> {
-        if !self.hub.cluster.router.is_leased(self.hub.clock.boot_ns()) {
+        let now = self.hub.clock.boot_time();
+        if !self.hub.cluster.router.is_leased(now) {
             return Err("the new owner has no lease".into());
         }
         // Its own announcement may still be on its way. Nodes that stop together keep their slots.
@@ -491,24 +489,21 @@ impl ReplicaReceiver {
         let mut changes = self.ownership.subscribe_to_changes();
         // A long message may have the changes of one shard only, so each thread needs one.
         let batch_max = self.rpc.pool().threads().count();
-        let mut idle_ms = 0;
+        let mut idle = Duration::ZERO;
         let mut pressure_bytes = 0;
         let mut is_full = self.hub.is_full_as_replica();
 
         loop {
             // The primary of a full replica sends no changes, and must learn all the same when
             // there is room again.
-            let wait_ms = if pressure_bytes > 0 || is_full {
-                PRESSURE_PERIOD_MS
+            let wait = if pressure_bytes > 0 || is_full {
+                PRESSURE_PERIOD
             } else {
-                STREAM_IDLE_MS
+                STREAM_IDLE
             };
 
             let mut messages = Vec::new();
-            let receiving = timeout(
-                Duration::from_millis(wait_ms),
-                queue.recv_many(&mut messages, batch_max),
-            );
+            let receiving = timeout(wait, queue.recv_many(&mut messages, batch_max));
             let has_timed_out = tokio::select! {
                 biased;
                 received = receiving => received.is_err(),
@@ -522,13 +517,17 @@ impl ReplicaReceiver {
                 return;
             }
 
-            idle_ms = if has_timed_out { idle_ms + wait_ms } else { 0 };
+            idle = if has_timed_out {
+                idle + wait
+            } else {
+                Duration::ZERO
+            };
             // Without messages, a short timeout only reports the free memory again. In all other
             // cases the stream has ended: it was idle for too long, its queue has overflowed, or a
             // copy is lost.
             let result = if !messages.is_empty() {
                 self.apply_messages(&mut copies, from, &messages).await
-            } else if has_timed_out && idle_ms < STREAM_IDLE_MS {
+            } else if has_timed_out && idle < STREAM_IDLE {
                 Ok(())
             } else {
                 Err(None)
@@ -593,7 +592,7 @@ impl ReplicaReceiver {
 
     /// Ends copies without a stream of changes, unless the primary opens another one in time.
     async fn end_idle_copies(&self, primary: &Primary, stream: u64) {
-        sleep(Duration::from_millis(STREAM_IDLE_MS)).await;
+        sleep(STREAM_IDLE).await;
         // The lock keeps the next stream from opening before the copies have ended.
         let copies = primary.copies.lock().await;
         if copies.stream == stream {
@@ -682,7 +681,9 @@ impl ReplicaReceiver {
             .drain(..known.min(copies.missing.len()))
             .count() as u64;
 
-        let primary_ms = copies.clock.wall_ms(message.sent, self.hub.clock.boot_ns());
+        let primary_ms = copies
+            .clock
+            .wall_ms(message.sent, self.hub.clock.boot_time());
         let received_ms = self.hub.clock.wall_ms();
         for part in changesets::parts(&message.payload) {
             let ChangesetPart {

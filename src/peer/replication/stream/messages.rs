@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use super::{KEEPALIVE_MS, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
+use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
+use larder_base::clock::MonoTime;
 use larder_base::slot::Slot;
 use larder_store::keyspace::Keyspace;
 use larder_store::transfer::changeset::ChangesetReader;
@@ -21,7 +22,7 @@ impl Stream {
         &mut self,
         keyspace: &Keyspace,
         sealed: &[u64],
-        now_ns: u64,
+        now: MonoTime,
         payload: &mut Vec<u8>,
     ) -> bool {
         if !self.is_open || self.in_flight_bytes >= self.credit {
@@ -29,7 +30,7 @@ impl Stream {
         }
 
         let mut message = SentMessage {
-            sent_ns: now_ns,
+            sent_at: now,
             bytes: 0,
             changesets: Vec::new(),
         };
@@ -72,7 +73,7 @@ impl Stream {
                 None => self.count_applied(&message.changesets),
             }
             self.is_caught_up |= is_idle;
-            if !is_idle || now_ns < self.sent_ns + KEEPALIVE_MS * 1_000_000 {
+            if !is_idle || now < self.sent_at + KEEPALIVE {
                 return false;
             }
             // The message is a heartbeat, and its changesets have been counted above.
@@ -81,9 +82,9 @@ impl Stream {
 
         // A replica that had everything has not stalled, however long ago its last response was.
         if std::mem::take(&mut self.is_caught_up) {
-            self.progress_ns = now_ns;
+            self.progress_at = now;
         }
-        self.sent_ns = now_ns;
+        self.sent_at = now;
         message.bytes = payload.len() - start;
         self.in_flight_bytes += message.bytes;
         self.in_flight.push_back(message);
@@ -199,7 +200,7 @@ impl Stream {
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.
-    pub fn record_applied(&mut self, messages: u64, credit: usize, now_ns: u64) {
+    pub fn record_applied(&mut self, messages: u64, credit: usize, now: MonoTime) {
         let first = self.next_sequence - self.in_flight.len() as u64;
         // A response counts all messages of the stream, so it makes up for a lost one, and a
         // repeated one changes nothing.
@@ -208,10 +209,10 @@ impl Stream {
                 break;
             };
             self.in_flight_bytes -= message.bytes;
-            let wait_ns = now_ns.saturating_sub(message.sent_ns);
-            self.longest_wait_ns = self.longest_wait_ns.max(wait_ns);
+            let wait = now.since(message.sent_at);
+            self.longest_wait = self.longest_wait.max(wait);
             self.count_applied(&message.changesets);
-            self.progress_ns = now_ns;
+            self.progress_at = now;
             self.is_caught_up = self.in_flight.is_empty();
             self.is_excused = false;
         }

@@ -14,7 +14,9 @@ mod messages;
 mod tests;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use larder_base::clock::MonoTime;
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::keyspace::Keyspace;
@@ -25,7 +27,7 @@ use larder_store::transfer::changeset::ChangesetReader;
 pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other
 /// is gone.
-pub(crate) const KEEPALIVE_MS: u64 = 2_000;
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(2);
 
 /// What the attempts to open a stream have found out about its replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +50,7 @@ pub struct Stream {
     /// It has made no progress for so long that it may be suspended.
     pub(crate) is_silent: bool,
     /// The longest wait for a response since this was last reset.
-    pub(crate) longest_wait_ns: u64,
+    pub(crate) longest_wait: Duration,
     /// Number of the stream that is being opened; 0 if its request is outdated.
     pub opening: u64,
     /// Slots with a complete copy at the replica.
@@ -72,17 +74,17 @@ pub struct Stream {
     split_changeset: Option<(usize, ChangesetReader)>,
     /// The shard with which the next message begins.
     first_shard: usize,
-    /// Last time at which the replica had everything or made progress, on the monotonic clock.
-    pub progress_ns: u64,
+    /// Last time at which the replica had everything or made progress.
+    pub progress_at: MonoTime,
     /// Whether a pause of this node was left out since then.
     is_excused: bool,
     /// Changesets that the replica has not applied, one for each shard, and a time at which they
     /// were sealed already.
-    checkpoint: (Vec<u64>, u64),
+    checkpoint: (Vec<u64>, MonoTime),
     /// Whether the replica had everything when the last message was built or acknowledged.
     is_caught_up: bool,
-    /// Time of the last message, on the monotonic clock.
-    sent_ns: u64,
+    /// Time of the last message.
+    sent_at: MonoTime,
     /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
     applied: Vec<(u8, u64)>,
 }
@@ -104,8 +106,7 @@ struct ShardPosition {
 
 #[derive(Debug)]
 struct SentMessage {
-    /// On the monotonic clock.
-    sent_ns: u64,
+    sent_at: MonoTime,
     bytes: usize,
     /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges
     /// this message.
@@ -114,14 +115,14 @@ struct SentMessage {
 
 impl Stream {
     /// A stream without slots, which is not open.
-    pub fn new(incarnation: u64, shards: usize, now_ns: u64) -> Self {
+    pub fn new(incarnation: u64, shards: usize, now: MonoTime) -> Self {
         Self {
             incarnation,
             number: 0,
             is_open: false,
             reach: Reach::Connected,
             is_silent: false,
-            longest_wait_ns: 0,
+            longest_wait: Duration::ZERO,
             opening: 0,
             slots: SlotSet::default(),
             counted: SlotSet::default(),
@@ -134,11 +135,11 @@ impl Stream {
             known_missing: 0,
             split_changeset: None,
             first_shard: 0,
-            progress_ns: now_ns,
+            progress_at: now,
             is_excused: false,
-            checkpoint: (Vec::new(), now_ns),
+            checkpoint: (Vec::new(), now),
             is_caught_up: true,
-            sent_ns: now_ns,
+            sent_at: now,
             applied: Vec::new(),
         }
     }
@@ -275,16 +276,16 @@ impl Stream {
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
     /// calls are frequent.
-    pub(crate) fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
+    pub(crate) fn lag(&mut self, sealed: &[u64], now: MonoTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
         if self.has_applied(&self.checkpoint.0) {
             self.checkpoint = (
                 sealed.iter().map(|end| end.saturating_sub(1)).collect(),
-                now_ns,
+                now,
             );
         }
-        now_ns.saturating_sub(self.checkpoint.1)
+        now.since(self.checkpoint.1)
     }
 
     /// Whether changesets of a shard wait for a first copy.
@@ -335,21 +336,21 @@ impl Stream {
     /// Leaves out a pause of this node that has just ended, because it could not read the replica's
     /// responses. Without progress in between, a second pause counts: the replica may be dead, and
     /// this node slow.
-    pub(crate) fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
+    pub(crate) fn excuse(&mut self, paused_for: Duration, now: MonoTime) {
         if !std::mem::replace(&mut self.is_excused, true) {
             let times = self
                 .in_flight
                 .iter_mut()
-                .map(|message| &mut message.sent_ns);
-            for time in times.chain([&mut self.progress_ns, &mut self.checkpoint.1]) {
-                *time = now_ns.min(*time + paused_ns);
+                .map(|message| &mut message.sent_at);
+            for time in times.chain([&mut self.progress_at, &mut self.checkpoint.1]) {
+                *time = now.min(*time + paused_for);
             }
         }
     }
 
-    /// The time at which the oldest message without a response was sent, on the monotonic clock.
-    pub(crate) fn awaits_response_since(&self) -> Option<u64> {
-        self.in_flight.front().map(|message| message.sent_ns)
+    /// The time at which the oldest message without a response was sent.
+    pub(crate) fn awaits_response_since(&self) -> Option<MonoTime> {
+        self.in_flight.front().map(|message| message.sent_at)
     }
 
     /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have

@@ -1,9 +1,11 @@
 //! Tests of a stream, with a real log and a replica that only counts its changes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{KEEPALIVE_MS, MESSAGE_BYTES, Stream};
+use super::{KEEPALIVE, MESSAGE_BYTES, Stream};
 use crate::replication::changesets::{changes, parts};
+use larder_base::clock::MonoTime;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::db::{ExpiryUpdate, NewString};
@@ -12,7 +14,7 @@ use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 
 const CREDIT: usize = 4 * MESSAGE_BYTES;
-const SECOND_NS: u64 = 1_000_000_000;
+const SECOND: Duration = Duration::from_secs(1);
 
 /// A primary with one shard and two replicated slots. The replica of the stream has only the first
 /// one.
@@ -20,7 +22,7 @@ struct Scene {
     keyspace: Keyspace,
     stream: Stream,
     slots: [Slot; 2],
-    now_ns: u64,
+    now: MonoTime,
     /// Number of applied messages of the present stream.
     messages: u64,
     /// Changes that the replica has received, by slot.
@@ -35,7 +37,7 @@ impl Scene {
         let slots = ["a", "b"].map(|key| slot_of(key.as_bytes()));
         let numbers = slots.map(|slot| keyspace.shard_map().slot_in_shard(slot));
         let first = keyspace.lock(0).log_slots(&numbers);
-        let mut stream = Stream::new(1, 1, 0);
+        let mut stream = Stream::new(1, 1, MonoTime::ZERO);
         stream.hold(0, first);
         assert!(
             stream.join(&SlotSet::from_iter([slots[0]])),
@@ -50,7 +52,7 @@ impl Scene {
             keyspace,
             stream,
             slots,
-            now_ns: 0,
+            now: MonoTime::ZERO,
             messages: 0,
             received,
             applied: None,
@@ -84,7 +86,7 @@ impl Scene {
         let mut payload = Vec::new();
         let sequence = self.stream.next_sequence;
         self.stream
-            .next_message(&self.keyspace, &sealed, self.now_ns, &mut payload)
+            .next_message(&self.keyspace, &sealed, self.now, &mut payload)
             .then_some(())?;
         if !is_lost {
             assert_eq!(sequence, self.messages, "the messages are numbered");
@@ -106,8 +108,7 @@ impl Scene {
 
     /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
     fn acknowledge(&mut self) -> Option<u64> {
-        self.stream
-            .record_applied(self.messages, CREDIT, self.now_ns);
+        self.stream.record_applied(self.messages, CREDIT, self.now);
         self.stream.take_applied().last().map(|(_, number)| *number)
     }
 
@@ -246,13 +247,13 @@ fn long_changesets_are_split_and_wait_for_credit() {
 fn an_idle_stream_sends_signs_of_life() {
     let mut scene = Scene::new();
     assert_eq!(scene.send(false), None);
-    scene.now_ns = KEEPALIVE_MS * 1_000_000;
+    scene.now = MonoTime::ZERO + KEEPALIVE;
     assert_eq!(scene.send(false), Some(0));
-    scene.now_ns += SECOND_NS;
+    scene.now += SECOND;
     assert_eq!(scene.send(false), None, "there is no response yet");
     assert_eq!(
         scene.stream.awaits_response_since(),
-        Some(KEEPALIVE_MS * 1_000_000)
+        Some(MonoTime::ZERO + KEEPALIVE)
     );
 }
 
@@ -262,17 +263,17 @@ fn one_pause_of_the_primary_does_not_count() {
     for progresses in [true, false] {
         scene.write("a", 1);
         assert!(scene.send(false).is_some());
-        scene.now_ns += 5 * SECOND_NS;
-        scene.stream.excuse(5 * SECOND_NS, scene.now_ns);
-        assert_eq!(scene.stream.awaits_response_since(), Some(scene.now_ns));
-        assert_eq!(scene.stream.progress_ns, scene.now_ns);
+        scene.now += 5 * SECOND;
+        scene.stream.excuse(5 * SECOND, scene.now);
+        assert_eq!(scene.stream.awaits_response_since(), Some(scene.now));
+        assert_eq!(scene.stream.progress_at, scene.now);
         if progresses {
             assert!(scene.acknowledge().is_some());
         }
     }
-    let before = scene.stream.progress_ns;
-    scene.stream.excuse(5 * SECOND_NS, before + 5 * SECOND_NS);
-    assert_eq!(scene.stream.progress_ns, before);
+    let before = scene.stream.progress_at;
+    scene.stream.excuse(5 * SECOND, before + 5 * SECOND);
+    assert_eq!(scene.stream.progress_at, before);
 }
 
 #[test]

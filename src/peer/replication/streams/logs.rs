@@ -153,9 +153,9 @@ impl ReplicaStreams {
 
     /// Makes SETs of new keys wait while a replica that counts lags, or has lost its copy.
     fn update_lagging(&self, state: &mut StreamsState) {
-        let now_ns = self.hub.clock.mono_ns();
-        state.history.record(&state.sealed, now_ns);
-        let due = state.history.due_changesets(now_ns);
+        let now = self.hub.clock.mono_time();
+        state.history.record(&state.sealed, now);
+        let due = state.history.due_changesets(now);
 
         let is_backlog_long = state.backlog.iter().sum::<usize>()
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;

@@ -2,19 +2,21 @@
 //! the replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use super::{ReplicaStreams, StreamsState};
 use crate::replication::stream::Stream;
 use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
+use larder_base::clock::MonoTime;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::transfer::incoming::LostKey;
 
 /// A stream without a response for this long is opened again, because messages were lost.
-const RESPONSE_TIMEOUT_MS: u64 = 1_000;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ReplicaStreams {
     /// The signal that there may be changes to send. `None` once the stream has ended for good.
@@ -104,10 +106,10 @@ impl ReplicaStreams {
     pub(crate) fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
         let mut state = self.state.lock();
-        let now_ns = self.note_time(&mut state);
+        let now = self.note_time(&mut state);
 
         self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
-            let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
+            let is_overdue = |since: MonoTime| now > since + RESPONSE_TIMEOUT;
             // A message or its response may have been lost. The next stream finds out where to
             // continue.
             if stream.awaits_response_since().is_some_and(is_overdue) {
@@ -130,7 +132,7 @@ impl ReplicaStreams {
 
             out.clear();
             out.extend(message::encode(&request, &[]));
-            stream.next_message(keyspace, sealed, now_ns, out)
+            stream.next_message(keyspace, sealed, now, out)
         })
         .unwrap_or(false)
     }
@@ -193,7 +195,7 @@ impl ReplicaStreams {
             return;
         };
 
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         self.with_locked_stream(state, from, |(stream, _, wake)| {
             // A later stream numbers its messages from 0 again, so this response would acknowledge
             // messages that have not arrived.
@@ -213,7 +215,7 @@ impl ReplicaStreams {
                 // shows which.
                 stream.close();
             } else {
-                stream.record_applied(*messages, *credit as usize, now_ns);
+                stream.record_applied(*messages, *credit as usize, now);
             }
         });
     }

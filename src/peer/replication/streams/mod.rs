@@ -18,6 +18,7 @@ mod messages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::futures::Notified;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
@@ -25,6 +26,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 pub use self::logs::UnsealedShards;
 use crate::replication::lag::SealHistory;
 use crate::replication::stream::{Reach, Stream};
+use larder_base::clock::MonoTime;
 use larder_base::lock::OuterMutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -32,12 +34,12 @@ use larder_hub::Hub;
 use larder_store::shard_set::ShardSet;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
-const LAG_PER_STALL: u64 = 4;
+const LAG_PER_STALL: u32 = 4;
 /// A replica without progress counts as silent after this part of the time until it is stalled.
-const SILENCES_PER_STALL: u64 = 4;
+const SILENCES_PER_STALL: u32 = 4;
 /// Time between two steps from which this node counts as suspended. Unless the streams rest, it
 /// seals several times in it.
-const SUSPENDED_MS: u64 = 100;
+const SUSPENDED: Duration = Duration::from_millis(100);
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -79,8 +81,8 @@ struct StreamsState {
     awaited: SlotSet,
     /// Number of the latest stream or first copy.
     last_number: u64,
-    /// Time of the last step, on the monotonic clock.
-    seen_ns: u64,
+    /// Time of the last step.
+    seen_at: MonoTime,
 }
 
 impl StreamsState {
@@ -106,7 +108,7 @@ impl ReplicaStreams {
             logged: SlotSet::default(),
             awaited: SlotSet::default(),
             last_number: 0,
-            seen_ns: 0,
+            seen_at: MonoTime::ZERO,
         };
         Self {
             hub,
@@ -144,9 +146,9 @@ impl ReplicaStreams {
         }
         // The time of a rest is neither a suspension of this node nor a stall of a replica.
         if is_active {
-            state.seen_ns = self.hub.clock.mono_ns();
+            state.seen_at = self.hub.clock.mono_time();
             for (stream, _) in state.streams.values_mut() {
-                stream.progress_ns = state.seen_ns;
+                stream.progress_at = state.seen_at;
             }
         }
         self.is_active.send_replace(is_active);
@@ -154,24 +156,24 @@ impl ReplicaStreams {
 
     /// Returns the time. Leaves out the time in which this node was suspended, or all replicas
     /// would seem to be lost.
-    fn note_time(&self, state: &mut StreamsState) -> u64 {
-        let now_ns = self.hub.clock.mono_ns();
-        let paused_ns = now_ns.saturating_sub(std::mem::replace(&mut state.seen_ns, now_ns));
+    fn note_time(&self, state: &mut StreamsState) -> MonoTime {
+        let now = self.hub.clock.mono_time();
+        let paused_for = now.since(std::mem::replace(&mut state.seen_at, now));
         // Streams at rest take no steps, so a long time since the last one is no sign of a
         // suspension.
-        if paused_ns > SUSPENDED_MS * 1_000_000 && *self.is_active.borrow() {
+        if paused_for > SUSPENDED && *self.is_active.borrow() {
             for (stream, _) in state.streams.values_mut() {
-                stream.excuse(paused_ns, now_ns);
+                stream.excuse(paused_for, now);
             }
         }
-        now_ns
+        now
     }
 
     /// Ends the streams to all other processes than these, and returns those that have no stream
     /// yet.
     pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         let before = state.streams.len();
         state.streams.retain(|id, (stream, wake)| {
             let is_current = replicas.contains(&NodeProcess {
@@ -192,7 +194,7 @@ impl ReplicaStreams {
         let is_new = |replica: &&NodeProcess| !state.streams.contains_key(&replica.id);
         let added: Vec<NodeProcess> = replicas.iter().filter(is_new).copied().collect();
         for &NodeProcess { id, incarnation } in &added {
-            let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now_ns);
+            let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now);
             state.streams.insert(id, (stream, Arc::default()));
         }
         self.update_activity(&mut state);
@@ -330,19 +332,19 @@ impl ReplicaStreams {
 
     /// Whether a replica has made no progress for this long although there are changes, cannot be
     /// reached, or lags by `LAG_PER_STALL` times as long.
-    pub(crate) fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
+    pub(crate) fn is_stalled(&self, to: NodeProcess, limit: Duration) -> bool {
         let mut state = self.state.lock();
-        let now_ns = self.note_time(&mut state);
+        let now = self.note_time(&mut state);
         let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
             // A replica that has everything cannot make progress, and must not count as stalled for
             // that.
             if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
-                stream.progress_ns = now_ns;
+                stream.progress_at = now;
             }
-            let idle_ns = now_ns.saturating_sub(stream.progress_ns);
-            stream.is_silent = idle_ns > limit_ns / SILENCES_PER_STALL;
-            stream.lag_ns(sealed, now_ns) > LAG_PER_STALL * limit_ns
-                || idle_ns > limit_ns
+            let idle = now.since(stream.progress_at);
+            stream.is_silent = idle > limit / SILENCES_PER_STALL;
+            stream.lag(sealed, now) > LAG_PER_STALL * limit
+                || idle > limit
                 || stream.reach == Reach::Gone
         });
         is_stalled.unwrap_or(true)
@@ -350,9 +352,9 @@ impl ReplicaStreams {
 
     /// Whether a replica is silent, or one of its responses has taken longer than this since the
     /// last call.
-    pub(crate) fn has_been_slow(&self, to: NodeProcess, limit_ns: u64) -> bool {
+    pub(crate) fn has_been_slow(&self, to: NodeProcess, limit: Duration) -> bool {
         self.with_stream(to, |(stream, ..)| {
-            std::mem::take(&mut stream.longest_wait_ns) > limit_ns || stream.is_silent
+            std::mem::take(&mut stream.longest_wait) > limit || stream.is_silent
         })
         .unwrap_or(false)
     }
@@ -383,16 +385,16 @@ impl ReplicaStreams {
     }
 
     /// Age of the oldest change that a replica has not applied.
-    pub(crate) fn lag_ns(&self) -> u64 {
+    pub(crate) fn lag(&self) -> Duration {
         let StreamsState {
             streams, sealed, ..
         } = &mut *self.state.lock();
-        let now_ns = self.hub.clock.mono_ns();
+        let now = self.hub.clock.mono_time();
         streams
             .values_mut()
-            .map(|(stream, _)| stream.lag_ns(sealed, now_ns))
+            .map(|(stream, _)| stream.lag(sealed, now))
             .max()
-            .unwrap_or(0)
+            .unwrap_or_default()
     }
 
     /// Whether all replicas for which replies in these slots wait have the slots, and have applied

@@ -124,7 +124,9 @@ impl ImportTarget for LocalTarget<'_> {
     fn begin_snapshot(&mut self, _: bool) -> anyhow::Result<()> {
         let flush = [&["FLUSHALL", "ASYNC"], &["FUNCTION", "FLUSH"]]
             .map(|words| OwnedArgs::from_slices(words));
-        self.hub.persistence.begin_load(0, self.hub.clock.wall_ms());
+        self.hub
+            .persistence
+            .begin_load(0, self.hub.clock.unix_time());
         self.is_loading = true;
         self.run(&[Request {
             db: 0,

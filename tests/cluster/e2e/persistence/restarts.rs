@@ -326,7 +326,7 @@ fn the_status_shows_the_progress_of_a_restart() {
         ..Config::default()
     };
     let hub = larder::app::build(Arc::new(ConfigStore::new(config.clone(), None)));
-    hub.persistence.begin_load(1_000, hub.clock.wall_ms());
+    hub.persistence.begin_load(1_000, hub.clock.unix_time());
     hub.persistence.status().load.loaded_bytes = 250;
     let server = Server::start(Arc::clone(&hub), &config).expect("a server");
     for text in [status(0), status(2)] {

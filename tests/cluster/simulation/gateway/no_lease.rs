@@ -1,5 +1,6 @@
 //! The gateway of a node without a lease holds the requests for its own slots like all others.
 
+use larder::base::clock::millis;
 use larder::base::slot::slot_of;
 use larder::config::Config;
 
@@ -60,7 +61,7 @@ pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let gateway = scenario.survivors[0];
     let tag = scenario.tag_of(gateway);
-    let hold_ms = Config::default().gateway_hold_ms();
+    let hold_ms = millis(Config::default().gateway_hold());
     scenario.end_lease(4 * hold_ms);
     let node = scenario.world.hosts[gateway]
         .node()
