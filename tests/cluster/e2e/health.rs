@@ -7,7 +7,6 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use support::client::Client;
-use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::http;
 use support::program::larder_path;
