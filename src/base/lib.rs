@@ -9,7 +9,7 @@
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
 //! rules/   options for keys with a prefix    budget       the rules of memory
-//!                                            invariant    checks that a release makes, too
+//! sort/    one sort for all cold callers     invariant    checks that a release makes, too
 //! ```
 #![warn(unreachable_pub)]
 
@@ -28,5 +28,6 @@ pub mod os;
 pub mod rng;
 pub mod rules;
 pub mod slot;
+pub mod sort;
 pub mod text;
 pub mod version;

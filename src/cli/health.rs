@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::output::Output;
 use crate::target::{require_larder, with_address};
+use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::connection::{Fields, ServerConnection};
 use larder_client::endpoint::ServerTarget;
@@ -80,7 +81,7 @@ impl HealthInfo {
                 shortfalls.insert(id.to_owned(), shortfall);
             }
         }
-        members.sort_by_key(label);
+        members.cold_sort_by_key(label);
         Some(Self {
             report: HealthReport { health, members },
             client_address: fields.get("health_client_address").cloned(),

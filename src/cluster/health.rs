@@ -8,6 +8,7 @@ use super::id::NodeId;
 use crate::slot_set::SlotSet;
 use crate::slot_table::links::BrokenLink;
 use crate::slot_table::{Member, SlotTable};
+use larder_base::sort::ColdSort;
 use larder_base::text::{counted, counted_with_verb};
 
 /// Members that a reason names. It gives the number of the others.
@@ -344,7 +345,7 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
 /// The first of these texts in alphabetical order, each once, and the number of the others; `None`
 /// if there are none.
 fn listed(mut texts: Vec<String>, separator: &str) -> Option<String> {
-    texts.sort();
+    texts.cold_sort();
     texts.dedup();
     if texts.len() > NAMED_MAX {
         let others = texts.split_off(NAMED_MAX);

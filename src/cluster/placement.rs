@@ -14,6 +14,7 @@
 //! in 16,384 pieces.
 
 use larder_base::slot::SLOT_COUNT;
+use larder_base::sort::ColdSort;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
@@ -91,7 +92,7 @@ pub(crate) fn quotas(candidates: &[Candidate]) -> Vec<u32> {
     let mut order = ring_order(candidates);
     // The sort is stable, so equal remainders stay in ring order. More remainders are above zero
     // than slots are left.
-    order.sort_by_key(|&index| Reverse(share(index) % total));
+    order.cold_sort_by_key(|&index| Reverse(share(index) % total));
     for &index in &order[..left] {
         quota[index] += 1;
     }
@@ -101,7 +102,7 @@ pub(crate) fn quotas(candidates: &[Candidate]) -> Vec<u32> {
 /// Indices of the candidates in the order of their hashed ids.
 fn ring_order(candidates: &[Candidate]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..candidates.len()).collect();
-    order.sort_by_cached_key(|&index| (ring_position(&candidates[index].id), candidates[index].id));
+    order.cold_sort_by_key(|&index| (ring_position(&candidates[index].id), candidates[index].id));
     order
 }
 
@@ -169,7 +170,7 @@ fn release(table: &mut [u16], need: &[u32], mut ranges: Vec<Range<usize>>, mut s
     };
     let before = |table: &[u16], range: &Range<usize>| is_open(table, range.start.checked_sub(1));
     let after = |table: &[u16], range: &Range<usize>| is_open(table, Some(range.end));
-    ranges.sort_by_cached_key(|range| {
+    ranges.cold_sort_by_key(|range| {
         let touching = u8::from(before(table, range)) + u8::from(after(table, range));
         (Reverse(touching), range.len(), range.start)
     });
@@ -211,7 +212,7 @@ fn free_ranges(table: &[u16]) -> Vec<Range<usize>> {
         .filter(|(rank, _)| *rank == NO_OWNER)
         .map(|(_, range)| range)
         .collect();
-    free.sort_by_key(|range| (Reverse(range.len()), range.start));
+    free.cold_sort_by_key(|range| (Reverse(range.len()), range.start));
     free
 }
 

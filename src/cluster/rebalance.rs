@@ -16,6 +16,7 @@ use crate::slot_set::SlotSet;
 use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
+use larder_base::sort::ColdSort;
 
 /// Chooses the target of each slot, and new owners for the slots that no node serves and that need
 /// not wait.
@@ -177,7 +178,7 @@ fn slots_by_recency(targets: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
             _ => ranges.push((epoch, number..number + 1)),
         }
     }
-    ranges.sort_by_key(|(epoch, _)| Reverse(*epoch));
+    ranges.cold_sort_by_key(|(epoch, _)| Reverse(*epoch));
     ranges.into_iter().map(|(_, range)| range).collect()
 }
 

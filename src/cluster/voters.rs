@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::id::NodeId;
+use larder_base::sort::ColdSort;
 
 /// Member as a candidate for voting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,12 +39,12 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
         .iter()
         .filter(|member| current.contains(&member.id))
         .collect();
-    chosen.sort_by_key(|member| member.id);
+    chosen.cold_sort_by_key(|member| member.id);
     let mut spare: Vec<&VoterCandidate> = members
         .iter()
         .filter(|member| member.is_eligible && !current.contains(&member.id))
         .collect();
-    spare.sort_by_key(|member| member.id);
+    spare.cold_sort_by_key(|member| member.id);
 
     // Eligible members replace ineligible voters first.
     while let Some(at) = chosen.iter().position(|member| !member.is_eligible) {
@@ -85,7 +86,7 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
         chosen.extend(members.iter().min_by_key(|member| member.id));
     }
     let mut ids: Vec<NodeId> = chosen.iter().map(|member| member.id).collect();
-    ids.sort();
+    ids.cold_sort();
     ids
 }
 

@@ -12,6 +12,7 @@ use crate::redis::disk::{self, AppendOnly};
 use crate::redis::parameters::{Effect, effect};
 use crate::redis::{Dialect, network_defaults};
 use larder_base::limits::DATABASES_MAX;
+use larder_base::sort::ColdSort;
 
 /// The kind of place of a setting. A later variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -321,7 +322,7 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
         Vec::new()
     };
     let mut settings: Vec<&Setting> = defaults.iter().chain(settings).collect();
-    settings.sort_by_key(|setting| setting.source);
+    settings.cold_sort_by_key(|setting| setting.source);
     let lower_names = settings
         .iter()
         .map(|setting| setting.name.to_ascii_lowercase());

@@ -57,6 +57,7 @@ use super::id::{ClusterId, NodeId};
 use super::voters::voter_count;
 use larder_base::clock::BootTime;
 use larder_base::limits::{GOSSIP_SEED_PERIOD, PEER_BACKOFF};
+use larder_base::sort::ColdSort;
 
 /// Time after which a majority goes on without the missing nodes.
 pub const MISSING_NODES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -639,11 +640,12 @@ impl Bootstrap {
         // This node comes first, because it has the Raft log. Seeds follow, because every other
         // proposer would need their promise.
         let mut voters = promised.clone();
-        voters
-            .sort_by_key(|&(id, address, _)| (id != self.config.id, !seeds.contains(&address), id));
+        voters.cold_sort_by_key(|&(id, address, _)| {
+            (id != self.config.id, !seeds.contains(&address), id)
+        });
         voters.truncate(voter_count(promised.len()));
         let mut members: Vec<NodeId> = promised.iter().map(|&(id, ..)| id).collect();
-        members.sort_unstable();
+        members.cold_sort();
         self.done = true;
         self.chosen_voters = voters
             .into_iter()

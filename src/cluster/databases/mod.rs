@@ -23,6 +23,7 @@ use crate::slot_table::{
 };
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
+use larder_base::sort::ColdSort;
 
 /// The owner and the replicas for an unused database. The owner is `wanted`, or else the member
 /// with the fewest databases. `None` if there is no such member that accepts slots.
@@ -198,7 +199,7 @@ pub(super) fn place_replicas(
                 .min_by_key(rank)
                 .unwrap_or(NO_OWNER);
         }
-        placed[at].sort_unstable();
+        placed[at].cold_sort();
     }
     placed
 }

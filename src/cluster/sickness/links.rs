@@ -8,6 +8,7 @@ use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{BROKEN_LINKS_MAX, Link};
 use crate::slot_table::{Member, SlotTable};
 use larder_base::clock::BootTime;
+use larder_base::sort::ColdSort;
 
 /// Time for which a measurement counts. It is shorter than the leader's observation, so that a
 /// single slow round makes nobody sick.
@@ -122,7 +123,7 @@ impl MeasuredLinks {
         }
 
         let mut fastest = Vec::from_iter(fastest.into_values());
-        fastest.sort_unstable();
+        fastest.cold_sort();
         let typical = fastest.get(fastest.len() / 2).copied().unwrap_or_default();
         let limit = typical
             .saturating_mul(SLOW_FACTOR)

@@ -19,6 +19,7 @@ use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{Diagnosis, Link};
 use crate::slot_table::{Member, Sickness, SlotTable};
 use larder_base::clock::BootTime;
+use larder_base::sort::ColdSort;
 
 /// Shortest time for which a fault lasts before the leader records it.
 const OBSERVATION_MIN: Duration = Duration::from_secs(4);
@@ -158,7 +159,7 @@ impl Judge {
 
         // At the bound, a member that is sick now comes before one that has failed, or that waits
         // for its return.
-        sick.sort_by_key(|(is_suspect, member, _)| {
+        sick.cold_sort_by_key(|(is_suspect, member, _)| {
             (!member.is_present(), !is_suspect, !member.is_sick())
         });
         sick.truncate(sick_max(table));

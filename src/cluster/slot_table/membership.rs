@@ -13,6 +13,7 @@ use crate::placement::NO_OWNER;
 use larder_base::budget::MISSING_NODE_WAIT;
 use larder_base::clock::UnixTime;
 use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
+use larder_base::sort::ColdSort;
 
 /// Absent members that the table lists after their wait. It forgets the oldest first.
 const ABSENT_MAX: usize = 32;
@@ -132,7 +133,7 @@ impl SlotTable {
         self.cluster = cluster;
         self.replicas = replicas.min(REPLICAS_MAX as u8);
         self.members = members.iter().map(|member| self.joining(member)).collect();
-        self.members.sort_by_key(|member| member.id);
+        self.members.cold_sort_by_key(|member| member.id);
         self.members.dedup_by_key(|member| member.id);
         self.level = self.common_level();
         self.set_slots(&self.slots());
@@ -404,7 +405,7 @@ impl SlotTable {
         for member in self.members.iter().filter(|member| !member.is_awaited()) {
             lost.extend(member.absence.map(|absence| (absence, member.id)));
         }
-        lost.sort_by_key(|(absence, _)| (!absence.is_replaced, absence.version));
+        lost.cold_sort_by_key(|(absence, _)| (!absence.is_replaced, absence.version));
         let replaced = lost
             .iter()
             .filter(|(absence, _)| absence.is_replaced)

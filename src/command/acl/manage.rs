@@ -7,6 +7,7 @@ use crate::acl::{revocation, rules, sources};
 use crate::agreed::{self, Entries, Plan, Urgency};
 use crate::core::context::Cx;
 use crate::core::session::Closing;
+use larder_base::sort::ColdSort;
 use larder_hub::events::action::{Action, Cause};
 use larder_hub::security::reloads::Reloaded;
 use larder_hub::security::user::{DEFAULT_USER, User};
@@ -56,7 +57,7 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if names.contains(&DEFAULT_USER) {
         return Err(Error::Fixed("ERR The 'default' user cannot be removed"));
     }
-    names.sort_unstable();
+    names.cold_sort();
     names.dedup();
     let plan = |users: &UserSources| {
         Ok(names

@@ -15,6 +15,7 @@ use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use larder_base::os::{OS, OperatingSystem};
+use larder_base::sort::ColdSort;
 use larder_hub::clients::Client;
 use larder_hub::memory::allocator::{self, AllocatorBytes};
 use larder_resp::args::Args;
@@ -173,7 +174,7 @@ impl MemoryTotals {
                 }
             }
         });
-        sums.databases.sort_unstable();
+        sums.databases.cold_sort();
         sums
     }
 

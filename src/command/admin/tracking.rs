@@ -12,6 +12,7 @@ use crate::core::spec::rules::SentinelRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::invalidation::{collect_invalidations, send_invalidations};
 use larder_base::num::parse_i64;
+use larder_base::sort::ColdSort;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_hub::tracking::TrackingOptions;
@@ -205,7 +206,7 @@ fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> 
         .map(|prefix| (&**prefix, None))
         .chain(new)
         .collect();
-    sorted.sort_unstable();
+    sorted.cold_sort();
     match sorted
         .windows(2)
         .find(|pair| pair[1].0.starts_with(pair[0].0))

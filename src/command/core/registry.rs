@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use crate::core::context::Cx;
 use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_base::sort::ColdSort;
 use larder_base::text::same_bytes;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -168,7 +169,7 @@ impl CommandTable {
             .iter()
             .map(|command| command.spec.group)
             .collect();
-        groups.sort_unstable();
+        groups.cold_sort();
         groups.dedup();
         let mut page = String::new();
         for group in groups {

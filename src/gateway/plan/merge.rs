@@ -8,6 +8,7 @@ use std::fmt::Write;
 use super::transaction::{ReplySource, write_replies};
 use larder_base::num::parse_i64;
 use larder_base::rng::Rng;
+use larder_base::sort::ColdSort;
 use larder_hub::stats::usage::HOT_KEYS_MAX;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -185,7 +186,7 @@ fn hot_keys(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         }
     }
     let mut rates = Vec::from_iter(rates);
-    rates.sort_by_key(|(_, rate)| Reverse(*rate));
+    rates.cold_sort_by_key(|(_, rate)| Reverse(*rate));
     rates.truncate(HOT_KEYS_MAX);
     reply.array(rates.len());
     for (head, rate) in rates {

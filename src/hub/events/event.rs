@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use larder_base::clock::UnixTime;
+use larder_base::sort::ColdSort;
 
 /// Maximum number of events about nodes and their slots in the event log.
 const NODE_EVENTS_MAX: usize = 100;
@@ -124,10 +125,10 @@ pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
     let mut events: Vec<(usize, &Event)> = events.enumerate().collect();
     // Several nodes record the same event. One that has missed a slot table has fewer details, so
     // the longest text stays.
-    events.sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
+    events.cold_sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
     let mut ids = HashSet::new();
     events.retain(|&(_, event)| ids.insert(&event.id));
-    events.sort_by_key(|&(position, event)| Reverse((event.at_ms, position)));
+    events.cold_sort_by_key(|&(position, event)| Reverse((event.at_ms, position)));
     let mut kept: HashMap<Option<EventKind>, usize> = HashMap::new();
     let mut merged = Vec::new();
     for (_, event) in events {

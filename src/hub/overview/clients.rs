@@ -9,6 +9,7 @@ use crate::clients::flag;
 use crate::overview::keys::ROWS_MAX;
 use crate::overview::model::BusyClient;
 use larder_base::clock::{UnixTime, millis};
+use larder_base::sort::ColdSort;
 use larder_base::text::printable;
 
 /// The rates of clients are those since the previous report, unless that is older than this. Then
@@ -49,7 +50,7 @@ impl ClientRates {
             rates.push(((new_commands * 1000 + period_ms / 2) / period_ms, client));
         }
         rates.retain(|(per_second, _)| *per_second > 0);
-        rates.sort_by_key(|(per_second, client)| (Reverse(*per_second), client.id));
+        rates.cold_sort_by_key(|(per_second, client)| (Reverse(*per_second), client.id));
         let mut busiest = Vec::new();
         for (per_second, client) in rates.into_iter().take(ROWS_MAX) {
             let labels = client.labels();

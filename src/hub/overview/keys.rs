@@ -13,6 +13,7 @@ use crate::overview::model::{HotKey, LargeKey, PrefixRow};
 use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
 use larder_base::rng::Rng;
+use larder_base::sort::ColdSort;
 use larder_base::text::printable;
 use larder_store::curve::forecast::{Obstacle, Prediction};
 use larder_store::index::census::SampledEntry;
@@ -217,12 +218,12 @@ fn prefix_rows(hub: &Hub, mut sizes: BTreeMap<KeyName, PrefixRow>) -> Vec<Prefix
 /// misses.
 pub fn main_prefixes(mut rows: Vec<PrefixRow>) -> Vec<PrefixRow> {
     rows.retain(|row| row.keys > 0 || row.misses > 0);
-    rows.sort_by_key(|row| Reverse((row.bytes, row.misses)));
+    rows.cold_sort_by_key(|row| Reverse((row.bytes, row.misses)));
     let mut others = rows.split_off(rows.len().min(LARGEST_PREFIXES_MAX));
-    others.sort_by_key(|row| Reverse(row.misses));
+    others.cold_sort_by_key(|row| Reverse(row.misses));
     others.truncate(MISSED_PREFIXES_MAX);
     others.retain(|row| row.misses > 0);
-    others.sort_by_key(|row| Reverse(row.bytes));
+    others.cold_sort_by_key(|row| Reverse(row.bytes));
     rows.extend(others);
     rows
 }

@@ -4,6 +4,7 @@
 //! a hash table. A new name replaces the rarest one of its bucket, and inherits its count as a
 //! possible error. So a name stays if it has more than a quarter of its bucket's occurrences.
 
+use larder_base::sort::ColdSort;
 use smallvec::SmallVec;
 
 /// Names in one bucket.
@@ -85,7 +86,7 @@ impl<T: Clone + Default> TopNames<T> {
             .filter(|counted| counted.count > 0)
             .cloned()
             .collect();
-        all.sort_by_key(|counted| std::cmp::Reverse(counted.count));
+        all.cold_sort_by_key(|counted| std::cmp::Reverse(counted.count));
         all
     }
 }

@@ -16,6 +16,7 @@ use metrics_exporter_prometheus::{LabelSet, PrometheusBuilder};
 
 use crate::exporter::catalog::{Kind, Metric};
 use crate::exporter::series::{Histogram, Series, Value};
+use larder_base::sort::ColdSort;
 
 /// The origin of a series, which Prometheus's recorder ignores.
 const METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -63,7 +64,7 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
         .replace("_total gauge\n", "_total counter\n");
     // Its order changes with each scrape. An empty line follows each metric.
     texts.extend(recorded.split_terminator("\n\n").map(with_sorted_lines));
-    texts.sort_unstable();
+    texts.cold_sort();
     texts.concat()
 }
 
@@ -131,7 +132,7 @@ fn write_histogram(text: &mut String, key: &Key, histogram: &Histogram) {
 /// Sorts the lines of one metric. `# HELP` and `# TYPE` sort before every name.
 fn with_sorted_lines(text: &str) -> String {
     let mut lines: Vec<&str> = text.split('\n').collect();
-    lines.sort_unstable();
+    lines.cold_sort();
     lines.join("\n") + "\n"
 }
 

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use larder_base::clock::UnixTime;
 use larder_base::limits::CLUSTER_NODES_SUPPORTED;
+use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, printable, size};
 use larder_cluster::forecast::{SPREAD_OVER_ZONES, Situation};
 use larder_config::Config;
@@ -138,7 +139,7 @@ pub(crate) fn run(
         cluster.and_then(|cluster| check_size(cluster.table.members.len())),
     ];
     let mut checks: Vec<Check> = results.into_iter().flatten().collect();
-    checks.sort_by_key(|check| check.is_ok);
+    checks.cold_sort_by_key(|check| check.is_ok);
     checks
 }
 
@@ -241,7 +242,7 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     };
     let mut values: Vec<(&str, Vec<&str>)> = values.into_iter().collect();
     // The rarest value is the likely mistake.
-    values.sort_by_key(|(_, names)| names.len());
+    values.cold_sort_by_key(|(_, names)| names.len());
     let shown: Vec<String> = values
         .iter()
         .map(|(value, names)| format!("{value} on {}", list(names)))

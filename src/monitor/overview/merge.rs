@@ -9,6 +9,7 @@ use crate::overview::checks::{self, CheckedNode};
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
+use larder_base::sort::ColdSort;
 use larder_cluster::forecast::{Obstacle, Situation};
 use larder_cluster::health::Health;
 use larder_cluster::id::NodeId;
@@ -209,7 +210,7 @@ fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec
         });
     }
     // The length comes first, so that `cache-10` follows `cache-9`.
-    rows.sort_by_cached_key(|row| (row.name.len(), row.name.clone(), row.id.clone()));
+    rows.cold_sort_by_key(|row| (row.name.len(), row.name.clone(), row.id.clone()));
     rows
 }
 
@@ -249,7 +250,7 @@ fn greatest<T: Clone>(
     value: fn(&T) -> u64,
 ) -> Vec<T> {
     let mut rows: Vec<&T> = reports.iter().copied().flat_map(rows_of).collect();
-    rows.sort_by_key(|row| Reverse(value(row)));
+    rows.cold_sort_by_key(|row| Reverse(value(row)));
     rows.into_iter().take(ROWS_MAX).cloned().collect()
 }
 

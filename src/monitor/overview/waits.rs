@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::overview::advice::rule_prefix;
+use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, printable};
 use larder_hub::Hub;
 use larder_hub::cache::key_shapes::STOPPED_SHAPES_MAX;
@@ -65,7 +66,7 @@ pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow>
         }
     }
     let mut sums: Vec<WaitRow> = sums.into_values().collect();
-    sums.sort_by_key(|row| Reverse((row.timed_out_wait_ms, row.stopped_shapes.len())));
+    sums.cold_sort_by_key(|row| Reverse((row.timed_out_wait_ms, row.stopped_shapes.len())));
     sums.truncate(ROWS_MAX);
     sums
 }

@@ -37,6 +37,7 @@ use larder_base::limits::{
 };
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
+use larder_base::sort::ColdSort;
 use larder_cluster::id::{ClusterId, NodeId};
 
 /// Maximum number of chitchat restarts in a process. The number of the restart is part of
@@ -518,7 +519,7 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
         .map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
     // A process with a new address or restarted gossip appears several times for a while. A
     // duplicate node that has exited must not hide the member.
-    peers.sort_by_key(|(generation, peer)| {
+    peers.cold_sort_by_key(|(generation, peer)| {
         (is_own(peer), peer.alive, peer.incarnation, *generation)
     });
     for (_, peer) in peers {

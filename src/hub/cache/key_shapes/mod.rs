@@ -30,6 +30,7 @@ use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
+use larder_base::sort::ColdSort;
 
 const BUCKETS: usize = 256;
 const WAYS: usize = 16;
@@ -208,7 +209,7 @@ impl KeyShapes {
         for bucket in &self.buckets {
             entries.extend(bucket.lock().iter().filter(matters).cloned());
         }
-        entries.sort_by_key(|entry| std::cmp::Reverse(entry.uses));
+        entries.cold_sort_by_key(|entry| std::cmp::Reverse(entry.uses));
         let mut rows: BTreeMap<(usize, Name), PrefixWaits> = BTreeMap::new();
         for Entry {
             name,
@@ -233,7 +234,7 @@ impl KeyShapes {
             }
         }
         let mut rows: Vec<PrefixWaits> = rows.into_values().collect();
-        rows.sort_by_key(|row| {
+        rows.cold_sort_by_key(|row| {
             std::cmp::Reverse((row.counts.timed_out_wait_ms, row.stopped_shapes.len()))
         });
         rows
