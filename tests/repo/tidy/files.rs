@@ -18,6 +18,7 @@ const TOP_LEVEL: &[&str] = &[
     ".cargo",
     ".ci",
     ".git-blame-ignore-revs",
+    ".gitattributes",
     ".clippy.toml",
     ".deny.toml",
     ".dockerignore",

@@ -12,6 +12,7 @@ mod features;
 mod files;
 mod graph;
 mod handbook;
+mod line_ends;
 #[allow(dead_code, reason = "other test programs use the rest")]
 #[path = "../../support/pages.rs"]
 mod pages;
