@@ -49,13 +49,23 @@ COPY . /
 WORKDIR /data
 VOLUME /data
 
+FROM ${RUST_IMAGE} AS outline
+WORKDIR /source
+COPY . .
+RUN docker/outline /outline
+
 FROM ${RUST_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends jq
 WORKDIR /source
+# The dependencies have a layer of their own, which later builds reuse until a Cargo.toml, Cargo.lock or docker/build
+# changes. A cache mount would need BuildKit, which docker-compose 1.29 does not use by default.
+COPY --from=outline /outline .
+RUN docker/build --compile
 # The context has no repository to ask; `larder --version` shows it.
 ARG BUILD_COMMIT
 COPY . .
-RUN docker/build --binary --into /out
+# Cargo goes by the times of the files. Without `touch`, it would keep the outline's empty crates, which are newer.
+RUN find src -type f -exec touch {} + && docker/build --binary --into /out
 
 FROM common
 COPY --from=build /out/rootfs /

@@ -1,5 +1,6 @@
-//! Each builder gets through the Dockerfile, and `.dockerignore` leaves in what cargo needs. The
-//! compilation itself pulls an image and takes long, so only the public workflow runs it.
+//! Each builder gets through the Dockerfile and reuses its layer of dependencies, and
+//! `.dockerignore` leaves in what cargo needs. The compilation itself pulls an image and takes
+//! long, so only the public workflow runs it.
 
 use std::process::Command;
 use support::docker::{IMAGE, build_with, with_engine};

@@ -208,7 +208,7 @@ fn workflows_and_scripts_pass_their_linters() {
             .args(workflows)
             .current_dir(in_repository("")),
     );
-    let scripts = ".cargo/check-tools .ci/run docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/{run,last-release,ops/release/arm64}";
+    let scripts = ".cargo/check-tools .ci/run docker/{build,outline,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/{run,last-release,ops/release/arm64}";
     output_of(&mut bash(
         &in_repository(""),
         &format!("shellcheck {scripts}"),
