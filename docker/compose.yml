@@ -2,7 +2,8 @@
 #
 #     docker compose -f docker/compose.yml up -d
 #
-# Clients connect to 127.0.0.1:6380. Caches use `/0`, queues use `/1`.
+# Clients connect to 127.0.0.1:6380. In the URL, `/1` behaves like one Redis. Use it for queues,
+# for rate limiters, and when in doubt. `/0` spreads a plain cache over all nodes.
 # The live page is at http://127.0.0.1:9380/.
 # `--profile monitoring` before `up` adds Prometheus at port 9090 and Grafana at port 3000.
 #
