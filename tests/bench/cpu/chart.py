@@ -37,6 +37,7 @@ def draw(report):
         text(LEFT - GAP, TOP - 22, "Larder", "end", "title"),
         text(MARGIN, bottom + 30, method),
         text(MARGIN, bottom + 30 + NOTE_STEP, "Gateway: all processes of three nodes, beside nutcracker with three servers. No side has replicas."),
+        text(MARGIN, bottom + 30 + 2 * NOTE_STEP, "With replicas, as by default, a Larder cluster takes several times the CPU time of Redis Cluster with replicas."),
     ]
     for at, (kind, words) in enumerate(LEGEND.items()):
         x = MARGIN + 160 * at
@@ -54,4 +55,4 @@ def draw(report):
     for column, peer in enumerate(peers):
         x = LEFT + column * column_step + NUMBER_WIDTH
         parts += [text(x - 30, TOP - 22, escape(peer), kind="title"), line(x + unit, TOP - 16, x + unit, bottom - 16, "limit")]
-    return document(WIDTH, bottom + 46 + NOTE_STEP, parts)
+    return document(WIDTH, bottom + 46 + 2 * NOTE_STEP, parts)
