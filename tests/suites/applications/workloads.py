@@ -52,7 +52,7 @@ class Workload(contextlib.ExitStack):
 
     def call(self, *words):
         print(*words, file=self.caller.stdin, flush=True)
-        # Lettuce has a timeout of a minute, and redis-py has none.
+        # Lettuce has a timeout of a minute.
         has_answered, _, _ = select.select([self.caller.stdout], [], [], 2 * LIMIT_SECONDS)
         if not has_answered or not (line := self.caller.stdout.readline()):
             raise RuntimeError(f"the caller of {self.name} hangs or has ended; set LARDER_TEST_LOGS to see its log")
