@@ -209,7 +209,8 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
         text += &format!("  {command:<39}  # {effect}\n");
     }
     text += &format!(
-        "\nCaches use redis://127.0.0.1:{port}/0, queues use redis://127.0.0.1:{port}/1.\n"
+        "\nredis://127.0.0.1:{port}/1 behaves like one Redis. Use it for queues, rate limiters, and when in doubt.\n\
+         redis://127.0.0.1:{port}/0 spreads a plain cache over all nodes.\n"
     );
     if !args.no_traffic {
         text += "A made-up shop caches more pages, products and users than would fit without compression.\n";
