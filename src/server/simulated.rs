@@ -1,7 +1,8 @@
-//! A server without threads or listeners, for the simulation. Its worker, connections and gateway
-//! are those of [`Server`](super::Server).
+//! A server without threads or listeners, for the simulation. Its workers, connections and
+//! gateway are those of [`Server`](super::Server).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 
 use tokio::sync::{mpsc, watch};
@@ -17,64 +18,71 @@ use larder_hub::Hub;
 use larder_hub::clients::NewClient;
 use larder_net::transport::ByteStream;
 
-/// Serves the links of other nodes, and each of `clients` as a connection to the gateway, until
-/// that channel is closed.
+/// The connections that wait at a port to be accepted.
+pub type Backlog = mpsc::Receiver<Box<dyn ByteStream>>;
+
+/// Serves the links of other nodes, and the connections of both ports, until a backlog is closed.
 ///
-/// The hub must have one worker, whose tasks go to the current `LocalSet`. The work of the timer
-/// thread is left to the caller.
-pub async fn serve(hub: Arc<Hub>, mut clients: mpsc::Receiver<Box<dyn ByteStream>>) {
-    let (sender, queue) = mpsc::channel(HANDOFF_MAX);
-    let workers: Arc<[WorkerHandle]> = Arc::new([WorkerHandle::new(sender)]);
-    // The worker stops when this sender is dropped.
+/// The tasks of all workers go to the current `LocalSet`. The work of the timer thread is left to
+/// the caller.
+pub async fn serve(hub: Arc<Hub>, mut client_port: Backlog, mut gateway_port: Backlog) {
+    let channels = hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX));
+    let (senders, queues): (Vec<_>, Vec<_>) = channels.unzip();
+    let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
+    // The workers stop when this sender is dropped.
     let stop = watch::Sender::new(false);
-    spawn_local(worker::serve(WorkerConfig {
-        index: 0,
-        hub: Arc::clone(&hub),
-        workers: Arc::clone(&workers),
-        queue,
-        resumed: sync_channel(1).0,
-        stop: stop.subscribe(),
-        threads: Arc::new(Threads::new(Arc::clone(&hub))),
-        inherited: InheritedState::default(),
-    }));
+    for (index, queue) in queues.into_iter().enumerate() {
+        spawn_local(worker::serve(WorkerConfig {
+            index,
+            hub: Arc::clone(&hub),
+            workers: Arc::clone(&workers),
+            queue,
+            resumed: sync_channel(1).0,
+            stop: stop.subscribe(),
+            threads: Arc::new(Threads::new(Arc::clone(&hub))),
+            inherited: InheritedState::default(),
+        }));
+    }
+
     let links = hub.cluster.gateway_links.listen();
     spawn_local(Acceptor::new(Arc::clone(&hub), Arc::clone(&workers)).run_links(links));
-    let acceptor = Acceptor::new(Arc::clone(&hub), workers);
+
+    let acceptor = Acceptor::new(Arc::clone(&hub), Arc::clone(&workers));
     let mut fence = hub.cluster.fences.own();
     loop {
-        // The channel stands for the backlog of the gateway's listener (R21).
-        let accepted = tokio::select! {
+        // The gateway's backlog is closed with its fence, like that of its listener (R21).
+        let (accepted, kind) = tokio::select! {
             biased;
             () = fence.wait_until_closed() => {
                 fence = hub.cluster.fences.own();
-                while clients.try_recv().is_ok() {}
+                while gateway_port.try_recv().is_ok() {}
                 continue;
             }
-            accepted = clients.recv() => accepted,
+            accepted = gateway_port.recv() => (accepted, ListenerKind::Gateway),
+            accepted = client_port.recv() => (accepted, ListenerKind::Main),
         };
         let Some(stream) = accepted else { return };
 
+        // As at a listener, it goes to the worker with the fewest, and ties are decided in turn.
+        let worker = (0..workers.len())
+            .map(|step| (hub.clients.accepted() as usize + step) % workers.len())
+            .min_by_key(|index| workers[*index].connections.load(Ordering::Relaxed))
+            .unwrap_or(0);
         let new = NewClient {
+            worker,
             now: hub.clock.unix_time(),
             ..NewClient::default()
         };
-        let Some(client) = hub
-            .clients
-            .register(new, hub.config.load().maxclients as usize)
-        else {
+        let limit = hub.config.load().maxclients as usize;
+        let Some(client) = hub.clients.register(new, limit) else {
             continue;
         };
-        let socket = AcceptedSocket::Simulated(stream);
-        let origin = HandoffOrigin::Accepted(ListenerKind::Gateway, Some(fence.clone()));
-        acceptor
-            .send_to_worker(
-                0,
-                Handoff {
-                    socket,
-                    client,
-                    origin,
-                },
-            )
-            .await;
+        let fence = (kind == ListenerKind::Gateway).then(|| fence.clone());
+        let handoff = Handoff {
+            socket: AcceptedSocket::Simulated(stream),
+            client,
+            origin: HandoffOrigin::Accepted(kind, fence),
+        };
+        acceptor.send_to_worker(worker, handoff).await;
     }
 }

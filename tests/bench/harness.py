@@ -110,10 +110,10 @@ class Server:
 
 @contextlib.contextmanager
 def larder_cluster(program, *flags, wrapper=(), machines=ON_LOOPBACK):
-    """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
+    """One node for each machine. They serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
     cluster_ports = [reserve_port() for _ in machines]
     seeds = [f"{machine.host if machine else Server.host}:{port}" for machine, port in zip(machines, cluster_ports)]
-    formation = ["--cluster-seeds", " ".join(seeds), "--cluster-bootstrap-expect", 3]
+    formation = ["--cluster-seeds", " ".join(seeds), "--cluster-bootstrap-expect", len(machines)]
     with contextlib.ExitStack() as stack:
         nodes = []
         for machine, cluster_port in zip(machines, cluster_ports):
@@ -124,5 +124,5 @@ def larder_cluster(program, *flags, wrapper=(), machines=ON_LOOPBACK):
             node.gateway_port, node.metrics_port = gateway_port, metrics_port
             nodes.append(stack.enter_context(node))
         for node in nodes:
-            subprocess.run([program, "cluster", "wait", "-h", node.host, "-p", str(node.port), "--size", "3"], stdout=subprocess.DEVNULL, check=True)
+            subprocess.run([program, "cluster", "wait", "-h", node.host, "-p", str(node.port), "--size", str(len(nodes))], stdout=subprocess.DEVNULL, check=True)
         yield nodes

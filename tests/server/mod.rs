@@ -21,5 +21,6 @@ mod pipelines;
 mod protocol;
 mod redis_names;
 mod shutdown;
+mod stalls;
 mod support_selftest;
 mod workers;

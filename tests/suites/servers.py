@@ -20,8 +20,10 @@ FIRST_NODES = [1, 2, 3]
 WAIT_SECONDS = 120
 SECONDS_BETWEEN_REPLACEMENTS = 5
 DEBUG = ["--enable-debug-command", "local"]
+# One worker would hide the faults of order between connections.
+TWO_WORKERS = ["--threads", 2]
 # Redis does not evict by default, and some applications check that.
-LARDER_FLAGS = [*DEBUG, "--metrics-port", 0, "--maxmemory-policy", "noeviction"]
+LARDER_FLAGS = [*DEBUG, *TWO_WORKERS, "--metrics-port", 0, "--maxmemory-policy", "noeviction"]
 # A node that is slow on a busy machine must not fail over.
 PATIENT = ["--cluster-node-timeout", 30_000, "--cluster-linger", 0]
 

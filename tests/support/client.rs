@@ -6,6 +6,7 @@
 use super::frame::Frame;
 use super::line;
 use super::reply_schema;
+use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io::{BufReader, ErrorKind, Result, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -224,6 +225,13 @@ impl Client {
     pub fn shutdown_write(&self) {
         // An error means that the server closed the connection first.
         let _ = self.stream.shutdown(Shutdown::Write);
+    }
+
+    /// Ends the connection with a reset. Dropping the client ends it in the orderly way.
+    pub fn reset(self) {
+        SockRef::from(&self.stream)
+            .set_linger(Some(Duration::ZERO))
+            .expect("set a linger time");
     }
 }
 

@@ -6,8 +6,8 @@
 //!
 //! The nodes are patient, so that a busy machine does not look like a failure, and they do not
 //! linger. A test whose subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`].
-//! All other settings are the defaults. Those of `threads` and `maxmemory` follow the machine, so a
-//! test that depends on one of them sets it.
+//! Each node has two workers. All other settings are the defaults. That of `maxmemory` follows the
+//! machine, so a test that depends on it sets it.
 
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
@@ -15,6 +15,7 @@ use super::frame::Frame;
 use super::namespaces::Network;
 use super::port::LoopbackNet;
 use super::program::larder_path;
+use super::server::TWO_WORKERS;
 use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::{HashMap, HashSet};
 use std::env;
@@ -353,6 +354,7 @@ impl Cluster {
                 "--cluster-bootstrap-expect",
                 &expect.to_string(),
             ])
+            .args(TWO_WORKERS)
             .args(super::compression::flags(&self.flags))
             // Only clients that poll the slot table need it.
             .args(["--cluster-join-delay", "0"])

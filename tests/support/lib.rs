@@ -40,6 +40,7 @@ pub mod program;
 pub mod reply_schema;
 pub mod sample_data;
 pub mod server;
+pub mod stalls;
 pub mod systemd;
 pub mod tls;
 pub mod tool;

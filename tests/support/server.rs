@@ -21,6 +21,9 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const EXIT_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two checks of a condition.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// One worker would hide the faults of order between connections. The flags of a test come later,
+/// so they prevail.
+pub(super) const TWO_WORKERS: [&str; 2] = ["--threads", "2"];
 
 pub struct Server {
     child: Child,
@@ -32,13 +35,13 @@ pub struct Server {
 impl Server {
     /// Starts the server under test (`LARDER_TEST_SERVER`, else our own binary) with these flags,
     /// and waits until it answers. Panics with the server's output if it does not start. All other
-    /// settings are the defaults, except for the ports and `enable-debug-command`.
+    /// settings are the defaults, except for the ports, `enable-debug-command` and two `threads`.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
         let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| larder_path().to_owned());
         let is_ours = program == larder_path();
         let added = if is_ours {
-            compression::flags(flags)
+            [TWO_WORKERS.to_vec(), compression::flags(flags)].concat()
         } else {
             Vec::new()
         };

@@ -169,7 +169,8 @@ fn a_gateway_stays_within_a_small_container_on_a_large_host() {
         let containers: Option<Vec<Container>> =
             (0..3).map(|_| Container::create(limit_bytes)).collect();
         let Some(containers) = containers else { return };
-        let mut cluster = Cluster::prepare(&["--gateway-port", "6380"]);
+        // The nodes choose the number of their workers.
+        let mut cluster = Cluster::prepare(&["--gateway-port", "6380", "--threads", "0"]);
         let nodes = [(); 3].map(|()| cluster.add_address());
         for node in nodes {
             cluster.program = Some(containers[node].program());

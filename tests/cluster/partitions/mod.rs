@@ -8,6 +8,7 @@
 //! Needs root, `ip` and Python. Without namespaces the tests are skipped, or fail with `CI=true`.
 
 mod endurance;
+mod freezes;
 mod gateway_reads;
 pub mod history;
 mod links;
@@ -16,6 +17,7 @@ mod probe;
 mod scale;
 mod sick_machines;
 mod soak;
+mod whole_writes;
 
 use std::env;
 use std::io::{Write, stderr};

@@ -1,5 +1,6 @@
 //! Soak: one node after the other is cut off, killed, suspended or drained, and joins again.
-//! Clients at all nodes read, write and take locks throughout.
+//! All nodes are also suspended together. Clients at all nodes read, write, take locks, and run
+//! scripts and transactions throughout.
 //!
 //! The controls show that the checkers can fail: they must catch `cluster-write-acks none`, a
 //! cluster without replicas, and Redis Cluster. Each test has one round of all faults, or lasts
@@ -13,6 +14,7 @@ use larder::base::rng::Rng;
 
 use crate::partitions::locks::{self, LockClients};
 use crate::partitions::probe::Watch;
+use crate::partitions::whole_writes::{NEVER_BUSY, PairClients};
 use crate::partitions::{duration_from_env, flags, history, say};
 use support::cluster::Cluster;
 use support::namespaces::{self, LinkFaults, Network};
@@ -26,6 +28,8 @@ pub enum Fault {
     Partition,
     Kill,
     Pause,
+    /// A pause of the victim and of all other nodes.
+    PauseAll,
     Drain,
     /// A shutdown with a snapshot.
     Restart,
@@ -35,6 +39,8 @@ pub enum Fault {
 struct Findings {
     /// Observations that no linearizable register allows.
     violations: Vec<String>,
+    /// Replies which show that a script or transaction was kept in part.
+    partial_writes: Vec<String>,
     /// Number of locks with two holders.
     double_grants: usize,
     output: String,
@@ -53,10 +59,16 @@ pub fn inject(
         .into_iter()
         .filter(|node| *node != victim)
         .collect();
+    let signal_all = |cluster: &Cluster, name| {
+        for node in cluster.running() {
+            cluster.signal(node, name);
+        }
+    };
     match fault {
         Fault::Partition => network.partition(&[victim], &others),
         Fault::Kill => cluster.kill(victim),
         Fault::Pause => cluster.signal(victim, "STOP"),
+        Fault::PauseAll => signal_all(cluster, "STOP"),
         Fault::Drain => {
             // Redis has no such parameter.
             cluster
@@ -70,6 +82,7 @@ pub fn inject(
     match fault {
         Fault::Partition => network.heal(),
         Fault::Pause => cluster.signal(victim, "CONT"),
+        Fault::PauseAll => signal_all(cluster, "CONT"),
         Fault::Kill | Fault::Drain | Fault::Restart => cluster.run(victim, cluster.len()),
     }
     cluster.wait_ok();
@@ -85,6 +98,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let deadline = began + duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO);
     let watch = Watch::start_with(&network, &cluster, false);
     let takers = LockClients::start(&network, &cluster, began);
+    let pairs = PairClients::start(&network, &cluster);
     // Otherwise the first fault would find no lock that it could lose.
     cluster.wait("the locks are in use", || takers.have_taken_many_locks());
 
@@ -98,6 +112,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
             Fault::Partition,
             Fault::Kill,
             Fault::Pause,
+            Fault::PauseAll,
             Fault::Drain,
             Fault::Restart,
         ] {
@@ -113,6 +128,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
             faults += 1;
         }
     }
+    let partial_writes = pairs.finish(&cluster);
     let seen = watch.finish();
     let grants = takers.finish();
     let violations = [history::violations(&seen), history::lost_keys(&seen)].concat();
@@ -126,6 +142,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     ));
     Some(Findings {
         violations,
+        partial_writes,
         double_grants,
         output: cluster.output(),
     })
@@ -134,7 +151,13 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
 fn soak_larder(flag: &str, value: &str) -> Option<Findings> {
     // The clients ignore MOVED. With the default linger, each stopping node would wait 20 s for
     // them.
-    let flags = flags(&["--dir", "{dir}", "--cluster-linger", "1", flag, value]);
+    let flags = flags(
+        &[
+            NEVER_BUSY,
+            &["--dir", "{dir}", "--cluster-linger", "1", flag, value],
+        ]
+        .concat(),
+    );
     soak(&format!("{flag} {value}"), |network| {
         Cluster::start_on(network, 0, 5, &flags)
     })
@@ -164,8 +187,12 @@ fn all_keys_are_linearizable_if_all_replies_wait() {
         return;
     };
     assert_eq!(
-        (found.violations.first(), found.double_grants),
-        (None, 0),
+        (
+            found.violations.first(),
+            found.partial_writes.first(),
+            found.double_grants
+        ),
+        (None, None, 0),
         "{}",
         found.output
     );
@@ -177,7 +204,12 @@ fn locks_have_one_holder_by_default() {
     let Some(found) = soak_larder("--cluster-write-acks", "auto") else {
         return;
     };
-    assert_eq!(found.double_grants, 0, "{}", found.output);
+    assert_eq!(
+        (found.double_grants, found.partial_writes.first()),
+        (0, None),
+        "{}",
+        found.output
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Transactions in the databases 1 to 15, sent as a gateway sends them. Each one adds 1 to a
 //! counter, a list and a hash whose keys have different hash slots. The three must always be equal,
-//! and no acknowledged transaction may be lost, unless the database has started empty (S12).
+//! and no acknowledged transaction may be lost, unless the database has started empty (S12). Every
+//! second transaction is a script.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,7 @@ use larder::resp::args::OwnedArgs;
 
 use crate::checks::Seen;
 use crate::faults::{Faults, start_all};
+use crate::freezes::SCRIPT_MIDDLE;
 use crate::host::Host;
 use crate::requests::{HeldReply, Outcome};
 use crate::{FORM_MS, SETTLE_MS, TROUBLE_MS, World, case_of};
@@ -75,11 +77,16 @@ impl DatabaseClient {
         let hub = Arc::clone(host.node()?.hub());
         let mut session = host.link_session()?;
         let database = self.slot.database().to_string();
+        let script = script();
+        let mut requests = vec![vec!["SELECT", database.as_str()]];
+        if self.executed.is_multiple_of(2) {
+            requests.extend(TRANSACTION.map(<[&str]>::to_vec));
+        } else {
+            requests.push(vec!["EVAL", &script, "3", "counter", "list", "hash"]);
+        }
+
         let mut reply = String::new();
-        for words in [&["SELECT", database.as_str()][..]]
-            .into_iter()
-            .chain(TRANSACTION)
-        {
+        for words in &requests {
             reply = host.ask_in(&mut session, &OwnedArgs::from_slices(words))?;
         }
         let results: Vec<&str> = reply.strip_prefix("*3\r\n")?.lines().collect();
@@ -104,6 +111,14 @@ impl DatabaseClient {
         );
         Some((HeldReply::new(hub, &mut session), count))
     }
+}
+
+/// A script with the same writes and the same reply as [`TRANSACTION`].
+fn script() -> String {
+    format!(
+        "local counter = redis.call('INCR', KEYS[1]) {SCRIPT_MIDDLE} \
+        return {{counter, redis.call('RPUSH', KEYS[2], 'x'), redis.call('HINCRBY', KEYS[3], 'field', 1)}}"
+    )
 }
 
 fn slot(database: usize) -> Slot {

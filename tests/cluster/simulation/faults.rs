@@ -10,6 +10,7 @@ use larder::raft::RaftStatus;
 
 use crate::World;
 use crate::ailments::Ailment;
+use crate::freezes::{self, Freeze};
 use crate::host::Host;
 
 /// Largest number of machines.
@@ -20,6 +21,12 @@ const STAY_MIN: usize = 3;
 const PAUSE_MS: u64 = 2_500;
 /// Longest time for which a process is frozen, in ms.
 const FROZEN_MAX_MS: u64 = 9_000;
+/// Shortest time for which several processes are frozen, in ms.
+const FROZEN_MIN_MS: u64 = 500;
+/// Longest time between the ends of their freezes, in ms.
+const WAKE_GAP_MS: u64 = 1_000;
+/// Longest time for which a freeze waits for a script, in ms.
+const SCRIPT_WAIT_MS: u64 = 200;
 /// Longest time between the signals to nodes that stop together, in ms.
 const SIGNAL_GAP_MS: u64 = 300;
 /// Largest change of a wall clock in ms, in either direction.
@@ -43,7 +50,7 @@ impl Faults {
 
     /// Injects a fault and lets some time pass.
     pub fn inject(&mut self, world: &mut World) {
-        match self.rng.below(23) {
+        match self.rng.below(26) {
             0 => self.split(world),
             1 => self.drop_one_way(world),
             2 | 3 => self.hold(world),
@@ -57,6 +64,9 @@ impl Faults {
             11 => self.drain(world),
             12 => self.set_clock(world),
             18 => self.slow_down(world),
+            19 => self.freeze_several(world),
+            20 => self.freeze_all(world),
+            21 => self.freeze_all_in_script(world),
             _ => self.sicken(world),
         }
         let pause_ms = self.rng.below(PAUSE_MS);
@@ -150,6 +160,43 @@ impl Faults {
             world.hosts[number].name
         ));
         world.freeze(number, for_ms);
+    }
+
+    /// Freezes some or all processes together. They continue one after the other.
+    fn freeze_several(&mut self, world: &mut World) {
+        let odds = 1 + self.rng.below(2);
+        let shortest_ms = FROZEN_MIN_MS + self.rng.below(FROZEN_MAX_MS / 2);
+        for number in 0..world.hosts.len() {
+            if self.rng.below(odds) == 0 {
+                let for_ms = shortest_ms + self.rng.below(WAKE_GAP_MS);
+                world.log(&format!(
+                    "{} is frozen for {for_ms} ms",
+                    world.hosts[number].name
+                ));
+                world.freeze(number, for_ms);
+            }
+        }
+    }
+
+    fn freeze_all(&mut self, world: &World) {
+        let freeze = Freeze::random(&mut self.rng, &freezes::LENGTHS_MS);
+        world.log(&format!("all machines stand still: {freeze:?}"));
+        freeze.happen();
+    }
+
+    /// Freezes all machines in the middle of a script. If no client runs one, they freeze anyway.
+    fn freeze_all_in_script(&mut self, world: &mut World) {
+        let freeze = Freeze::random(&mut self.rng, &freezes::SCRIPT_LENGTHS_MS);
+        world.log(&format!(
+            "all machines stand still in the next script: {freeze:?}"
+        ));
+        freeze.plan_for_next_script();
+        world.pass(SCRIPT_WAIT_MS);
+
+        if let Some(freeze) = freezes::cancel_plan() {
+            world.log("no script has run, so they stand still now");
+            freeze.happen();
+        }
     }
 
     fn restart(&mut self, world: &mut World) {

@@ -42,7 +42,8 @@ use turmoil::Sim;
 
 use crate::STEP_MS;
 use crate::ailments::Ailments;
-use crate::gateway::connection::{Connection, Gateway};
+use crate::freezes;
+use crate::gateway::connection::{Connection, Port, Server};
 use crate::network::SimNet;
 use support::compression;
 
@@ -51,6 +52,8 @@ const PEER_PORT: u16 = 17_000;
 /// The ports for clients in the slot table. No socket listens there.
 const CLIENT_PORT: u16 = 6379;
 const GATEWAY_PORT: u16 = 6380;
+/// Number of workers of a node with a gateway. With only one, no connection could overtake another.
+pub const WORKERS: usize = 2;
 /// Length of a lease, as by default.
 pub const NODE_TIMEOUT_MS: u64 = 700;
 /// Short, so that clusters with new nodes settle soon.
@@ -71,7 +74,7 @@ pub struct Process {
     has_ended: bool,
     /// Whether it has saved its keys.
     has_saved: bool,
-    gateway: Option<Gateway>,
+    server: Option<Server>,
 }
 
 type Cell = Rc<RefCell<Option<Process>>>;
@@ -100,13 +103,14 @@ pub struct Host {
     pub wall_ahead_ms: i64,
     /// Virtual time until which the process is frozen, in ms.
     pub frozen_until_ms: Option<u64>,
-    /// Whether the worker of the gateway stands still, as in a slow command, while the node goes
-    /// on.
+    /// Whether all workers stand still, as in slow commands, while the node goes on.
     pub is_busy: bool,
     /// The process whose keys are in memory or in a valid snapshot.
     holder: Option<NodeProcess>,
     /// Virtual time for which the node has had no lease, in ms.
     silent_ms: u64,
+    /// [`freezes::total_ms`] when it last had a lease.
+    freezes_before_silence_ms: u64,
     failure_grace_s: u64,
     ailments: Arc<Ailments>,
     process: Cell,
@@ -138,7 +142,7 @@ pub struct Plan {
     pub is_small: bool,
     /// Whether the node compresses every string.
     pub compresses: bool,
-    /// Whether the node runs a worker with a gateway.
+    /// Whether the node runs workers, which serve a gateway and a client port.
     pub has_gateway: bool,
     /// The number of its zone, if it has one.
     pub zone: Option<usize>,
@@ -216,6 +220,7 @@ impl Host {
             is_busy: false,
             holder: None,
             silent_ms: 0,
+            freezes_before_silence_ms: freezes::total_ms(),
             failure_grace_s: plan.failure_grace_s,
             ailments: Arc::clone(ailments),
             process,
@@ -264,21 +269,19 @@ impl Host {
                 });
             }
         }
-        if let Some(gateway) = process
-            .as_ref()
-            .and_then(|process| process.gateway.as_ref())
-        {
+        if let Some(server) = process.as_ref().and_then(|process| process.server.as_ref()) {
             let step_began = elapsed - Duration::from_millis(STEP_MS);
             let is_throttled = self.ailments.next_run(self.ip, step_began) > step_began;
-            gateway.set_suspended(self.is_busy || is_throttled || self.frozen_until_ms.is_some());
+            server.set_suspended(self.is_busy || is_throttled || self.frozen_until_ms.is_some());
         }
         // The clock of a frozen process stands still, so its lease seems to last.
         let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
-        self.silent_ms = if is_heard {
-            0
+        if is_heard {
+            self.silent_ms = 0;
+            self.freezes_before_silence_ms = freezes::total_ms();
         } else {
-            self.silent_ms + STEP_MS
-        };
+            self.silent_ms += STEP_MS;
+        }
     }
 
     /// Does the periodic work of the timer. Only resident memory is left out, which all nodes of
@@ -292,15 +295,17 @@ impl Host {
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, node.clock().wall_ms(), true);
         }
-        node.hub().finish_maintenance(0, node.clock().unix_time());
+        for worker in 0..node.hub().stats.workers.len() {
+            node.hub()
+                .finish_maintenance(worker, node.clock().unix_time());
+        }
     }
 
     /// Whether this machine has the keys of a process, and the cluster must still wait for them.
     pub fn must_be_awaited(&self, process: NodeProcess) -> bool {
+        let silent_ms = self.silent_ms + freezes::total_ms() - self.freezes_before_silence_ms;
         // Clocks run up to 5 % fast.
-        self.holder == Some(process)
-            && self.silent_ms < self.failure_grace_s * 950
-            && !self.is_leaving()
+        self.holder == Some(process) && silent_ms < self.failure_grace_s * 950 && !self.is_leaving()
     }
 
     /// Whether the process is shutting down, and will not return.
@@ -434,7 +439,17 @@ impl Host {
     /// Connects to the gateway; `None` if none runs. The kernel also accepts connections for a
     /// frozen process.
     pub fn connect(&self) -> Option<Connection> {
-        self.process.borrow().as_ref()?.gateway.as_ref()?.connect()
+        self.connect_to(Port::Gateway)
+    }
+
+    /// As [`Host::connect`], for any port.
+    pub fn connect_to(&self, port: Port) -> Option<Connection> {
+        self.process
+            .borrow()
+            .as_ref()?
+            .server
+            .as_ref()?
+            .connect(port)
     }
 
     /// The session of a new link from a gateway, if a process runs.
@@ -466,7 +481,8 @@ fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> 
 }
 
 fn shown_ms(elapsed: Duration, rate: f64, offset_ms: u64) -> u64 {
-    EPOCH_MS + offset_ms + (elapsed.as_millis() as f64 * rate) as u64
+    let passed_ms = elapsed.as_millis() as u64 + freezes::total_ms();
+    EPOCH_MS + offset_ms + (passed_ms as f64 * rate) as u64
 }
 
 /// The life of a process: it is built, starts its node, and runs until it is killed or has shut
@@ -481,9 +497,10 @@ async fn live(
     let mut rng = Rng::seeded(seed);
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     let clock = Clock::manual(shown_ms(elapsed, plan.rate, plan.offset_ms));
+    freezes::enroll(clock.clone(), plan.rate);
     let mut config = Config {
         cluster_enabled: true,
-        threads: 1,
+        threads: if plan.has_gateway { WORKERS as u64 } else { 1 },
         gateway_port: settings.client_address.gateway_port,
         cluster_node_timeout: plan.node_timeout_ms,
         cluster_join_delay: JOIN_DELAY_S,
@@ -535,7 +552,7 @@ async fn live(
         session,
         has_ended: false,
         has_saved: false,
-        gateway: plan.has_gateway.then(|| Gateway::start(&hub)),
+        server: plan.has_gateway.then(|| Server::start(&hub)),
     });
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is
     // outdated.

@@ -2,12 +2,12 @@
 //! faults.
 //!
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops
-//! messages. Machines fall [sick](ailments). Processes freeze, crash and restart, with and without
-//! their disks, and several of them shut down together and return with their snapshots. Faults
-//! overlap, and in a quarter of the seeds the nodes are full. In one of four other seeds, they
-//! compress every string. Each machine's clock has its own offset and a rate of 0.95 to 1.05, and
-//! is sometimes changed by up to an hour. Clients read and write throughout. After every step of
-//! 5 ms the simulation checks these guarantees:
+//! messages. Machines fall [sick](ailments). One, several or [all](freezes) processes freeze. They
+//! crash and restart, with and without their disks, and several of them shut down together and
+//! return with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
+//! In one of four other seeds, they compress every string. Each machine's clock has its own offset
+//! and a rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write
+//! throughout. After every step of 5 ms the simulation checks these guarantees:
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
 //! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
@@ -22,13 +22,14 @@
 //! - S10: Published messages arrive at most once, in the order of their publisher.
 //! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has
 //!   invalidated. A [script](caching) checks this.
-//! - S12: In the [databases](databases) 1 to 15, no transaction is kept in part, and no
+//! - S12: In the [databases](databases) 1 to 15, no transaction or script is kept in part, and no
 //!   acknowledged one is lost.
 //! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks
 //!   the copies that the slot table lists, and the [operator](operator) those that it should list.
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised
-//! times. In those of the [gateway], clients use the production code of connections.
+//! times. In those of the [gateway], clients use the production code of connections, on nodes with
+//! two workers.
 //!
 //! `cargo test` plays each test with one seed. `LARDER_TEST_FULL=1` plays 30 seeds with random
 //! faults, and `LARDER_SIM_SEEDS` sets any other number. The scripts scale their numbers by the
@@ -48,6 +49,7 @@ mod drain;
 mod duplicate_nodes;
 mod failover;
 mod faults;
+mod freezes;
 mod gateway;
 mod host;
 mod isolation;
@@ -87,7 +89,8 @@ use larder::cluster::slot_table::TableVersion;
 use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::compression;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use turmoil::{Builder, Sim};
@@ -159,7 +162,7 @@ pub struct World {
     has_exact_clocks: bool,
     /// Whether the nodes compress every string. Small nodes never do.
     compresses: bool,
-    /// Whether the nodes run a worker with a gateway.
+    /// Whether the nodes run workers, which serve a gateway and a client port.
     has_gateways: bool,
     /// The machines are in this many zones, in turn; 0 for none.
     zones: usize,
@@ -361,6 +364,7 @@ impl World {
         self.steps += 1;
         self.update_processes();
         let elapsed = self.sim.elapsed() + Duration::from_millis(STEP_MS);
+        network::STEP_END_MS.store(elapsed.as_millis() as u64, Ordering::Relaxed);
         for host in &mut self.hosts {
             host.set_clock(elapsed);
             if self.steps.is_multiple_of(STEPS_A_MAINTENANCE) {
@@ -637,13 +641,20 @@ const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
 /// Runs a test for one seed, in this process.
 fn play_alone(seed: u64, name: &str) {
     let is_verbose = VERBOSE.contains(&name) || asked("LARDER_SIM_SEED").is_some();
-    if is_verbose {
-        let own = Targets::new().with_target("larder", tracing::Level::DEBUG);
-        let told = tracing_subscriber::fmt::layer()
+    let told = is_verbose.then(|| {
+        let own = Targets::new()
+            .with_target("larder", LevelFilter::DEBUG)
+            .with_target(freezes::SCRIPT_LOG, LevelFilter::OFF);
+        tracing_subscriber::fmt::layer()
             .without_time()
-            .with_ansi(false);
-        tracing_subscriber::registry().with(told).with(own).init();
-    }
+            .with_ansi(false)
+            .with_filter(own)
+    });
+    tracing_subscriber::registry()
+        .with(freezes::script_listener())
+        .with(told)
+        .init();
+
     if let Some(script) = SCRIPTS.iter().find(|script| script.name == name) {
         return (script.play)(seed);
     }

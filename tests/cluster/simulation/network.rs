@@ -14,7 +14,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -41,6 +41,9 @@ const BACKOFF_SEGMENTS: usize = 4;
 
 /// The bytes that all nodes have sent.
 pub static SENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The virtual time at which the present step ends, in ms.
+pub static STEP_END_MS: AtomicU64 = AtomicU64::new(0);
 
 /// The network of one simulated host.
 #[derive(Clone)]
@@ -81,7 +84,11 @@ struct Segment {
 }
 
 fn now() -> Duration {
-    turmoil::sim_elapsed().expect("a simulated host runs")
+    // After a freeze of all machines, turmoil's time is too far ahead until the end of the step.
+    let step_end = Duration::from_millis(STEP_END_MS.load(Ordering::Relaxed));
+    turmoil::sim_elapsed()
+        .expect("a simulated host runs")
+        .min(step_end)
 }
 
 async fn sleep_until(due: Duration) {

@@ -152,6 +152,20 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_held_pipeline_goes_on_right_after_the_failover, 8),
     script!(gateway::a_held_write_is_dropped_when_its_client_leaves, 4),
     script!(gateway::a_slow_link_changes_no_reply, 4),
+    script!(gateway::a_write_on_a_delayed_link_undoes_no_later_one, 4),
+    script!(gateway::a_write_at_a_frozen_owner_undoes_no_later_one, 4),
+    script!(gateway::a_silent_link_to_a_member_causes_no_error, 2),
+    script!(gateway::a_freeze_of_the_only_node_is_only_a_delay, 2),
+    script!(gateway::a_freeze_of_all_nodes_is_only_a_delay, 8),
+    script!(gateway::a_script_that_meets_a_freeze_runs_to_its_end, 4),
+    script!(
+        gateway::a_node_that_is_cut_off_sends_its_cluster_clients_away,
+        4
+    ),
+    script!(
+        gateway::a_node_that_returns_acknowledges_no_message_that_is_lost,
+        4
+    ),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
@@ -159,6 +173,8 @@ pub const SCRIPTS: &[Script] = &[
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
     script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
     script!(links::a_crash_is_no_broken_link, 2),
+    script!(links::all_nodes_know_of_a_distant_voter, 1),
+    script!(links::freezes_do_not_use_up_the_wait_for_a_node, 1),
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
     script!(

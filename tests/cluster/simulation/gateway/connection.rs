@@ -1,4 +1,4 @@
-//! Both ends of a connection to a simulated gateway. Its bytes take no time, and are never lost.
+//! Both ends of a connection to a simulated node. Its bytes take no time, and are never lost.
 
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -19,20 +19,34 @@ use support::frame::Frame;
 const BACKLOG: usize = 511;
 const SOCKET_BYTES: usize = 64 * 1024;
 
-/// The worker of a simulated process.
-pub struct Gateway {
-    backlog: mpsc::Sender<Box<dyn ByteStream>>,
+/// A port for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// The port for cluster clients.
+    Client,
+    Gateway,
+}
+
+impl Port {
+    pub const ALL: [Self; 2] = [Self::Gateway, Self::Client];
+}
+
+/// The workers of a simulated process, with its ports.
+pub struct Server {
+    client_backlog: mpsc::Sender<Box<dyn ByteStream>>,
+    gateway_backlog: mpsc::Sender<Box<dyn ByteStream>>,
     is_suspended: watch::Sender<bool>,
 }
 
-impl Gateway {
-    /// Starts the worker on the current machine.
+impl Server {
+    /// Starts the workers on the current machine.
     pub fn start(hub: &Arc<Hub>) -> Self {
-        let (backlog, clients) = mpsc::channel(BACKLOG);
+        let (client_backlog, client_port) = mpsc::channel(BACKLOG);
+        let (gateway_backlog, gateway_port) = mpsc::channel(BACKLOG);
         let (is_suspended, mut changes) = watch::channel(false);
         // The tasks of this set run only while it is polled.
         let tasks = LocalSet::new();
-        tasks.spawn_local(simulated::serve(Arc::clone(hub), clients));
+        tasks.spawn_local(simulated::serve(Arc::clone(hub), client_port, gateway_port));
         spawn_local(async move {
             while changes.wait_for(|is_suspended| !is_suspended).await.is_ok() {
                 tokio::select! {
@@ -43,20 +57,25 @@ impl Gateway {
             }
         });
         Self {
-            backlog,
+            client_backlog,
+            gateway_backlog,
             is_suspended,
         }
     }
 
-    /// Stops or continues all tasks of the worker.
+    /// Stops or continues all tasks of all workers.
     pub fn set_suspended(&self, is_suspended: bool) {
         self.is_suspended.send_replace(is_suspended);
     }
 
     /// Opens a connection; `None` if the backlog is full.
-    pub fn connect(&self) -> Option<Connection> {
+    pub fn connect(&self, port: Port) -> Option<Connection> {
+        let backlog = match port {
+            Port::Client => &self.client_backlog,
+            Port::Gateway => &self.gateway_backlog,
+        };
         let (stream, accepted) = duplex(SOCKET_BYTES);
-        self.backlog.try_send(Box::new(accepted)).ok()?;
+        backlog.try_send(Box::new(accepted)).ok()?;
         Some(Connection {
             stream,
             input: Vec::new(),
@@ -71,7 +90,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends each line as a request, all in one write. If the gateway has closed the connection,
+    /// Sends each line as a request, all in one write. If the node has closed the connection,
     /// the next read shows that.
     pub fn send(&mut self, lines: &str) {
         let bytes = format!("{lines}\n").replace('\n', "\r\n").into_bytes();
@@ -83,7 +102,7 @@ impl Connection {
         }
     }
 
-    /// Closes only the sending side. With TCP, a whole close looks the same to the gateway until it
+    /// Closes only the sending side. With TCP, a whole close looks the same to the node until it
     /// has written a reply.
     pub fn close_sending(&mut self) {
         assert!(
@@ -93,7 +112,7 @@ impl Connection {
         );
     }
 
-    /// Takes the next reply; `None` if the gateway has closed the connection instead.
+    /// Takes the next reply; `None` if the node has closed the connection instead.
     pub fn poll_reply(&mut self) -> Poll<Option<Frame>> {
         loop {
             let mut used = Vec::new();

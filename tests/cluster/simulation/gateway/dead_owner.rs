@@ -58,8 +58,9 @@ pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
 fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {
     let far = scenario.tag_of(scenario.victim);
     let near = scenario.tag_of(scenario.survivors[0]);
-    // This also opens both links.
-    scenario.check_at_survivor(&format!("GET {far}a"), &["nil"]);
+    // This opens the links for reads and for writes.
+    scenario.check_at_each_worker(&format!("GET {far}a"), &["nil"]);
+    scenario.check_at_each_worker(&format!("DEL {far}a"), &["0"]);
     scenario.check_at_survivor(&format!("MSETNX {far}a 1 {far}b 1 {far}c 1"), &["1"]);
     scenario.world.hosts[scenario.victim].is_busy = true;
     let mut clients = Vec::new();
@@ -211,8 +212,8 @@ pub fn the_last_acknowledged_write_of_a_client_that_retries_stays(seed: u64) {
                 acknowledged[key] = Some(number);
             }
         }
-        // A new connection takes as long as a message between nodes. Otherwise the client could
-        // overtake its own write on the wire, where no server can drop it.
+        // A new connection takes as long as a message between nodes. This client goes on at the
+        // gateway of another node, which knows nothing of its write on the wire.
         scenario.world.pass(STEP_MS);
     }
     for (key, number) in acknowledged.into_iter().enumerate() {

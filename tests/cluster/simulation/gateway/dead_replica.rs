@@ -60,7 +60,9 @@ pub fn a_read_passes_the_write_of_another_client(seed: u64) {
         ..Scenario::new(seed)
     };
     let [tag] = scenario.replicated_tags(scenario.survivors[0]);
-    let [mut writer, mut reader] = [(); 2].map(|()| scenario.connect(scenario.survivors[1]));
+    // Only the clients of one worker share their links.
+    let [mut writer, mut reader] =
+        [(); 2].map(|()| scenario.connect_to_worker(scenario.survivors[1], 0));
     scenario.check(&mut reader, &format!("MSETNX {tag}a 1 {tag}b 1"), &["1"]);
     scenario.check(&mut reader, &format!("EXISTS {tag}b"), &["1"]);
 

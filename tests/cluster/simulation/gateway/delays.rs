@@ -1,7 +1,14 @@
 //! A slow link or a busy owner delays requests, and changes neither their order nor their replies.
 
+use larder::config::Config;
+
+use super::connection::Connection;
 use super::{DELIVERY_MS, Scenario};
-use crate::case_of;
+use crate::host::NODE_TIMEOUT_MS;
+use crate::{STEP_MS, case_of};
+
+/// The time after which an impatient client gives up its request.
+const CLIENT_TIMEOUT_MS: u64 = 100;
 
 /// Without a failure, the replies have an order that one server could have given them, and no write
 /// is lost.
@@ -37,7 +44,7 @@ pub fn reads_and_writes_of_a_client_keep_their_order(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let [one, other] = scenario.tags_of(scenario.victim);
     let opening = case_of(seed, &["EXISTS", "DEL"]);
-    scenario.check_at_survivor(&format!("{opening} {one}"), &["0"]);
+    scenario.check_at_each_worker(&format!("{opening} {one}"), &["0"]);
 
     let pipelines: [(&str, &[&str]); 6] = [
         ("GET @a\nINCR @a\nGET @a", &["nil", "1", r#""1""#]),
@@ -89,4 +96,110 @@ pub fn a_short_stall_of_the_owner_does_not_grow(seed: u64) {
     let took_ms = scenario.world.now_ms() - began_ms;
     assert!(took_ms <= 2 * STALL_MS, "a client has waited {took_ms} ms");
     scenario.check_at_survivor(&format!("INCRBY {key} 0"), &[&(2 * ROUNDS).to_string()]);
+}
+
+/// A client gives up a write that is on its way to the victim, and closes its connection. It writes
+/// again at once, on another connection of its pool. `send_late` sends the first write, and lets
+/// the victim get it only after later messages.
+fn write_again_after_a_timeout(seed: u64, send_late: fn(&mut Scenario, &mut Connection, &str)) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let key = scenario.tag_of(scenario.victim);
+    for (line, reply, value) in [("SET @ new", "OK", r#""new""#), ("DEL @", "1", "nil")] {
+        let [mut first, mut second] =
+            [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+        // This opens the link of each worker.
+        for connection in [&mut first, &mut second] {
+            scenario.check(connection, &format!("SET {key} first"), &["OK"]);
+        }
+
+        send_late(&mut scenario, &mut first, &format!("SET {key} old"));
+        scenario.world.pass(CLIENT_TIMEOUT_MS);
+        assert!(first.poll_reply().is_pending(), "the write is delayed");
+        drop(first);
+        second.send(&line.replace('@', &key));
+
+        scenario.world.pass(DELIVERY_MS);
+        scenario.release_messages();
+        assert_eq!(scenario.reply(&mut second), reply);
+        scenario.world.pass(NODE_TIMEOUT_MS);
+        scenario.check(&mut second, &format!("GET {key}"), &[value]);
+    }
+    assert_eq!(scenario.world.seen.deaths, 0);
+}
+
+/// Sends a request to the first survivor, whose messages to the victim are being held. The messages
+/// of other connections then flow again, and those that are held stay so.
+fn send_and_let_others_pass(scenario: &mut Scenario, client: &mut Connection, line: &str) {
+    client.send(line);
+    scenario.world.pass(STEP_MS);
+
+    let [gateway, owner] =
+        [scenario.survivors[0], scenario.victim].map(|number| scenario.world.hosts[number].ip);
+    scenario.world.sim.repair(gateway, owner);
+}
+
+/// One link of the gateway has lost a packet, and the other one has not.
+pub fn a_write_on_a_delayed_link_undoes_no_later_one(seed: u64) {
+    write_again_after_a_timeout(seed, |scenario, client, line| {
+        let [gateway, owner] =
+            [scenario.survivors[0], scenario.victim].map(|number| scenario.world.hosts[number].ip);
+        scenario.world.sim.hold(gateway, owner);
+        send_and_let_others_pass(scenario, client, line);
+    });
+}
+
+/// The owner continues before its lease ends. Its workers wake up in any order, and here the one
+/// with the later write is the first.
+pub fn a_write_at_a_frozen_owner_undoes_no_later_one(seed: u64) {
+    write_again_after_a_timeout(seed, |scenario, client, line| {
+        scenario
+            .world
+            .freeze(scenario.victim, STEP_MS + CLIENT_TIMEOUT_MS + DELIVERY_MS);
+        send_and_let_others_pass(scenario, client, line);
+    });
+}
+
+/// The workers of the owner stand still for longer than a gateway would hold a request, but its
+/// node keeps its lease. Some requests have reached it, and others wait behind those.
+pub fn a_silent_link_to_a_member_causes_no_error(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let owner = scenario.victim;
+    let tag = scenario.tag_of(owner);
+    // This also opens the links for writes and for reads.
+    scenario.check_at_each_worker(&format!("SET {tag}page text"), &["OK"]);
+    scenario.check_at_each_worker(&format!("EXISTS {tag}page"), &["1"]);
+
+    scenario.world.hosts[owner].is_busy = true;
+    let mut clients = Vec::new();
+    for half in 0..2 {
+        for (lines, replies) in [
+            (format!("INCR {tag}count:{half}"), &["1"][..]),
+            (format!("GET {tag}page"), &[r#""text""#]),
+            (format!("SET {tag}other:{half} text"), &["OK"]),
+            (
+                format!("MULTI\nINCR {tag}sum:{half}\nEXEC"),
+                &["OK", "QUEUED", "[1]"],
+            ),
+        ] {
+            let mut client = scenario.connect(scenario.survivors[0]);
+            client.send(&lines);
+            clients.push((client, lines, replies));
+        }
+        let half_ms = Config::default().gateway_hold().as_millis() as u64 * 6 / 10;
+        scenario
+            .world
+            .watch(half_ms, "the owner has its lease", |world| {
+                world.hosts[owner].is_leased()
+            });
+    }
+    scenario.world.hosts[owner].is_busy = false;
+
+    for (mut client, lines, replies) in clients {
+        assert_eq!(
+            scenario.replies(&mut client, replies.len()),
+            replies,
+            "{lines}"
+        );
+    }
 }

@@ -2,12 +2,14 @@
 //!
 //! Each client has a key of its own, and sends one request at a time to any gateway. After a
 //! timeout or a closed connection, it goes on at another one. Its values count upwards. One node
-//! after the other is killed, loses power or is frozen. Every other one has been sick before.
+//! after the other is killed, loses power or is frozen. Every other one has been sick before. In
+//! the end, two nodes or all of them freeze together.
 //!
 //! - G1: a failover loses no acknowledged overwrite or deletion. Only a write that its client has
 //!   given up may follow it. A write that has only created its key may be lost.
 //! - G2: a write that was left at a gateway which is declared dead follows no later one (R21).
 //! - G3: no request gets an error.
+//! - G4: the transactions and scripts of [further clients](super::random) run whole or not at all.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -17,6 +19,7 @@ use larder::base::rng::Rng;
 use super::connection::Connection;
 use super::{DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::ailments::Ailment;
+use crate::freezes::{self, Freeze};
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{SETTLE_MS, World, case_of};
 use support::frame::Frame;
@@ -28,6 +31,8 @@ const SICK_MAX_MS: u64 = 7_000;
 /// Time before a crash from which the messages of the victim wait until its restart, or are lost
 /// with its power.
 const UNSENT_MS: u64 = 30;
+/// Shortest time for which two nodes are frozen.
+const FROZEN_MIN_MS: u64 = 500;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Command {
@@ -183,33 +188,74 @@ fn crash(scenario: &mut Scenario, clients: &mut [CacheClient]) {
     }
 }
 
+/// Freezes two nodes or all of them, by the seed.
+fn freeze_together(scenario: &mut Scenario, clients: &mut [CacheClient], seed: u64) {
+    let rng = &mut scenario.world.rng;
+    match seed % 3 {
+        0 => {
+            Freeze::random(rng, &freezes::LEASE_ENDING_MS).plan_for_next_script();
+            run_clients(scenario, clients, NODE_TIMEOUT_MS);
+            assert!(freezes::cancel_plan().is_none(), "no script has run");
+        }
+        1 => Freeze::random(rng, &freezes::LENGTHS_MS).happen(),
+        _ => {
+            let for_ms = FROZEN_MIN_MS + rng.below(FREEZE_MS);
+            for number in scenario.survivors.clone() {
+                scenario.world.freeze(number, for_ms);
+            }
+            run_clients(scenario, clients, for_ms);
+        }
+    }
+}
+
+/// Starts the clients for the fault with this number, and lets each of them write.
+fn start_clients(scenario: &mut Scenario, fault: usize) -> Vec<CacheClient> {
+    let new_client = |number| CacheClient {
+        key: format!("page:{fault}:{number}"),
+        timeout_ms: case_of(number, &[100, 250, 1_000]),
+        quits: number % 2 == 0,
+        has_quit: false,
+        rng: Rng::seeded(scenario.world.rng.next_u64()),
+        gateway: 0,
+        connection: None,
+        has_reply: false,
+        leaves_silently: false,
+        left_open: Vec::new(),
+        request: None,
+        sent: 0,
+        acknowledged: 0,
+        sets_in_a_row: 0,
+        unanswered_sets: BTreeSet::new(),
+        has_unanswered_del: false,
+    };
+    let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
+    run_clients(scenario, &mut clients, NODE_TIMEOUT_MS / 4);
+    assert!(
+        clients.iter().all(|client| client.acknowledged > 0),
+        "a healthy cluster answers every client"
+    );
+    clients
+}
+
+/// Lets the clients go on after a fault, and reads their keys when the cluster is healthy.
+fn check_last_values(scenario: &mut Scenario, clients: &mut [CacheClient]) {
+    run_clients(scenario, clients, NODE_TIMEOUT_MS);
+    scenario.world.settle(SETTLE_MS);
+    scenario.world.check_lists();
+
+    for client in clients {
+        let mut reader = scenario.connect(scenario.survivors[0]);
+        reader.send(&format!("GET {}", client.key));
+        let reply = scenario.reply(&mut reader);
+        client.check_value(&reply);
+    }
+}
+
 pub fn impatient_clients_never_read_an_old_value(seed: u64) {
     let mut scenario = Scenario::new(seed);
+    scenario.world.add_impatient_clients();
     for fault in 0..FAULTS {
-        let new_client = |number| CacheClient {
-            key: format!("page:{fault}:{number}"),
-            timeout_ms: case_of(number, &[100, 250, 1_000]),
-            quits: number % 2 == 0,
-            has_quit: false,
-            rng: Rng::seeded(scenario.world.rng.next_u64()),
-            gateway: 0,
-            connection: None,
-            has_reply: false,
-            leaves_silently: false,
-            left_open: Vec::new(),
-            request: None,
-            sent: 0,
-            acknowledged: 0,
-            sets_in_a_row: 0,
-            unanswered_sets: BTreeSet::new(),
-            has_unanswered_del: false,
-        };
-        let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
-        run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS / 4);
-        assert!(
-            clients.iter().all(|client| client.acknowledged > 0),
-            "a healthy cluster answers every client"
-        );
+        let mut clients = start_clients(&mut scenario, fault);
         if scenario.world.rng.below(2) == 0 {
             let ailment = Ailment::random(&mut scenario.world.rng);
             let sick_ms = scenario.world.rng.below(SICK_MAX_MS);
@@ -234,16 +280,13 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
         if scenario.kills {
             scenario.restart();
         }
-        run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS);
-        scenario.world.settle(SETTLE_MS);
-        for client in &clients {
-            let mut reader = scenario.connect(scenario.survivors[0]);
-            reader.send(&format!("GET {}", client.key));
-            let reply = scenario.reply(&mut reader);
-            client.check_value(&reply);
-        }
+        check_last_values(&mut scenario, &mut clients);
         scenario.victim = scenario.world.rng.below(3) as usize;
         scenario.survivors = scenario.world.all_except(&[scenario.victim]);
         scenario.kills = scenario.world.rng.below(2) == 0;
     }
+
+    let mut clients = start_clients(&mut scenario, FAULTS);
+    freeze_together(&mut scenario, &mut clients, seed);
+    check_last_values(&mut scenario, &mut clients);
 }

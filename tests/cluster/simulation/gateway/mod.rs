@@ -1,16 +1,18 @@
 //! The gateway in a failure, with clients that pipeline, block, time out, leave and retry at
 //! another node.
 //!
-//! - `connection`: runs the production worker of each node, and connects clients to it.
+//! - `connection`: runs the production workers of each node, and connects clients to it.
 //! - `dead_gateway`: the node of the clients' gateway fails.
 //! - `dead_owner`: the owner of their keys fails.
 //! - `dead_replica`: the replica of their keys fails.
-//! - `no_lease`: the node of their gateway lacks its lease.
+//! - `no_lease`: their node lacks its lease.
 //! - `delays`: a link is slow, or the owner is busy.
+//! - `all_frozen`: all machines stand still together.
 //! - `history`: the history checker for cache clients.
 //! - `keyspace_events`: a subscriber gets the events of all nodes.
 //! - `random`: impatient clients under random faults.
 
+mod all_frozen;
 pub mod connection;
 mod dead_gateway;
 mod dead_owner;
@@ -21,14 +23,16 @@ mod keyspace_events;
 mod no_lease;
 mod random;
 
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
 use larder::base::slot::slot_of;
 
-use crate::host::NODE_TIMEOUT_MS;
+use crate::host::{NODE_TIMEOUT_MS, WORKERS};
 use crate::{FORM_MS, SETTLE_MS, World, case_of};
-use connection::Connection;
+pub use all_frozen::*;
+use connection::{Connection, Port};
 pub use dead_gateway::*;
 pub use dead_owner::*;
 pub use dead_replica::*;
@@ -57,17 +61,23 @@ struct Scenario {
 
 impl Scenario {
     fn new(seed: u64) -> Self {
+        Self::with_nodes(seed, 3)
+    }
+
+    /// As [`Self::new`], with another number of nodes. A single node has no replicas.
+    fn with_nodes(seed: u64, count: usize) -> Self {
         let mut world = World::empty(seed, false);
         world.has_gateways = true;
         // The scripts measure the gateway's deadlines by the time of the world.
         world.has_exact_clocks = true;
         world.sim.set_max_message_latency(Duration::from_millis(1));
-        let mut world = world.with_hosts(&[true; 3], 1);
+        let mut world = world.with_hosts(&vec![true; count], u8::from(count > 1));
         world.settle(FORM_MS);
         let pause_ms = world.rng.below(NODE_TIMEOUT_MS);
         world.pass(pause_ms);
         let roles = world.roles();
-        let victim = case_of(seed, &[roles.leader, roles.followers[0]]);
+        let follower = roles.followers.first().copied().unwrap_or(roles.leader);
+        let victim = case_of(seed, &[roles.leader, follower]);
         Self {
             survivors: world.all_except(&[victim]),
             world,
@@ -77,9 +87,32 @@ impl Scenario {
     }
 
     fn connect(&self, number: usize) -> Connection {
+        self.connect_to(number, Port::Gateway)
+    }
+
+    fn connect_to(&self, number: usize, port: Port) -> Connection {
         self.world.hosts[number]
-            .connect()
-            .expect("the gateway runs")
+            .connect_to(port)
+            .expect("the process runs")
+    }
+
+    /// A connection to a gateway that this worker serves.
+    fn connect_to_worker(&mut self, number: usize, worker: usize) -> Connection {
+        let node = self.world.hosts[number].node().expect("the process runs");
+        // A new connection goes to the worker with the fewest, so the others stay open meanwhile.
+        let mut others = Vec::new();
+        while others.len() < 100 {
+            let mut connection = self.connect(number);
+            connection.send("CLIENT ID");
+            let id = self.reply(&mut connection).parse().expect("a number");
+
+            let client = node.hub().clients.get(id).expect("a client");
+            if client.worker.load(Ordering::Relaxed) == worker {
+                return connection;
+            }
+            others.push(connection);
+        }
+        panic!("worker {worker} gets no connection");
     }
 
     /// A hash tag, with its braces, whose slot this machine serves.
@@ -137,6 +170,15 @@ impl Scenario {
         self.check(&mut self.connect(self.survivors[0]), lines, replies);
     }
 
+    /// As [`Self::check_at_survivor`], once at each worker. Each has its own links to other nodes.
+    #[track_caller]
+    fn check_at_each_worker(&mut self, lines: &str, replies: &[&str]) {
+        for worker in 0..WORKERS {
+            let mut client = self.connect_to_worker(self.survivors[0], worker);
+            self.check(&mut client, lines, replies);
+        }
+    }
+
     /// Kills or freezes the victim.
     fn fail(&mut self) {
         if self.kills {
@@ -168,8 +210,8 @@ impl Scenario {
         self.world.drop_messages(&[self.victim], &self.survivors);
     }
 
-    /// Starts a killed victim again, and delivers the messages that have waited.
-    fn restart(&mut self) {
+    /// Delivers the messages to and from the victim that have waited.
+    fn release_messages(&mut self) {
         let World { sim, hosts, .. } = &mut self.world;
         for other in &self.survivors {
             sim.release(
@@ -177,7 +219,12 @@ impl Scenario {
                 hosts[*other].name.as_str(),
             );
         }
-        hosts[self.victim].restart(sim);
+    }
+
+    /// Starts a killed victim again, and delivers the messages that have waited.
+    fn restart(&mut self) {
+        self.release_messages();
+        self.world.hosts[self.victim].restart(&mut self.world.sim);
     }
 
     fn wait_for_failover(&mut self) {

@@ -1,10 +1,14 @@
 //! The gateway of a node without a lease holds the requests for its own slots like all others.
+//! The client port holds them, too, but for a shorter time.
+
+use std::task::Poll;
 
 use larder::base::clock::millis;
 use larder::base::slot::slot_of;
 use larder::config::Config;
 
-use super::{DELIVERY_MS, Scenario};
+use super::connection::Port;
+use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::SETTLE_MS;
 use crate::host::NODE_TIMEOUT_MS;
 
@@ -103,4 +107,103 @@ pub fn requests_fail_at_once_while_an_outage_outlasts_the_hold(seed: u64) {
     }
     let not_placed = "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status";
     assert_eq!(scenario.reply(&mut unplaced), not_placed);
+}
+
+/// Cluster clients can go to another node, so they must not wait as long as those of a gateway.
+pub fn a_node_that_is_cut_off_sends_its_cluster_clients_away(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let victim = scenario.victim;
+    let key = scenario.tag_of(victim);
+    let mut writer = scenario.connect_to(victim, Port::Client);
+    scenario.check(&mut writer, &format!("INCR {key}"), &["1"]);
+
+    // This write runs, and its reply waits for the replica.
+    scenario.world.partition(&[victim], &scenario.survivors);
+    writer.send(&format!("INCR {key}"));
+    scenario.world.wait(SETTLE_MS, "the lease ends", |world| {
+        !world.hosts[victim].is_leased()
+    });
+    let ended_ms = scenario.world.now_ms();
+
+    let mut clients = vec![(writer, "INCR".to_owned(), CLOSED)];
+    for line in [
+        format!("GET {key}"),
+        format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {key}"),
+        "PUBLISH news lost".to_owned(),
+        "CLUSTER SLOTS".to_owned(),
+    ] {
+        let mut client = scenario.connect_to(victim, Port::Client);
+        client.send(&line);
+        clients.push((client, line, "-CLUSTERDOWN "));
+    }
+    scenario.world.pass(NODE_TIMEOUT_MS / 2);
+    for (client, line, _) in &mut clients {
+        assert_eq!(client.poll_reply(), Poll::Pending, "{line} must still wait");
+    }
+
+    for (client, line, expected) in &mut clients {
+        let reply = scenario.reply(client);
+        assert!(reply.starts_with(*expected), "{line}: {reply}");
+    }
+    let waited_ms = scenario.world.now_ms() - ended_ms;
+    assert!(
+        waited_ms <= 3 * NODE_TIMEOUT_MS / 2,
+        "the clients have waited for {waited_ms} ms"
+    );
+
+    // A later client has no wait of its own.
+    let began_ms = scenario.world.now_ms();
+    let mut late = scenario.connect_to(victim, Port::Client);
+    late.send(&format!("GET {key}"));
+    let reply = scenario.reply(&mut late);
+    assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
+    assert!(scenario.world.now_ms() - began_ms <= DELIVERY_MS);
+}
+
+/// Publishers open a new connection for each message, at both ports. The subscriber stays connected
+/// to another node, so nothing would tell it of a loss.
+pub fn a_node_that_returns_acknowledges_no_message_that_is_lost(seed: u64) {
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(seed)
+    };
+    let mut subscriber = scenario.connect(scenario.survivors[0]);
+    scenario.check(
+        &mut subscriber,
+        "SUBSCRIBE news",
+        &[r#"["subscribe", "news", 1]"#],
+    );
+    scenario.fail();
+    scenario.world.pass(FREEZE_MS - DELIVERY_MS);
+    assert_eq!(scenario.world.seen.deaths, 1, "the victim is declared dead");
+
+    let mut publishers = Vec::new();
+    let until_ms = scenario.world.now_ms() + 2 * NODE_TIMEOUT_MS;
+    while scenario.world.now_ms() < until_ms {
+        for port in Port::ALL {
+            let message = format!("{port:?}:{}", scenario.world.now_ms());
+            let mut publisher = scenario.connect_to(scenario.victim, port);
+            publisher.send(&format!("PUBLISH news {message}"));
+            publishers.push((publisher, message));
+        }
+        scenario.world.step();
+    }
+
+    let mut missing = Vec::new();
+    for (mut publisher, message) in publishers {
+        if scenario.reply(&mut publisher).parse::<u64>().is_ok() {
+            missing.push(message);
+        }
+    }
+    assert!(!missing.is_empty(), "no message is acknowledged");
+
+    scenario.wait_for_return();
+    while let Poll::Ready(received) = subscriber.poll_reply() {
+        let received = received.expect("an open connection").items()[2].text();
+        missing.retain(|message| *message != received);
+    }
+    assert!(
+        missing.is_empty(),
+        "acknowledged messages are lost: {missing:?}"
+    );
 }
