@@ -32,6 +32,7 @@ use larder_config::store::ConfigStore;
 use larder_hub::Hub;
 use larder_hub::cache::rules::Rules;
 use larder_hub::clients::Clients;
+use larder_hub::clients::write_order::WriteOrder;
 use larder_hub::cluster::ClusterHandle;
 use larder_hub::cluster::sentinel::Sentinel;
 use larder_hub::mailboxes::persistence::Restriction;
@@ -292,6 +293,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         keyspace_events: events,
         rules,
         clients: Clients::new(),
+        write_order: WriteOrder::new(config.worker_count()),
         pubsub,
         tracking,
         scripting: Default::default(),

@@ -1,6 +1,6 @@
 //! Time: the only file that reads the system clocks.
 //!
-//! All other code receives the time as an argument, so tests control it. There are three clocks.
+//! All other code receives the time as an argument, so tests control it. There are four clocks.
 //! Each has a type of its own, so that the compiler refuses to compare their times:
 //!
 //! | type | counts from | while the machine is suspended | serves |
@@ -8,6 +8,7 @@
 //! | [`UnixTime`] | 1970; an operator can set it back | runs | expirations, and dates for people |
 //! | [`BootTime`] | the boot | runs | leases, and the other timeouts between nodes |
 //! | [`MonoTime`] | the start of the process | may stop | the durations of local work |
+//! | [`RunTime`] | the boot | stops, as in any stall of a node | waits that a stall must not end; the hub has this clock |
 //!
 //! The time between two of them is a [`Duration`]. The store packs its times into few bits, and
 //! takes them as integers from [`Clock::wall_ms`].
@@ -102,6 +103,11 @@ point_in_time! {
 point_in_time! {
     /// A time since the [`Clock`] was created.
     MonoTime, from_nanos, as_nanos
+}
+
+point_in_time! {
+    /// A [`BootTime`] without the time for which this node has stood still.
+    RunTime, from_nanos, as_nanos
 }
 
 /// The whole milliseconds of a duration, for replies and formats.

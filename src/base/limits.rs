@@ -366,9 +366,6 @@ pub const GATEWAY_RETRY: Duration = Duration::from_millis(20);
 /// A link is silent if a request has been waiting for this long without any input. It sends no
 /// further request then.
 pub const GATEWAY_SILENCE: Duration = Duration::from_millis(50);
-/// Rest of a lease in which a node executes no request of a gateway. If the lease ended before the
-/// reply, the connection would close.
-pub const GATEWAY_LEASE_MARGIN: Duration = Duration::from_millis(100);
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub const GATEWAY_REDIRECTS_MAX: u32 = 5;
 /// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other
@@ -378,9 +375,9 @@ pub const GATEWAY_DIALS_MAX: usize = 8;
 pub const GATEWAY_LINKS_MAX: usize = 65_536;
 /// Upstreams that a worker keeps for the next WATCH, which then needs no handshake.
 pub const GATEWAY_SPARE_UPSTREAMS: usize = 64;
-/// A link with pending requests fails after this long without a reply.
-pub const GATEWAY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Like [`GATEWAY_RESPONSE_TIMEOUT`], for a node that has left the cluster.
+/// A link for invalidations is opened anew after this long without a sign of life.
+pub const GATEWAY_FEED_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a node that has left the cluster may still answer on its links.
 pub const GATEWAY_REMOVED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// An upstream link is closed after this long without use.
 pub const GATEWAY_IDLE: Duration = Duration::from_secs(60);

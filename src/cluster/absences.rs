@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
-use larder_base::clock::{BootTime, UnixTime};
+use larder_base::clock::{RunTime, UnixTime};
 
 /// Time after the end of an outage within which a leader finds the members that have not returned
 /// from it, in multiples of the shortest outage.
@@ -47,7 +47,7 @@ struct Wait {
     /// The version of its absence.
     version: u64,
     /// The time from which it counts.
-    since: BootTime,
+    since: RunTime,
     /// The operator of a recovery has declared that the member will not return.
     is_lost: bool,
 }
@@ -61,12 +61,12 @@ pub struct Absences {
     /// Whether this node has had no lease since the last recovery.
     is_recovering: bool,
     /// Last time at which that was so.
-    recovery_at: Option<BootTime>,
+    recovery_at: Option<RunTime>,
     /// Last time with a lease, or without a cluster; `None` for a restarted process before its
     /// first lease.
-    leased_at: Option<BootTime>,
+    leased_at: Option<RunTime>,
     /// Last time at which this node had been without a lease for longer than `outage_min`.
-    outage_at: Option<BootTime>,
+    outage_at: Option<RunTime>,
     waits: BTreeMap<NodeId, Wait>,
     /// The furthest progress that each listed process has reported.
     progress: BTreeMap<NodeProcess, SnapshotProgress>,
@@ -90,7 +90,7 @@ impl Absences {
 
     /// Records the current table, and whether this node has a lease. Call it several times during a
     /// lease.
-    pub fn update(&mut self, table: &SlotTable, is_leased: bool, now: BootTime) {
+    pub fn update(&mut self, table: &SlotTable, is_leased: bool, now: RunTime) {
         self.is_recovering |= self
             .generation
             .is_some_and(|known| known != table.generation);
@@ -131,7 +131,7 @@ impl Absences {
 
     /// Whether the members that are found missing now have been missing since an outage or a
     /// recovery.
-    fn follows(&self, event: Option<BootTime>, now: BootTime) -> bool {
+    fn follows(&self, event: Option<RunTime>, now: RunTime) -> bool {
         event.is_some_and(|event| now < event + AFTERMATH_FACTOR * self.outage_min)
     }
 
@@ -143,7 +143,7 @@ impl Absences {
         table: &SlotTable,
         process: NodeProcess,
         progress: SnapshotProgress,
-        now: BootTime,
+        now: RunTime,
     ) {
         if self.progress.get(&process) >= Some(&progress) {
             return;
@@ -162,7 +162,7 @@ impl Absences {
         &self,
         member: &Member,
         grace: Grace,
-        now: BootTime,
+        now: RunTime,
         unix_time: UnixTime,
     ) -> NewAbsence {
         // Without a quorum, a node cannot announce its restart.
@@ -189,12 +189,7 @@ impl Absences {
     }
 
     /// The change that ends a wait whose time is over, if there is one.
-    pub fn ended_wait(
-        &self,
-        table: &SlotTable,
-        grace: Grace,
-        now: BootTime,
-    ) -> Option<TableChange> {
+    pub fn ended_wait(&self, table: &SlotTable, grace: Grace, now: RunTime) -> Option<TableChange> {
         self.waits.iter().find_map(|(&id, wait)| {
             let absence = table.member(id)?.absence?;
             let wait_s = if wait.is_lost {
@@ -218,8 +213,8 @@ mod tests {
     use std::time::Duration;
 
     use super::{
-        Absences, BootTime, Generation, Grace, Member, MembershipState, SlotTable,
-        SnapshotProgress, TableChange, UnixTime,
+        Absences, Generation, Grace, Member, MembershipState, RunTime, SlotTable, SnapshotProgress,
+        TableChange, UnixTime,
     };
     use crate::slot_table::examples::{absent, commit, end_of_wait, fail, member, new_cluster};
 
@@ -233,18 +228,18 @@ mod tests {
     struct Leader {
         table: SlotTable,
         absences: Absences,
-        now: BootTime,
+        now: RunTime,
     }
 
     impl Leader {
         /// A process that has started before its cluster of three.
         fn new() -> Self {
             let mut absences = Absences::new(Duration::from_millis(LEASE_MS));
-            absences.update(&SlotTable::default(), false, BootTime::ZERO);
+            absences.update(&SlotTable::default(), false, RunTime::ZERO);
             let mut leader = Self {
                 table: new_cluster(3, 0),
                 absences,
-                now: BootTime::ZERO,
+                now: RunTime::ZERO,
             };
             leader.pass(ROUND_MS, true);
             leader

@@ -122,6 +122,8 @@ pub struct Observations<'a> {
     pub unreachable: &'a [NodeId],
     /// Members that cannot write their state file.
     pub unable_to_vote: &'a [NodeId],
+    /// Voters that are too far away for a quorum that renews the leases in time.
+    pub distant_voters: &'a [NodeId],
     /// The reason why this node has no lease; `None` if it has one.
     pub missing_lease: Option<&'a str>,
 }
@@ -135,7 +137,7 @@ pub fn assess(seen: &Observations<'_>) -> Health {
     };
     let working = seen.voters.iter().filter(can_vote).count();
     let quorum = seen.voters.len() / 2 + 1;
-    let health = outage(seen, working)
+    let mut health = outage(seen, working)
         .or_else(|| weakness(seen))
         .unwrap_or_else(|| {
             let nodes =
@@ -143,7 +145,14 @@ pub fn assess(seen: &Observations<'_>) -> Health {
             Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
         });
 
-    let is_reliable = |member: &Member| member.is_present() && !member.is_sick();
+    let is_distant = |member: &Member| seen.distant_voters.contains(&member.id);
+    if let Some(names) = names(seen, is_distant) {
+        health.reason +=
+            &format!("; warning: raise cluster-node-timeout for the distance to {names}");
+    }
+
+    let is_reliable =
+        |member: &Member| member.is_present() && !member.is_sick() && !is_distant(member);
     let staying = seen
         .voters
         .iter()
@@ -449,6 +458,7 @@ mod tests {
             voters,
             unreachable: &[],
             unable_to_vote: &[],
+            distant_voters: &[],
             missing_lease: None,
         }
     }
@@ -480,6 +490,11 @@ mod tests {
             ..seen(&table, &voters)
         };
         assert_eq!(survived(without_a_voter), 1);
+        let with_a_distant_voter = Observations {
+            distant_voters: &voters[2..3],
+            ..seen(&table, &voters[..3])
+        };
+        assert_eq!(survived(with_a_distant_voter), 0);
 
         table.ranges[0].in_sync = NO_REPLICAS;
         assert_eq!(survived(seen(&table, &voters)), 0);

@@ -4,12 +4,10 @@
 //! The rules are those of `src/cluster/README.md`. A node counts its lease from the time when it
 //! *sent* the request (R1). The leader expires a process only when the lease of its last grant has
 //! ended on any clock whose rate differs by less than 10 % (R4). A new leader does not know the
-//! grants of its predecessors, only [a time](LeaseTable::inherit) after which there was none. All
-//! times are on the leader's clock.
+//! grants of its predecessors, only [a time](LeaseTable::inherit) after which there was none.
 //!
-//! While the leader is paused, no member can renew its lease. So its pauses extend the timeouts of
-//! all members (R12). Such pauses come from a suspended machine, or from the CPU throttling of a
-//! container.
+//! While the leader stands still, no member can renew its lease. So it counts on its [`RunTime`]
+//! (R12). That clock is never faster than its boot clock, so R4 holds on it, too.
 //!
 //! Nodes may have different timeouts, at least while an operator changes them one by one. So a
 //! lease lasts as long as its holder's timeout, not the leader's. The slot table contains that
@@ -22,7 +20,7 @@ use std::time::Duration;
 
 use super::id::{NodeId, NodeProcess};
 use crate::slot_table::{Member, SlotTable, TableVersion};
-use larder_base::clock::BootTime;
+use larder_base::clock::{BootTime, RunTime};
 use larder_base::invariant;
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
@@ -74,8 +72,6 @@ pub struct LeaseTable {
     lease: Duration,
     table: Arc<SlotTable>,
     granted: BTreeMap<NodeId, LeaseGrant>,
-    /// Sum of the leader's pauses during this leadership.
-    paused_for: Duration,
 }
 
 /// The last grant to a member since it has joined or returned.
@@ -83,11 +79,9 @@ pub struct LeaseTable {
 struct LeaseGrant {
     /// [`Member::joined_at`].
     joined_at: u64,
-    granted_at: BootTime,
-    /// [`LeaseTable::paused_for`] at that time.
-    paused_for: Duration,
+    granted_at: RunTime,
     /// The latest start of a lease from an earlier leader, while the member has none from this one.
-    inherited_at: Option<BootTime>,
+    inherited_at: Option<RunTime>,
     /// The member was declared dead. It gets no lease again, because its slots may be reassigned at
     /// any moment.
     is_expired: bool,
@@ -100,22 +94,20 @@ impl Hash for LeaseTable {
             lease,
             table,
             granted,
-            paused_for,
         } = self;
-        (lease, table.full_version(), granted, paused_for).hash(hasher);
+        (lease, table.full_version(), granted).hash(hasher);
     }
 }
 
 impl LeaseTable {
     /// Starts a leadership at `now`. Each member may still hold a lease of an earlier leader.
-    pub fn begin(table: &Arc<SlotTable>, lease: Duration, now: BootTime) -> Self {
+    pub fn begin(table: &Arc<SlotTable>, lease: Duration, now: RunTime) -> Self {
         let table = Arc::clone(table);
         let granted = BTreeMap::new();
         let mut leases = Self {
             lease,
             table,
             granted,
-            paused_for: Duration::ZERO,
         };
         leases.sync_members(now);
         leases
@@ -128,7 +120,7 @@ impl LeaseTable {
     /// leader. So that time counts only for the last member without a new lease, once all others
     /// have shown that the leader can be found. After a whole lease without a leader it counts for
     /// none, because the network may only just have returned.
-    pub fn inherit(&mut self, earlier: BootTime, now: BootTime) {
+    pub fn inherit(&mut self, earlier: RunTime, now: RunTime) {
         if now.since(earlier) < self.lease {
             for grant in self.granted.values_mut() {
                 grant.inherited_at = Some(earlier);
@@ -151,19 +143,13 @@ impl LeaseTable {
     /// Resumes an interrupted leadership at `now`. No member could renew its lease during the
     /// interruption, so all timeouts start again. Processes already declared dead stay so: their
     /// absence was proposed and may still be committed in this leadership.
-    pub fn restart_timeouts(&mut self, now: BootTime) {
+    pub fn restart_timeouts(&mut self, now: RunTime) {
         for grant in self.granted.values_mut() {
             if !grant.is_expired {
                 grant.granted_at = now;
-                grant.paused_for = self.paused_for;
                 grant.inherited_at = None;
             }
         }
-    }
-
-    /// Excludes a pause of the leader from the timeouts of all members.
-    pub fn record_pause(&mut self, pause: Duration) {
-        self.paused_for += pause;
     }
 
     /// Duration of the leader's own leases.
@@ -186,13 +172,12 @@ impl LeaseTable {
     /// Records a lease that is granted in a response sent at `now`. Returns false if the process
     /// must not get one.
     #[must_use]
-    pub fn grant(&mut self, member: &Member, now: BootTime) -> bool {
+    pub fn grant(&mut self, member: &Member, now: RunTime) -> bool {
         let is_current =
             |grant: &&mut LeaseGrant| grant.joined_at == member.joined_at && !grant.is_expired;
         match self.granted.get_mut(&member.id).filter(is_current) {
             Some(grant) => {
                 grant.granted_at = now;
-                grant.paused_for = self.paused_for;
                 if grant.inherited_at.take().is_some() {
                     self.backdate_last_inherited();
                 }
@@ -203,7 +188,7 @@ impl LeaseTable {
     }
 
     /// The members whose leases have certainly expired at `now`.
-    pub fn expired(&self, now: BootTime) -> impl Iterator<Item = &Member> {
+    pub fn expired(&self, now: RunTime) -> impl Iterator<Item = &Member> {
         self.without_grant(now, 2)
     }
 
@@ -211,7 +196,7 @@ impl LeaseTable {
     ///
     /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail
     /// together are then declared dead together, and none of them takes over the slots of another.
-    pub fn has_expired(&self, now: BootTime) -> bool {
+    pub fn has_expired(&self, now: RunTime) -> bool {
         let expired = self.expired(now).count();
         expired > 0
             && (self.without_grant(now, 1).count() == expired
@@ -219,7 +204,7 @@ impl LeaseTable {
     }
 
     /// The first end of a member's timeout after `after`.
-    pub fn next_expiry(&self, after: BootTime) -> Option<BootTime> {
+    pub fn next_expiry(&self, after: RunTime) -> Option<RunTime> {
         self.deadlines(2)
             .map(|(_, at)| at)
             .filter(|at| *at > after)
@@ -228,7 +213,7 @@ impl LeaseTable {
 
     /// Declares the members dead whose leases have certainly expired at `now`. They get no lease
     /// until the slot table shows their absence and their return.
-    pub fn expire(&mut self, now: BootTime) -> Vec<Member> {
+    pub fn expire(&mut self, now: RunTime) -> Vec<Member> {
         let expired: Vec<Member> = self.expired(now).cloned().collect();
         for member in &expired {
             if let Some(grant) = self.granted.get_mut(&member.id) {
@@ -244,20 +229,19 @@ impl LeaseTable {
 
     /// Switches to a later table: adds new members as if granted a lease now, and forgets absent
     /// ones. Ignores earlier tables.
-    pub fn update_table(&mut self, table: &Arc<SlotTable>, now: BootTime) {
+    pub fn update_table(&mut self, table: &Arc<SlotTable>, now: RunTime) {
         if table.full_version() > self.table.full_version() {
             self.table = Arc::clone(table);
             self.sync_members(now);
         }
     }
 
-    fn sync_members(&mut self, now: BootTime) {
+    fn sync_members(&mut self, now: RunTime) {
         let known = std::mem::take(&mut self.granted);
         for &Member { id, joined_at, .. } in self.table.present() {
             let new = LeaseGrant {
                 joined_at,
                 granted_at: now,
-                paused_for: self.paused_for,
                 inherited_at: None,
                 is_expired: false,
             };
@@ -267,20 +251,17 @@ impl LeaseTable {
     }
 
     /// Members without a grant for this many halves of their timeout.
-    fn without_grant(&self, now: BootTime, halves: u32) -> impl Iterator<Item = &Member> {
+    fn without_grant(&self, now: RunTime, halves: u32) -> impl Iterator<Item = &Member> {
         self.deadlines(halves)
             .filter(move |(_, at)| now >= *at)
             .filter_map(|(id, _)| self.table.member(id))
     }
 
-    /// For each member, the end of this many halves of its timeout. Pauses of the leader at most
-    /// double that time, or a leader with too little processor time would never declare a node
-    /// dead.
-    fn deadlines(&self, halves: u32) -> impl Iterator<Item = (NodeId, BootTime)> {
+    /// For each member, the end of this many halves of its timeout.
+    fn deadlines(&self, halves: u32) -> impl Iterator<Item = (NodeId, RunTime)> {
         self.granted.iter().map(move |(id, grant)| {
             let timeout = self.failure_timeout(*id) * halves / 2;
-            let paused_for = (self.paused_for - grant.paused_for).min(timeout);
-            (*id, grant.granted_at + timeout + paused_for)
+            (*id, grant.granted_at + timeout)
         })
     }
 }
@@ -290,7 +271,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::{BootTime, LeaseTable, MARGIN, Member, NodeId, SlotTable, takes_nothing_from};
+    use super::{LeaseTable, MARGIN, Member, NodeId, RunTime, SlotTable, takes_nothing_from};
     use crate::slot_table::examples::{
         absent, commit, fail, member, new_cluster, replicated, settle,
     };
@@ -300,7 +281,7 @@ mod tests {
         Arc::new(new_cluster(count, 0))
     }
 
-    fn expire(leases: &mut LeaseTable, now: BootTime) -> Vec<NodeId> {
+    fn expire(leases: &mut LeaseTable, now: RunTime) -> Vec<NodeId> {
         leases.expire(now).iter().map(|member| member.id).collect()
     }
 
@@ -309,7 +290,7 @@ mod tests {
         leases: &mut LeaseTable,
         table: &Arc<SlotTable>,
         change: &TableChange,
-        now: BootTime,
+        now: RunTime,
     ) -> Arc<SlotTable> {
         let mut next = SlotTable::clone(table);
         next.apply(change).expect("a valid change");
@@ -318,7 +299,7 @@ mod tests {
         next
     }
 
-    const START: BootTime = BootTime::ZERO;
+    const START: RunTime = RunTime::ZERO;
     const NANO: Duration = Duration::from_nanos(1);
     const LEASE: Duration = Duration::from_secs(2);
     const TIMEOUT: Duration = Duration::from_millis(2_200).saturating_add(MARGIN);
@@ -370,7 +351,7 @@ mod tests {
     fn the_last_member_without_a_new_lease_expires_with_its_old_one() {
         let table = table_of(3);
         let earlier = START + 100 * NANO;
-        let elected = |now: BootTime, renewals: usize| {
+        let elected = |now: RunTime, renewals: usize| {
             let mut leases = LeaseTable::begin(&table, LEASE, now);
             leases.inherit(earlier, now);
             assert!(
@@ -413,7 +394,7 @@ mod tests {
     #[test]
     fn members_that_fail_together_are_declared_dead_together() {
         let table = table_of(3);
-        let after_grant_at = |second: BootTime| {
+        let after_grant_at = |second: RunTime| {
             let mut leases = LeaseTable::begin(&table, LEASE, START);
             assert!(
                 leases.grant(&table.members[1], second)
@@ -443,33 +424,6 @@ mod tests {
             "it waits for half a timeout at most"
         );
         assert_eq!(expire(&mut leases, START + TIMEOUT * 3 / 2), [member(0).id]);
-    }
-
-    /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is
-    /// long enough to end a lease.
-    #[test]
-    fn the_leader_does_not_count_its_own_pauses() {
-        let table = table_of(2);
-        let mut leases = LeaseTable::begin(&table, LEASE, START);
-        let second = Duration::from_secs(1);
-        for count in 1..=4 {
-            leases.record_pause(second / 10 * 9);
-            assert!(
-                !leases.has_expired(START + count * second),
-                "no member could renew its lease"
-            );
-        }
-        assert!(leases.grant(&table.members[0], START + 4 * second));
-        assert_eq!(
-            expire(&mut leases, START + 2 * TIMEOUT),
-            [member(1).id],
-            "a dead member is still found"
-        );
-        assert_eq!(
-            leases.expire(START + 4 * second + TIMEOUT).len(),
-            2,
-            "earlier pauses do not count"
-        );
     }
 
     /// A later leader with a shorter timeout must not expire the lease while its holder still

@@ -22,7 +22,6 @@ use super::id::NodeId;
 use crate::slot_set::{SharedSlotSet, SlotSet, WORDS};
 use crate::slot_table::{ClientAddress, Member, SlotTable};
 use larder_base::clock::BootTime;
-use larder_base::limits::GATEWAY_LEASE_MARGIN;
 use larder_base::lock::RwLock;
 use larder_base::slot::Slot;
 
@@ -206,13 +205,6 @@ impl SlotRouter {
     #[inline]
     pub fn is_leased(&self, now: BootTime) -> bool {
         now < self.lease_until()
-    }
-
-    /// Whether the lease is valid for long enough after `now` to execute a request of a
-    /// gateway.
-    #[inline]
-    pub fn has_lasting_lease(&self, now: BootTime) -> bool {
-        self.is_leased(now + GATEWAY_LEASE_MARGIN)
     }
 
     /// Whether slots are changing their owner: a migration from this node is paused, or slots are

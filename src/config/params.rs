@@ -609,6 +609,11 @@ impl Config {
         }
     }
 
+    /// `cluster-node-timeout`.
+    pub fn node_timeout(&self) -> Duration {
+        Duration::from_millis(self.cluster_node_timeout)
+    }
+
     /// `gateway-hold-timeout` in effect. A failover takes several node timeouts if an election
     /// fails, and seconds if the disks are slow.
     pub fn gateway_hold(&self) -> Duration {

@@ -19,7 +19,7 @@ use tracing::debug;
 use crate::link::connect;
 use crate::plan::{read_bulk, read_integer};
 use larder_base::limits::{
-    GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT, GATEWAY_TICK,
+    GATEWAY_FEED_TIMEOUT, GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_TICK,
 };
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
@@ -136,7 +136,7 @@ impl Feed {
                     if !self.is_needed() {
                         return Ok(());
                     }
-                    if self.hub.clock.mono_time() > heard_at + GATEWAY_RESPONSE_TIMEOUT {
+                    if self.hub.clock.mono_time() > heard_at + GATEWAY_FEED_TIMEOUT {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     if self.is_open && self.kind == FeedKind::ReadKeys

@@ -68,6 +68,7 @@ pub use crate::plan::RemoteBlockingCommand;
 pub use crate::pool::UpstreamPool;
 pub use crate::remote_blocking::reservation::{give_back, reserve};
 use larder_base::limits::{GATEWAY_RETRY, GATEWAY_TICK};
+use larder_hub::clients::write_order::Overdue;
 
 /// Does the background work of a worker, as long as that runs. One worker of a node with a gateway
 /// also receives the invalidations of other nodes.
@@ -76,15 +77,23 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
 
+    let mut overdue = None;
     loop {
+        // A silent upstream is in use, so `overdue` is `None` during this wait.
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.
-        let pause = if pool.has_silent_upstream() {
+        let is_silent = overdue.is_some();
+        sleep(if is_silent {
             GATEWAY_RETRY
         } else {
             GATEWAY_TICK
-        };
-        sleep(pause).await;
+        })
+        .await;
+
         pool.close_stale();
+        // The client of a request in a silent upstream may leave at any moment, and write again.
+        overdue = pool
+            .has_silent_upstream()
+            .then(|| overdue.unwrap_or_else(|| Overdue::new(&pool.hub)));
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn run_locally(
 ) -> Option<PartReply> {
     // An attempt that cannot succeed would count as a rejected command.
     let router = &context.worker.hub.cluster.router;
-    let has_lease = context.worker.state.has_lasting_lease;
+    let has_lease = context.worker.state.has_lease;
     if part
         .slot()
         .is_some_and(|slot| !has_lease || !router.serves(slot))

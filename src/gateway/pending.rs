@@ -13,7 +13,7 @@ use crate::link::Caller;
 use crate::plan::{Coverage, MergeRule, PlannedPart};
 use crate::retry::check_hold;
 use crate::upstream::Upstream;
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
@@ -78,10 +78,10 @@ pub(crate) struct RequestPart {
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Time of the last attempt to send or run it.
-    pub tried_at: Option<MonoTime>,
+    pub tried_at: Option<RunTime>,
     /// Time since which it waits for a node that executes it. Its deadline is
     /// `gateway-hold-timeout` later.
-    pub held_since: Option<MonoTime>,
+    pub held_since: Option<RunTime>,
 }
 
 impl From<PlannedPart> for RequestPart {
@@ -355,7 +355,7 @@ impl PendingRequest {
         );
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        let now = worker.state.clock.mono_time();
+        let now = worker.hub.run_time();
         let is_missing_slots = coverage.end_round(replies.clone(), &view, now, |hold| {
             check_hold(&worker.hub, hold, now)
         });

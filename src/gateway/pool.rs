@@ -1,5 +1,5 @@
-//! Upstreams of one worker. They are opened on demand, and closed when they are idle or when their
-//! node is silent or has left the cluster.
+//! Upstreams of one worker. They are opened on demand, and closed when they are idle or when one
+//! of the two nodes has lost its lease.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -16,6 +16,7 @@ use larder_base::limits::{
 };
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
+use larder_hub::cluster::stalls::LeaseState;
 
 /// Upstreams that all clients of the worker share.
 #[derive(Default)]
@@ -120,7 +121,7 @@ impl UpstreamPool {
         {
             return Rc::clone(upstream);
         }
-        let upstream = self.open(key, Purpose::Scripts);
+        let upstream = self.open(key, Purpose::Waits);
         upstreams.push(Rc::clone(&upstream));
         upstream
     }
@@ -178,38 +179,32 @@ impl UpstreamPool {
         }
     }
 
-    /// Whether a shared upstream is silent.
+    /// Whether an upstream that several clients share is silent.
     pub(crate) fn has_silent_upstream(&self) -> bool {
         let now = self.hub.clock.mono_time();
-        self.shared().iter().any(|shared| {
-            shared
-                .borrow()
-                .by_key
-                .values()
-                .any(|upstream| upstream.is_silent(now))
-        })
+        let is_silent = |upstream: &Rc<Upstream>| upstream.is_silent(now);
+        let shared = self.shared().map(RefCell::borrow);
+        shared
+            .iter()
+            .any(|shared| shared.by_key.values().any(is_silent))
+            || self.for_scripts.borrow().values().flatten().any(is_silent)
     }
 
-    /// Closes upstreams that are unused, or whose node is silent, has restarted or has left the
-    /// cluster.
+    /// Closes upstreams that are unused, or whose node has failed, restarted or left the cluster.
     pub(crate) fn close_stale(&self) {
-        let view = self.hub.cluster.router.view();
-        let now = self.hub.clock.mono_time();
+        let hub = &self.hub;
+        let view = hub.cluster.router.view();
+        let now = hub.clock.mono_time();
+        // A node that is cut off gets no table, and so would never learn what became of the others.
+        let lease = hub.lease_state(hub.config.load().gateway_hold());
+        let is_cut_off = !hub.may_forward_writes(lease != LeaseState::GivenUp);
+
         let is_usable = |upstream: &Upstream| {
             // A member behind a broken link answers no more than one that has left.
-            let is_reachable = !self
-                .hub
-                .cluster
-                .gateway_links
-                .is_unreachable(upstream.address());
-            let is_peer = |member: &Member| is_reachable && upstream.leads_to(member);
-            let is_member = view.table.present().any(is_peer);
-            let is_unusable = match upstream.awaited_slot() {
-                Some(slot) => {
-                    upstream.is_wait_overdue(now, view.owner(slot).is_some_and(is_peer), is_member)
-                }
-                None => upstream.is_stale(now, is_member),
-            };
+            let is_unreachable = hub.cluster.gateway_links.is_unreachable(upstream.address())
+                || is_cut_off && upstream.is_silent(now);
+            let is_member =
+                !is_unreachable && view.table.present().any(|member| upstream.leads_to(member));
             // A node that has left gets some time to redirect its requests, but a dead one will
             // not.
             let is_dead = |member: &Member| {
@@ -218,7 +213,7 @@ impl UpstreamPool {
             let waits_for_dead = !is_member
                 && (upstream.is_silent(now) || !upstream.is_connected())
                 && view.table.members.iter().any(is_dead);
-            if is_unusable || waits_for_dead {
+            if upstream.is_stale(now, is_member) || waits_for_dead {
                 upstream.close();
             }
             !upstream.is_closed()

@@ -9,7 +9,7 @@ use crate::context::GatewayContext;
 use crate::failure::{Action, Failure, RequestClass, action};
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::plan::MergeRule;
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
@@ -102,7 +102,7 @@ impl RetryPolicy<'_> {
         part: &mut RequestPart,
         outcome: &CallOutcome,
     ) -> Result<PartState, MustClose> {
-        let now = worker.state.mono_time();
+        let now = worker.hub.run_time();
         let has_link_failed =
             matches!(part.state, PartState::Sent(_)) && !matches!(outcome, CallOutcome::Refused(_));
         part.has_met_outage |=
@@ -151,7 +151,7 @@ pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Op
 }
 
 /// As [`Hold::check`], and counts the error.
-pub(crate) fn check_hold(hub: &Hub, hold: Hold, now: MonoTime) -> Result<(), Error> {
+pub(crate) fn check_hold(hub: &Hub, hold: Hold, now: RunTime) -> Result<(), Error> {
     let checked = hold.check(hub, now);
     if checked.is_err() {
         increment(&hub.cluster.gateway.errors);

@@ -116,7 +116,7 @@ impl TransferRun<'_> {
         let mut first_change = None;
         loop {
             let attempt = self.attempt().await;
-            let now = hub.clock.mono_time();
+            let now = hub.run_time();
             match attempt {
                 Ok(reply) | Err(StepError::Failed(reply)) => return Some(reply),
                 Err(StepError::Lost) => return None,

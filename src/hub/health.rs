@@ -68,6 +68,7 @@ impl Hub {
             voters: &status.voters,
             unreachable: &unreachable,
             unable_to_vote: &status.unable_to_vote,
+            distant_voters: &status.distant_voters,
             missing_lease,
         });
         match health::assess_links(&view.table, status.node_id) {

@@ -49,6 +49,7 @@ pub struct Hub {
     pub rules: cache::rules::Rules,
     pub key_shapes: cache::key_shapes::KeyShapes,
     pub clients: clients::Clients,
+    pub write_order: clients::write_order::WriteOrder,
     pub pubsub: Arc<pubsub::PubSub>,
     pub tracking: tracking::Tracking,
     pub scripting: scripting::Scripting,

@@ -211,7 +211,7 @@ async fn handle_request(
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
         RpcRequest::RenewLease(request) => {
             if request.id == from {
-                node.signs_of_life().record(process, node.now());
+                node.signs_of_life().record(process, node.run_time());
             }
             return relay_or_grant_lease(node, from, request).await;
         }
@@ -242,7 +242,7 @@ async fn handle_request(
             RpcResponse::Done
         }
         RpcRequest::GetAlive { within_ns } => {
-            let since = node.now() - Duration::from_nanos(within_ns);
+            let since = node.run_time() - Duration::from_nanos(within_ns);
             let mut alive = node.signs_of_life().since(since);
             alive.push(node.process());
             RpcResponse::Alive(alive)

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -26,7 +27,7 @@ use crate::suspicions::Suspicions;
 use crate::table_client::TableClient;
 use crate::transport::pool::Identity;
 use crate::transport::threads::NodeThreads;
-use larder_base::clock::{BootTime, Clock};
+use larder_base::clock::{BootTime, Clock, RunTime};
 use larder_base::lock::{Mutex, OuterMutex};
 use larder_base::rng::Rng;
 use larder_cluster::absences::SnapshotProgress;
@@ -88,7 +89,7 @@ impl Node {
         let tables = TableClient {
             batches: Arc::default(),
             own_id: member.id,
-            clock: hub.clock.clone(),
+            hub: Arc::clone(&hub),
             rpc: Arc::clone(&rpc),
             gossip: gossip.clone(),
             consensus: consensus.clone(),
@@ -275,6 +276,16 @@ impl Node {
     /// Monotonic time that includes suspension.
     pub fn now(&self) -> BootTime {
         self.clock().boot_time()
+    }
+
+    /// The time by which peers are judged. It stops while this node stands still.
+    pub(crate) fn run_time(&self) -> RunTime {
+        self.hub.run_time()
+    }
+
+    /// The time for which this node has stood still since its start.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.hub.cluster.stalls.total(self.now())
     }
 
     /// Changes the share of the slots relative to other nodes.

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::node::Node;
 use crate::rpc::message::{LinkReport, RpcRequest, RpcResponse};
 use crate::tick;
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 use larder_base::rng::Rng;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::sickness::{Finding, Measurement};
@@ -70,12 +70,12 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
         let lease_end = node.hub().cluster.router.lease_until();
         let has_quorum = node.now() < lease_end + node.local().lease();
         if !is_leader || !has_quorum {
-            node.judge().lock().adjourn(node.now());
+            node.judge().lock().adjourn(node.run_time());
             continue;
         }
 
         let table = Arc::clone(&node.consensus().table().borrow());
-        let diagnosis = node.judge().lock().diagnose(&table, node.now());
+        let diagnosis = node.judge().lock().diagnose(&table, node.run_time());
         if let Some(diagnosis) = diagnosis {
             // The next round repeats it if it fails.
             let _ = node
@@ -102,7 +102,7 @@ async fn send_report(node: &Node, to: NodeId, report: LinkReport) -> Option<Find
     if to == node.id() {
         let table = Arc::clone(&node.consensus().table().borrow());
         let mut judge = node.judge().lock();
-        return Some(judge.report(&table, report.from, &report.measurements, node.now()));
+        return Some(judge.report(&table, report.from, &report.measurements, node.run_time()));
     }
 
     let request = RpcRequest::ReportLinks(report);
@@ -117,7 +117,7 @@ struct Prober<'a> {
     node: &'a Node,
     /// The members whose last probes or connection attempts have failed, with the time of the
     /// first.
-    failing_since: BTreeMap<NodeProcess, BootTime>,
+    failing_since: BTreeMap<NodeProcess, RunTime>,
     /// The suspects of the leader's last finding.
     named: Vec<NodeId>,
     /// Chooses the peers that get a series.
@@ -155,18 +155,25 @@ impl Prober<'_> {
         let first = self.rng.below(peers.len() as u64) as usize;
         peers.rotate_left(first);
 
-        let began = node.now();
+        let began = node.run_time();
+        let stalled_for = node.stalled_for();
         let measuring = join_all(peers.iter().enumerate().map(|(index, peer)| {
             let is_series = index < SERIES_MAX;
             self.measure(&table, peer, &suspects.own, is_series)
         }));
         let (measurements, ()) = tokio::join!(measuring, sleep(ROUND));
+
+        // A round that has spanned a stall of this node shows nothing against a peer.
+        let has_stalled = node.stalled_for() > stalled_for;
         for Measurement { to, has_failed, .. } in &measurements {
-            if *has_failed {
-                self.failing_since.entry(*to).or_insert(node.now());
-            } else {
+            if !has_failed {
                 self.failing_since.remove(to);
+            } else if !has_stalled {
+                self.failing_since.entry(*to).or_insert(node.run_time());
             }
+        }
+        if has_stalled {
+            return true;
         }
 
         let finding = self.report(measurements).await.unwrap_or_default();
@@ -179,7 +186,7 @@ impl Prober<'_> {
     /// Adds the failed connection attempts, and tells the gateway which members stay unreachable.
     fn follow_failures(&mut self, table: &SlotTable) {
         let node = self.node;
-        let now = node.now();
+        let now = node.run_time();
         let failed = node.rpc().pool().take_failed_addresses();
         let before = std::mem::take(&mut self.failing_since);
 

@@ -408,6 +408,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
         Arc::clone(&ownership),
     ));
     raft.spawn(holder::renew_forever(Arc::clone(node)));
+    raft.spawn(expiry::watch(hub, Arc::clone(&ownership), node.process()));
     raft.spawn(registration::track_peers(Arc::clone(node)));
     raft.spawn(publish_vote_failure(
         node.consensus().clone(),
@@ -415,7 +416,6 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     ));
 
     tokio::spawn(Arc::clone(&ownership).install_forever());
-    tokio::spawn(expiry::watch(hub, Arc::clone(&ownership), node.process()));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
     tokio::spawn(handover::give_back(Arc::clone(node)));

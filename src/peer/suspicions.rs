@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::sync::Notify;
 
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
@@ -23,7 +23,7 @@ pub(crate) struct Suspects {
 pub(crate) struct Suspicions {
     suspects: Mutex<Suspects>,
     added: Notify,
-    well_since: Mutex<Option<BootTime>>,
+    well_since: Mutex<Option<RunTime>>,
 }
 
 impl Suspicions {
@@ -53,11 +53,11 @@ impl Suspicions {
     }
 
     /// The begin of the last round, if the leader has found this node well in it.
-    pub(crate) fn well_since(&self) -> Option<BootTime> {
+    pub(crate) fn well_since(&self) -> Option<RunTime> {
         *self.well_since.lock()
     }
 
-    pub(crate) fn set_well_since(&self, began: Option<BootTime>) {
+    pub(crate) fn set_well_since(&self, began: Option<RunTime>) {
         *self.well_since.lock() = began;
     }
 }

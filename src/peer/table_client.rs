@@ -18,9 +18,9 @@ use crate::rpc::batches::Batches;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
-use larder_base::clock::Clock;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
+use larder_hub::Hub;
 use larder_raft::{Consensus, ProposeError};
 
 /// Time limit for finding the leader.
@@ -46,7 +46,7 @@ pub enum SubmitError {
 /// Submits changes and receives tables; see the module.
 pub struct TableClient {
     pub(super) own_id: NodeId,
-    pub(super) clock: Clock,
+    pub(super) hub: Arc<Hub>,
     pub(super) rpc: Arc<RpcClient>,
     pub(super) gossip: Gossip,
     pub(super) consensus: Consensus,
@@ -100,8 +100,8 @@ impl TableClient {
     ///
     /// # Errors The change was rejected, or its outcome is unknown.
     pub async fn submit(&self, change: TableChange) -> Result<u64, SubmitError> {
-        let deadline = self.clock.boot_time() + SUBMIT_TIMEOUT;
-        while self.clock.boot_time() < deadline {
+        let deadline = self.hub.run_time() + SUBMIT_TIMEOUT;
+        while self.hub.run_time() < deadline {
             // A former voter may campaign for ever without knowing it. So this node proposes only
             // as the leader.
             if self.consensus.status().borrow().is_leader {

@@ -292,7 +292,7 @@ impl PeerClient {
         };
         let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
         if write_timeout.is_none() {
-            self.round_trips.record(began.elapsed());
+            self.round_trips.record(self.to, began.elapsed());
         }
 
         match postcard::from_bytes(&answer) {

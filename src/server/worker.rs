@@ -49,6 +49,12 @@ use larder_store::maintenance::MaintenanceLoop;
 /// Pause before a worker tries again to advance a purge.
 const PURGE_RETRY: Duration = Duration::from_millis(1);
 
+/// A new connection needs this many passes of the runtime: to be registered, to be read, and to
+/// execute its batched input.
+const YIELDS_PER_ROUND: usize = 3;
+/// The most sockets that tokio finds ready in one pass.
+const EVENTS_PER_POLL: usize = 1024;
+
 /// The part of a worker that other threads use. Aligned like its counters, so that no two workers
 /// share a cache line.
 #[repr(align(128))]
@@ -131,6 +137,7 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     if context.hub.cluster.is_enabled() {
         thread.spawn_background(pubsub_delivery::deliver(Rc::clone(&context)));
     }
+    thread.spawn_background(run_rounds(Rc::clone(&context)));
     thread.spawn_background(run_wake_queue(Rc::clone(&context)));
     for handoff in inherited {
         context.start_connection(handoff);
@@ -354,6 +361,23 @@ async fn run_wake_queue(context: Rc<WorkerContext>) {
     loop {
         poll_fn(|cx| wake_queue.poll_wake(cx, WAKE_BATCH)).await;
         yield_now().await;
+    }
+}
+
+/// Does this worker's rounds for the [order of writes](larder_hub::clients::write_order).
+async fn run_rounds(context: Rc<WorkerContext>) {
+    let mut requested = context.hub.write_order.subscribe();
+    loop {
+        let round = *requested.borrow_and_update();
+        // At each yield, the runtime polls the sockets and runs the tasks that are ready.
+        let sockets = context.handle().connections.load(Ordering::Relaxed);
+        for _ in 0..YIELDS_PER_ROUND + sockets / EVENTS_PER_POLL {
+            yield_now().await;
+        }
+        context.hub.finish_round(context.index, round);
+
+        // The hub has the sender, so this cannot fail.
+        drop(requested.changed().await);
     }
 }
 

@@ -18,7 +18,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -311,7 +310,7 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
         accepted_secret,
         seeds: config.cluster_seeds.clone(),
         expected_nodes: config.cluster_bootstrap_expect as usize,
-        node_timeout: Duration::from_millis(config.cluster_node_timeout),
+        node_timeout: config.node_timeout(),
         listen,
         peer_address: SocketAddr::new(peer_ip, announced(config.cluster_announce_bus_port, port)),
         detects_address: known.is_none(),

@@ -221,6 +221,7 @@ fn a_database_without_a_copy_waits_for_its_owner_and_then_starts_empty() {
         voters: &[],
         unreachable: &[],
         unable_to_vote: &[],
+        distant_voters: &[],
         missing_lease: None,
     };
     let health = assess(&seen);

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Situation;
 use crate::slot_set::SlotSet;
 use crate::slot_table::SlotTable;
 use larder_base::clock::{UnixTime, millis};
-use larder_base::text::{count, counted, duration};
+use larder_base::text::{count, counted, duration, time_of_day};
 
 /// The progress since the work began, or since the members last changed.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,9 @@ pub struct CopyProgress {
     /// The slots that still need one, and the time of their last change.
     pending: SlotSet,
     changed_at: UnixTime,
+    /// Whether the missing replicas do not fit, and whether the nodes may evict keys for them.
+    lacks_room: bool,
+    evicts: bool,
 }
 
 impl CopyProgress {
@@ -40,13 +44,27 @@ impl CopyProgress {
         self.table = Arc::clone(table);
     }
 
-    /// The time that the remaining hash slots take at the rate so far. `None` without a rate, and
-    /// if that time has passed without progress.
+    /// Adds what the memory of the nodes means for the remaining copies.
+    pub fn with_room(self, situation: &Situation<'_>, evicts: bool) -> Self {
+        Self {
+            lacks_room: !self.pending.is_empty() && situation.lacks_room_for_replicas(),
+            evicts,
+            ..self
+        }
+    }
+
+    /// Whether full nodes refuse the copies, because a missing node may return.
+    fn is_waiting(&self, now: UnixTime) -> bool {
+        self.lacks_room && self.table.awaits_node(now)
+    }
+
+    /// The time that the remaining hash slots take at the rate so far. `None` without a rate, if
+    /// that time has passed without progress, and while the copies wait.
     ///
     /// It does not count down between two tables, because each change of the health status makes
     /// the nodes collect a new overview.
     pub fn time_left(&self, now: UnixTime) -> Option<Duration> {
-        let copied = self.copied()?;
+        let copied = self.copied().filter(|_| !self.is_waiting(now))?;
         let elapsed_ms = millis(self.changed_at.since(self.started_at?));
         let left_ms = elapsed_ms.saturating_mul(self.total - copied) / copied;
         let left = Duration::from_secs(left_ms.div_ceil(1_000));
@@ -56,6 +74,10 @@ impl CopyProgress {
     /// Extends a line by the progress, if there is any, as in
     /// `; 100 of 400 slots copied, about 3 s left`.
     pub fn append_to(&self, line: &mut String, now: UnixTime) {
+        if self.is_waiting(now) {
+            return self.append_wait(line, now);
+        }
+
         let Some(copied) = self.copied() else {
             return;
         };
@@ -70,6 +92,23 @@ impl CopyProgress {
                 line.push_str(&format!(", plus the time for {databases}"));
             }
         }
+        if self.table.awaits_node(now) {
+            line.push_str(", probably without evictions");
+        }
+    }
+
+    fn append_wait(&self, line: &mut String, now: UnixTime) {
+        line.push_str("; the nodes are too full for new replicas, and wait for the missing node");
+        if !self.evicts {
+            return line.push_str("; their policy allows no evictions");
+        }
+
+        // After the deadline, the wait lasts while that node saves or loads its keys.
+        let deadline = self.table.node_awaited_until();
+        if now < deadline {
+            line.push_str(&format!(" until {} UTC", time_of_day(deadline.as_millis())));
+        }
+        line.push_str("; then they evict keys");
     }
 
     /// The number of hash slots that are done, while others are not. The single slot that each new

@@ -1,4 +1,4 @@
-//! Room for a drain: the keys that will not fit into the nodes that receive the slots.
+//! Room for a drain or for new replicas: the keys that will not fit into the other nodes.
 
 use std::fmt;
 
@@ -118,6 +118,25 @@ impl Situation<'_> {
             keys = keys.saturating_add(part(key_count.keys, slots.owned));
         }
         Shortfall::forecast(copied, keys, &Vec::from_iter(self.drain_targets(leaving)))
+    }
+
+    /// Whether the missing replicas need more than the free memory of the nodes that could take
+    /// them. Each is taken to be as large as the mean slot of these nodes.
+    pub(super) fn lacks_room_for_replicas(&self) -> bool {
+        let is_target = |member: &&Member| member.accepts_slots() && self.is_up(member);
+        let mut targets = Vec::new();
+        let mut used_bytes = 0;
+        let mut held = 0;
+        for member in self.table.members.iter().filter(is_target) {
+            let size = self.sizes.get(&member.id).copied().unwrap_or_default();
+            let slots = SlotCounts::of(self.table, member.id);
+            targets.push(size.memory);
+            used_bytes += u128::from(size.memory.used_bytes);
+            held += u128::from(slots.owned + slots.copied);
+        }
+
+        let missing = self.table.under_replicated() as u128;
+        used_bytes * missing / held.max(1) > u128::from(free_bytes(&targets))
     }
 
     /// Free memory of the nodes that would receive the slots of a member.

@@ -1,13 +1,16 @@
 //! Forecasts for clusters with nodes that are away, new or full.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::{Awaited, KeyCount, NodeMemory, NodeSize, Situation, Step};
+use super::{Awaited, CopyProgress, KeyCount, NodeMemory, NodeSize, Situation, Step};
 use crate::id::NodeId;
 use crate::slot_table::examples::{
     commit, fail, lose, member, new_cluster, new_state, replicated, settle,
 };
 use crate::slot_table::{MembershipState, SlotTable, TableChange};
+use larder_base::clock::UnixTime;
 
 static NO_SIZES: BTreeMap<NodeId, NodeSize> = BTreeMap::new();
 
@@ -207,4 +210,42 @@ fn the_loss_of_a_zone_may_cost_the_quorum_or_keys() {
     );
     assert!(harm(["a", "a", "b", "b"], [0, 1, 2]).starts_with("without the zone a, 1 of 3 voters"));
     assert!(harm(["a", "a", "b", "c"], [1, 2, 3]).contains("no copy on a node that stays"));
+}
+
+#[test]
+fn full_nodes_show_their_wait_for_a_missing_one_instead_of_an_estimate() {
+    let mut table = replicated(3, 1);
+    fail(&mut table, &[2]);
+    let mut progress = CopyProgress::default();
+    progress.record(&Arc::new(table.clone()), UnixTime::ZERO);
+
+    // Some slots happen to fit.
+    let (start, _) = table.under_replicated_slots().to_ranges()[0];
+    let mut ranges = table.ranges.iter_mut();
+    let range = ranges.find(|range| range.start == start);
+    let range = range.expect("a range begins there");
+    range.in_sync[0] = 1 - range.owner;
+    let now = UnixTime::ZERO + Duration::from_secs(60);
+    progress.record(&Arc::new(table.clone()), now);
+
+    let shown = |used_percent, evicts| {
+        let sizes = sizes(&table, used_percent);
+        let situation = Situation {
+            sizes: &sizes,
+            ..seen(&table, &[])
+        };
+        let progress = progress.clone().with_room(&situation, evicts);
+        let mut line = String::new();
+        progress.append_to(&mut line, now);
+        (line, progress.time_left(now).is_some())
+    };
+    for (used_percent, evicts, end, has_estimate) in [
+        (100, true, "until 00:05:00 UTC; then they evict keys", false),
+        (100, false, "their policy allows no evictions", false),
+        (30, true, "left, probably without evictions", true),
+    ] {
+        let (line, is_estimated) = shown(used_percent, evicts);
+        assert!(line.ends_with(end), "{line}");
+        assert_eq!(is_estimated, has_estimate, "{line}");
+    }
 }

@@ -7,7 +7,7 @@ use super::{Limits, Measurement};
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{BROKEN_LINKS_MAX, Link};
 use crate::slot_table::{Member, SlotTable};
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 use larder_base::sort::ColdSort;
 
 /// Time for which a measurement counts. It is shorter than the leader's observation, so that a
@@ -21,7 +21,7 @@ const SLOW_FACTOR: u32 = 4;
 const GOOD_ANSWERS_MIN: u32 = 8;
 
 struct Round {
-    reported_at: BootTime,
+    reported_at: RunTime,
     measurement: Measurement,
 }
 
@@ -30,7 +30,7 @@ struct MeasuredLink {
     /// Oldest first; never empty.
     rounds: VecDeque<Round>,
     /// Time of the first of the latest rounds that have had no answer.
-    silent_since: Option<BootTime>,
+    silent_since: Option<RunTime>,
 }
 
 /// The links that have been measured within the window.
@@ -55,7 +55,7 @@ impl MeasuredLinks {
         table: &SlotTable,
         from: NodeProcess,
         measurement: Measurement,
-        now: BootTime,
+        now: RunTime,
     ) {
         let is_member = |end: NodeProcess| table.current_member(end.id, end.incarnation).is_some();
         if !is_member(from) || !is_member(measurement.to) {
@@ -80,7 +80,7 @@ impl MeasuredLinks {
         });
     }
 
-    pub(super) fn expire(&mut self, now: BootTime) {
+    pub(super) fn expire(&mut self, now: RunTime) {
         self.0.retain(|_, link| {
             link.rounds.retain(|round| now < round.reported_at + WINDOW);
             !link.rounds.is_empty()

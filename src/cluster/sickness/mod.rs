@@ -18,7 +18,7 @@ use self::links::MeasuredLinks;
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_table::links::{Diagnosis, Link};
 use crate::slot_table::{Member, Sickness, SlotTable};
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 use larder_base::sort::ColdSort;
 
 /// Shortest time for which a fault lasts before the leader records it.
@@ -86,7 +86,7 @@ pub struct Finding {
 struct Case {
     is_suspect: bool,
     /// Time of the last change of `is_suspect`.
-    since: BootTime,
+    since: RunTime,
     /// Whether the table listed it as sick at the last diagnosis.
     was_sick: bool,
     return_after: Duration,
@@ -106,7 +106,7 @@ impl Judge {
         table: &SlotTable,
         from: NodeProcess,
         measurements: &[Measurement],
-        now: BootTime,
+        now: RunTime,
     ) -> Finding {
         for measurement in measurements {
             self.links.record(table, from, *measurement, now);
@@ -122,7 +122,7 @@ impl Judge {
 
     /// Drops the measurements. Call it while this node cannot judge: without a quorum, it would
     /// not learn that a silent member is dead.
-    pub fn adjourn(&mut self, now: BootTime) {
+    pub fn adjourn(&mut self, now: RunTime) {
         self.links = MeasuredLinks::default();
         for case in self.cases.values_mut() {
             case.since = now;
@@ -130,7 +130,7 @@ impl Judge {
     }
 
     /// The sick members and broken links that the table should list; `None` if it does.
-    pub fn diagnose(&mut self, table: &SlotTable, now: BootTime) -> Option<Diagnosis> {
+    pub fn diagnose(&mut self, table: &SlotTable, now: RunTime) -> Option<Diagnosis> {
         self.links.expire(now);
         self.update_cases(table, now);
 
@@ -173,7 +173,7 @@ impl Judge {
         (diagnosis != table.diagnosis()).then_some(diagnosis)
     }
 
-    fn update_cases(&mut self, table: &SlotTable, now: BootTime) {
+    fn update_cases(&mut self, table: &SlotTable, now: RunTime) {
         let suspects = self.suspects(table);
         for member in &table.members {
             let is_named = suspects.contains(&member.id);

@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::{Judge, Measurement};
 use crate::slot_table::examples::{commit, emptied_since, fail, member, replicated, run_primaries};
 use crate::slot_table::{SlotTable, TableChange};
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 
 const ROUND_MS: u64 = 500;
 
 struct Scene {
     table: SlotTable,
     judge: Judge,
-    now: BootTime,
+    now: RunTime,
     /// The members that the last round has found well.
     well: Vec<u8>,
 }
@@ -23,7 +23,7 @@ impl Scene {
         Self {
             table: replicated(members, replicas),
             judge: Judge::default(),
-            now: BootTime::ZERO,
+            now: RunTime::ZERO,
             well: Vec::new(),
         }
     }

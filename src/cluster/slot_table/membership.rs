@@ -66,6 +66,14 @@ impl SlotTable {
             || self.members.iter().any(Member::is_awaited)
     }
 
+    /// The end of [that wait](Self::awaits_node), unless a save or load prolongs it.
+    pub(crate) fn node_awaited_until(&self) -> UnixTime {
+        let absences = self.members.iter().filter_map(|member| member.absence);
+        absences
+            .map(|absence| absence.since + absence.wait())
+            .fold(self.size.missing_since + MISSING_NODE_WAIT, UnixTime::max)
+    }
+
     /// A sick member counts as missing.
     fn active_members(&self) -> u16 {
         self.members

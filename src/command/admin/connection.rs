@@ -296,7 +296,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.session.via_gateway() && cx.worker.is_cluster_member && !cx.worker.has_lease {
         // Many applications send PING on each new connection, and an election must not fail them.
         if !cx.data.keeps_locks {
-            hold_for_this_node(cx.hub, cx.worker, cx.session)?;
+            hold_for_this_node(cx.hub, cx.session)?;
             cx.must_retry = true;
         }
         return Err(Error::ClusterDown);

@@ -171,7 +171,7 @@ fn reply_or_retry(
     wanted: i64,
     timeout_ms: u64,
 ) -> Result<(), Error> {
-    let waited = cx.session.note_retry(cx.worker.mono_time());
+    let waited = cx.session.note_retry(cx.hub.run_time());
     let has_expired = timeout_ms != 0 && waited >= Duration::from_millis(timeout_ms);
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {

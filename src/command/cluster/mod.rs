@@ -33,6 +33,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_hub::Hub;
+use larder_hub::cluster::stalls::LeaseState;
 use larder_resp::error::Error;
 
 pub const COMMANDS: &[Spec] = &[Spec::container("cluster", specs::SUBCOMMANDS)
@@ -52,13 +53,25 @@ fn require_cluster(cx: &Cx<'_>) -> Result<(), Error> {
 }
 
 /// Returns an error unless this node holds a valid lease, or has stopped and redirects its clients.
-fn require_lease(cx: &Cx<'_>) -> Result<(), Error> {
+fn require_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
+    await_lease(cx)?;
     if is_leased(cx) || cx.hub.cluster.router.is_stopped() {
         Ok(())
     } else {
         Err(Error::ClusterDown)
     }
+}
+
+/// Marks the command for a retry while the node waits for a lease. A transaction cannot wait.
+fn await_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
+    cx.must_retry = cx.hub.lease_state(cx.worker.config().node_timeout()) == LeaseState::Awaited
+        && !cx.hub.cluster.router.is_stopped()
+        && !cx.data.keeps_locks;
+    if cx.must_retry {
+        return Err(Error::ClusterDown);
+    }
+    Ok(())
 }
 
 fn is_leased(cx: &Cx<'_>) -> bool {

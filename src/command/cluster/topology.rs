@@ -18,7 +18,7 @@ use std::io::IoSlice;
 
 use bytes::Bytes;
 
-use super::{is_leased, my_id, require_lease};
+use super::{await_lease, is_leased, my_id, require_lease};
 use crate::core::context::Cx;
 use larder_cluster::id::NodeId;
 use larder_cluster::placement::NO_OWNER;
@@ -104,6 +104,7 @@ pub(super) fn nodes(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         cx.reply.verbatim("txt", text.as_bytes());
         return Ok(());
     }
+    await_lease(cx)?;
     // Without a lease the map may be outdated, and this node cannot serve its slots.
     if !is_leased(cx) {
         unreachable.push(me);

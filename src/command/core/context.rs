@@ -23,6 +23,8 @@ use larder_hub::Hub;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::blocked::BlockedKey;
 use larder_hub::clients::flag;
+use larder_hub::clients::write_order::OVERDUE_AFTER;
+use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::memory::resident::Turnover;
 use larder_hub::stats::usage::Sampler;
 use larder_hub::stats::workers::WorkerStats;
@@ -31,6 +33,10 @@ use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
 use larder_store::observe::invalidation::ModifiedKeys;
 use larder_store::shard_set::ShardSet;
+
+const LONG_TURN_NS: u64 = OVERDUE_AFTER.as_nanos() as u64;
+/// Time between two looks of a busy worker at the turns of the others, which are in other caches.
+const STALL_CHECK_NS: u64 = LONG_TURN_NS / 5;
 
 /// Longest time that clients wait for a thread because of another client's command. A lower
 /// `busy-reply-threshold` comes first.
@@ -90,8 +96,8 @@ pub struct WorkerState {
     pub users_version: u64,
     /// Whether the node held its lease when the batch began.
     pub has_lease: bool,
-    /// Whether that lease was not about to end. Requests of a gateway need that.
-    pub has_lasting_lease: bool,
+    /// The node's count of failovers when the batch began.
+    failovers: u32,
     /// Whether a command of the batch has touched data.
     pub touched_data: bool,
     /// Whether the running EXEC found memory full at its start, and nothing to evict.
@@ -118,6 +124,8 @@ pub struct WorkerState {
     pub long_input: Option<LongInput>,
     /// Monotonic ns at which the last command ended, or the batch began.
     pub last_end_ns: u64,
+    /// Monotonic ns at which this worker next looks for stalled ones.
+    next_stall_check_ns: u64,
     /// Interpreter for scripts, created by the first one; absent while a script runs. Only
     /// `command::scripting` knows its type.
     pub script_cache: Option<Box<dyn Any>>,
@@ -164,7 +172,7 @@ impl WorkerLocal {
             is_restricted: false,
             users_version: hub.security.users.version(),
             has_lease: false,
-            has_lasting_lease: false,
+            failovers: 0,
             touched_data: false,
             has_exec_found_no_room: false,
             growth: Growth::default(),
@@ -178,6 +186,7 @@ impl WorkerLocal {
             modified_keys_buffer: ModifiedKeys::default(),
             long_input: None,
             last_end_ns: clock.mono_ns(),
+            next_stall_check_ns: 0,
             script_cache: None,
             function_cache: None,
             client_release: None,
@@ -200,9 +209,8 @@ impl WorkerLocal {
         self.lookahead.clear();
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
-            let router = &self.hub.cluster.router;
-            self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_time());
-            self.state.has_lease = self.state.has_lasting_lease || self.is_leased();
+            self.state.failovers = self.hub.replication.failovers();
+            self.state.has_lease = self.is_leased();
             self.state.is_restricted |= self.state.config().required_replicas() > 0
                 || self.hub.replication.lacks_room()
                 || self.hub.replication.has_unresponsive();
@@ -212,20 +220,59 @@ impl WorkerLocal {
         self.state.users_version = self.hub.security.users.version();
     }
 
-    /// Returns whether the batch's replies may be sent. If the process was suspended for longer
-    /// than its lease, the batch may have used data that another node owns by now.
+    /// Begins a turn of executing requests, after [`Self::refresh_now`]. Returns whether writes
+    /// need a [ticket](larder_hub::clients::write_order).
     #[inline]
-    pub fn may_send_replies(&self) -> bool {
-        !self.state.is_cluster_member || !self.state.touched_data || self.is_leased()
+    pub fn begin_turn(&mut self) -> bool {
+        let now_ns = self.state.last_end_ns;
+        self.state.stats.turn_began_ns.set(now_ns);
+        if now_ns >= self.state.next_stall_check_ns {
+            self.look_for_stalls(now_ns);
+        }
+        self.hub.write_order.is_enforced()
     }
 
-    /// Returns whether the lease is about to end, or has ended less than `gateway-hold-timeout`
-    /// ago.
-    pub fn awaits_lease(&self) -> bool {
-        let router = &self.hub.cluster.router;
-        let now = self.state.clock.boot_time();
-        let timeout = self.state.config().gateway_hold();
-        !router.has_lasting_lease(now) && router.is_leased(now - timeout)
+    /// A stalled worker cannot report itself before it is too late, so the others look.
+    #[cold]
+    fn look_for_stalls(&mut self, now_ns: u64) {
+        self.state.next_stall_check_ns = now_ns + STALL_CHECK_NS;
+        let is_stalled = |began_ns| began_ns != 0 && began_ns + LONG_TURN_NS < now_ns;
+        let mut workers = self.hub.stats.workers.iter();
+        if workers.any(|worker| is_stalled(worker.turn_began_ns.get())) {
+            self.hub.write_order.note_stall();
+        }
+    }
+
+    /// Ends the turn that has begun at `began_ns`.
+    #[inline]
+    pub fn end_turn(&self, began_ns: u64) {
+        let took_ns = self.state.last_end_ns - began_ns;
+        if took_ns > LONG_TURN_NS {
+            self.hub.write_order.note_stall();
+        }
+        self.state.stats.turn_began_ns.set(0);
+        self.state.stats.busy_ns.add(took_ns);
+    }
+
+    /// Ends a batch. If the lease has expired since its start, it may have used data that another
+    /// node owns by now (R1). Its replies then wait for the next lease, as for a replica.
+    #[inline]
+    pub fn hold_replies_without_lease(&self, session: &mut Session) {
+        if self.state.is_cluster_member && self.state.touched_data && !self.is_leased() {
+            let writes = session.replicated_writes.get_or_insert_default();
+            writes.await_lease(self.state.failovers);
+        }
+    }
+
+    /// The state of the lease for a client. One that knows the cluster can go to another node, so
+    /// it waits for only one `cluster-node-timeout`.
+    pub fn lease_state(&self, session: &Session) -> LeaseState {
+        let config = self.state.config();
+        self.hub.lease_state(if session.serves_gateway() {
+            config.gateway_hold()
+        } else {
+            config.node_timeout()
+        })
     }
 
     /// Returns whether the node holds its lease now.

@@ -79,6 +79,13 @@ impl ReplicatedWrites {
         self.has_new &= !is_last;
     }
 
+    /// Lets the replies wait although no write does. They need a lease, and no more than this
+    /// number of `failovers`.
+    #[cold]
+    pub fn await_lease(&mut self, failovers: u32) {
+        self.waits_since.get_or_insert(failovers);
+    }
+
     /// Whether replies must wait for writes that [`Self::take_awaited`] has not returned.
     pub fn has_awaited(&self) -> bool {
         self.waits_since.is_some()

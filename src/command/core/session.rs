@@ -12,7 +12,7 @@ use crate::core::link::LinkSession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
-use larder_base::clock::{MonoTime, UnixTime};
+use larder_base::clock::{RunTime, UnixTime};
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::ClientNetwork;
@@ -224,9 +224,19 @@ pub struct GatewaySession {
     /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0
     /// without any. Under a later version, local commands could overtake them.
     pub pending_remote_view: u64,
+    /// One of these requests writes, or has done so.
+    pub has_pending_writes: bool,
     /// Slot whose keys the gateway watches on another node.
     pub remote_watched_slot: Option<Slot>,
     pub forwarded_writes: Option<ForwardedWrites>,
+}
+
+impl GatewaySession {
+    /// Records that no forwarded request is pending.
+    pub fn forget_pending(&mut self) {
+        self.pending_remote_view = 0;
+        self.has_pending_writes = false;
+    }
 }
 
 /// How the current request of a session is run.
@@ -260,10 +270,10 @@ pub struct Session {
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
     /// Time since when the next command retries, because its slot is paused.
-    pub retrying_since: Option<MonoTime>,
-    /// The next command retries only for a moment, until the store is ready for it. It runs even if
-    /// the client has closed its sending side by then.
-    pub awaits_store: bool,
+    pub retrying_since: Option<RunTime>,
+    /// The next command is a write that waits for something that Redis does not have, or for which
+    /// it would wait, too. So it runs even if the client has left by then.
+    pub outlasts_client: bool,
     pub reply_memory: ReplyMemory,
     pub origin: Origin,
     pub network: ClientNetwork,
@@ -317,7 +327,7 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             retrying_since: None,
-            awaits_store: false,
+            outlasts_client: false,
             reply_memory: ReplyMemory::Unasked,
             origin: Origin::Client,
             network: ClientNetwork::Internal,
@@ -363,7 +373,7 @@ impl Session {
     }
 
     /// Records that the next command retries. Returns the time since its first attempt.
-    pub(crate) fn note_retry(&mut self, now: MonoTime) -> Duration {
+    pub(crate) fn note_retry(&mut self, now: RunTime) -> Duration {
         now.since(*self.retrying_since.get_or_insert(now))
     }
 
@@ -460,6 +470,12 @@ impl Session {
         } else {
             0
         }
+    }
+
+    /// See [`GatewaySession::has_pending_writes`]; false for other origins.
+    #[inline]
+    pub fn has_pending_writes(&self) -> bool {
+        matches!(&self.origin, Origin::Gateway(gateway) if gateway.has_pending_writes)
     }
 
     /// See [`GatewaySession::remote_watched_slot`]; `None` for other origins.

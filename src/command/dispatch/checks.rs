@@ -69,7 +69,8 @@ pub(crate) fn check(
     // This follows the routing, so that a request for another node evicts nothing here.
     if command.spec.has(DENYOOM) {
         let checked = check_memory(worker, session, command, *args);
-        checked.inspect_err(|error| session.awaits_store = matches!(error, AdmitError::Retry))?;
+        checked
+            .inspect_err(|error| session.outlasts_client = matches!(error, AdmitError::Retry))?;
     }
 
     check_subscriber(session, command)?;
@@ -85,7 +86,7 @@ pub(crate) fn check(
 fn hold_write(worker: &WorkerLocal, session: &mut Session, slot: Slot) -> AdmitError {
     if session.via_gateway() {
         gateway::hold_for_slot(worker, session, slot)
-    } else if session.link().is_some() {
+    } else if route::waits_at_gateway(session) {
         route::record_refusal(session, Some(slot));
         Error::ClusterDown.into()
     } else {

@@ -13,10 +13,11 @@ use crate::core::context::WorkerLocal;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::rules::MultiRule;
-use crate::dispatch::route::{self, AdmitError};
+use crate::dispatch::route::{self, AdmitError, DataScope};
 use crate::dispatch::run::{AdmittedRequest, run};
 use crate::dispatch::{blocking, checks};
 use crate::{pubsub, transaction};
+use larder_base::slot::Slot;
 use larder_hub::Hub;
 use larder_hub::clients::PauseKind;
 use larder_resp::args::Args;
@@ -129,6 +130,35 @@ pub fn paused_by(worker: &WorkerLocal, session: &Session, args: Args<'_>) -> Opt
             (is_paused || transaction::is_exec_paused(hub, command, session)).then_some(kind)
         }
     }
+}
+
+/// The keys that a request may change.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteTarget {
+    /// `None` outside a cluster, and unless all are in one slot.
+    pub slot: Option<Slot>,
+}
+
+/// Returns `None` if the request writes nothing, or is only queued.
+pub fn write_target(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    args: Args<'_>,
+) -> Option<WriteTarget> {
+    let command = registry::table().resolve(args).ok()?;
+    let writes = match session.transaction {
+        None => transaction::is_paused(&worker.hub, command, args),
+        Some(_) => transaction::is_exec_paused(&worker.hub, command, session),
+    };
+    if !writes {
+        return None;
+    }
+
+    let slot = match route::data_scope(worker, session, command, args) {
+        Ok(DataScope::Slot(slot)) if worker.state.is_cluster_member => Some(slot),
+        _ => None,
+    };
+    Some(WriteTarget { slot })
 }
 
 #[inline(always)]

@@ -57,7 +57,7 @@ pub(crate) fn check(
         if !session.via_gateway() {
             return Ok(());
         }
-        hold_for_this_node(&worker.hub, &worker.state, session)?;
+        hold_for_this_node(&worker.hub, session)?;
         return Err(AdmitError::Retry);
     }
     let has_effects =
@@ -65,7 +65,7 @@ pub(crate) fn check(
     if !has_effects || spec.runs_while_joining {
         return Ok(());
     }
-    let may_wait = session.note_retry(worker.state.mono_time()) < WAIT_MAX;
+    let may_wait = session.note_retry(worker.hub.run_time()) < WAIT_MAX;
     Err(if may_wait {
         AdmitError::Retry
     } else {

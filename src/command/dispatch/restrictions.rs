@@ -58,7 +58,7 @@ pub(crate) fn check(
     if !must_wait || session.transaction.is_some() && !is_exec {
         return Ok(());
     }
-    if session.note_retry(worker.state.mono_time()) < WRITE_DELAY_MAX {
+    if session.note_retry(worker.hub.run_time()) < WRITE_DELAY_MAX {
         Err(AdmitError::Retry)
     } else {
         Ok(())

@@ -1,5 +1,5 @@
 //! Decides whether this node may run a command: its keys or shard channels share a slot, the node
-//! serves that slot, and its lease is valid.
+//! serves that slot, and its lease is valid. Without a lease, the command waits for the next one.
 //!
 //! In a database from 1 to 15, all keys share the database's slot, and so do the commands on all of
 //! its keys.
@@ -12,7 +12,7 @@ use crate::core::context::{WorkerLocal, WorkerState};
 use crate::core::keys;
 use crate::core::link::Refusal;
 use crate::core::registry::Command;
-use crate::core::session::Session;
+use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
@@ -21,6 +21,7 @@ use larder_base::slot::{Slot, slot_of};
 use larder_cluster::routing::SlotLocation;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
+use larder_hub::cluster::stalls::LeaseState;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -69,20 +70,18 @@ pub fn admit(
         return Err(error.into());
     }
 
-    let has_lease =
-        worker.state.has_lasting_lease || worker.state.has_lease && session.link().is_none();
     // A node that has stopped for good serves no slot, but knows the new owners.
-    if !has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
-        if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
-            return Err(not_served_here(
-                &worker.hub,
-                &mut worker.state,
-                session,
-                slot,
-            ));
-        }
-        record_refusal(session, slot);
+    let is_stopped = || worker.hub.cluster.router.is_stopped();
+    if slot.is_none() && is_stopped() {
         return Err(Error::ClusterDown.into());
+    }
+    if !worker.state.has_lease {
+        return Err(match slot {
+            Some(slot) if is_stopped() => {
+                not_served_here(&worker.hub, &mut worker.state, session, slot)
+            }
+            _ => await_lease(worker, session, command, slot),
+        });
     }
 
     worker.state.touched_data = true;
@@ -109,7 +108,72 @@ pub fn admit(
     }
 }
 
-/// Admits a command that accesses no data. A node that has left its cluster sends publications to a
+/// Lets a command wait for the next lease, or rejects it if the node has waited long enough.
+#[cold]
+fn await_lease(
+    worker: &WorkerLocal,
+    session: &mut Session,
+    command: &Command,
+    slot: Option<Slot>,
+) -> AdmitError {
+    if waits_at_gateway(session) || worker.lease_state(session) == LeaseState::GivenUp {
+        record_refusal(session, slot);
+        return Error::ClusterDown.into();
+    }
+    keep_write(session, command);
+    AdmitError::Retry
+}
+
+/// Whether a request that cannot run now is refused, so that its gateway holds it and may find
+/// another owner. A link that watches keys waits here, because only its session can check them.
+pub(crate) fn waits_at_gateway(session: &Session) -> bool {
+    session.link().is_some() && session.watched.is_empty()
+}
+
+/// Lets a command that must retry run even if its client leaves, if it is a write. A client that
+/// was blocked has given that command up by leaving, and it would take an element for nobody.
+pub(crate) fn keep_write(session: &mut Session, command: &Command) {
+    let may_write = may_have_effects(command) || command.spec.multi == MultiRule::Exec;
+    session.outlasts_client =
+        may_write && session.queue_ticket.is_none() && session.run_mode == RunMode::Direct;
+}
+
+/// Whether a command, or the transaction that it executes, has a command of some kind. A command
+/// that is only queued does not count.
+pub(crate) fn runs_any(session: &Session, command: &Command, kind: fn(&Spec) -> bool) -> bool {
+    match &session.transaction {
+        None => kind(command.spec),
+        Some(transaction) => {
+            command.spec.multi == MultiRule::Exec
+                && transaction
+                    .queue
+                    .iter()
+                    .any(|(queued, _)| kind(queued.spec))
+        }
+    }
+}
+
+/// Returns whether a command may write or publish. Scripts count, because their specs do not say
+/// whether they write.
+pub fn may_have_effects(command: &Command) -> bool {
+    let spec = command.spec;
+    !spec.has(READONLY) && (spec.has_keys() || spec.flags & (WRITE | MAY_REPLICATE) != 0)
+}
+
+/// Whether a command publishes a message.
+pub(crate) fn publishes(spec: &Spec) -> bool {
+    spec.has(PUBSUB | MAY_REPLICATE)
+}
+
+/// Whether a command needs a lease even if it names no data. The other nodes refuse the messages of
+/// a node that was declared dead, and a script may publish, or use any key.
+pub(crate) fn needs_lease(session: &Session, command: &Command) -> bool {
+    runs_any(session, command, |spec| {
+        publishes(spec) || spec.script.is_some()
+    })
+}
+
+/// Admits a command that names no data. A node that has left its cluster sends publications to a
 /// member.
 pub(crate) fn admit_without_data(
     worker: &mut WorkerLocal,
@@ -117,21 +181,16 @@ pub(crate) fn admit_without_data(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    if !worker.hub.pubsub.has_departed() {
-        return Ok(None);
+    if needs_lease(session, command) {
+        if !worker.hub.may_forward_writes(worker.state.has_lease) {
+            return Err(await_lease(worker, session, command, None));
+        }
+        worker.state.touched_data |= worker.state.has_lease;
     }
 
-    let publishes = |command: &Command| command.spec.has(PUBSUB | MAY_REPLICATE);
-    let must_leave = match &session.transaction {
-        None => publishes(command),
-        Some(transaction) if session.via_gateway() && command.spec.multi == MultiRule::Exec => {
-            transaction
-                .queue
-                .iter()
-                .any(|(command, _)| publishes(command))
-        }
-        Some(_) => false,
-    };
+    let must_leave = worker.hub.pubsub.has_departed()
+        && runs_any(session, command, publishes)
+        && (session.transaction.is_none() || session.via_gateway());
     if !must_leave {
         return Ok(None);
     }
@@ -263,7 +322,7 @@ pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
     if session.retrying_since.is_none() {
         increment(&counters.commands_paused);
     }
-    if session.note_retry(hub.clock.mono_time()) < MIGRATION_PAUSE_MAX {
+    if session.note_retry(hub.run_time()) < MIGRATION_PAUSE_MAX {
         return AdmitError::Retry;
     }
     AdmitError::Rejected(Error::SlotNotServed)

@@ -15,6 +15,7 @@ use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
+use crate::core::session::Closing;
 use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
 use crate::dispatch::acks::{self, PlannedCommand};
 use crate::dispatch::restrictions;
@@ -40,8 +41,6 @@ const NOT_LOCAL: Error =
     Error::Fixed("ERR Script attempted to access a non local key in a cluster node");
 const CROSS_SLOT: Error =
     Error::Fixed("ERR Script attempted to access keys that do not hash to the same slot");
-const CLUSTER_DOWN: Error =
-    Error::Fixed("ERR Script attempted to execute a command while the cluster is down");
 const SLOTS_MIGRATING: Error = Error::Fixed(
     "ERR Script attempted to change all keys while slots are migrating: retry the script",
 );
@@ -125,6 +124,14 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 .data
                 .for_each_locked(|_, shard| shard.clear_after_panic());
         }
+
+        // The writes in a lost slot have reached no replica, so no reply would be true.
+        let router = &self.cx.hub.cluster.router;
+        let is_lost = |slot: &Slot| self.script_run.has_lost(*slot, router);
+        if self.has_written && self.entered_slots.iter().any(is_lost) {
+            self.cx.session.closing = Some(Closing::Now);
+        }
+
         let Self {
             cx,
             script_run,
@@ -281,9 +288,6 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if !self.cx.worker.is_cluster_member || !uses_data {
             return Ok(());
         }
-        if !self.is_leased() {
-            return Err(CLUSTER_DOWN);
-        }
         self.cx.worker.touched_data = true;
         let is_spread = self.cx.session.db == 0;
         let serves_gateway = self.cx.session.serves_gateway();
@@ -392,19 +396,6 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         let is_local = router.serves(slot)
             || has_entered() && router.locate(&router.view(), slot) == SlotLocation::Paused;
         is_local && !(self.script_run.has_lost(slot, router) && has_entered())
-    }
-
-    /// Whether the node holds its lease. The batch's check suffices until the script releases its
-    /// locks between commands; after that every command checks again.
-    fn is_leased(&self) -> bool {
-        if self.cx.data.reserved_shards().is_empty() {
-            return self.cx.worker.has_lease;
-        }
-        self.cx
-            .hub
-            .cluster
-            .router
-            .is_leased(self.cx.worker.clock.boot_time())
     }
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {

@@ -11,7 +11,7 @@ use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::plan::{RemoteBlockingCommand, record_reads};
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::script_sync::sync_needed;
-use crate::upstream::{Purpose, UpstreamKey};
+use crate::upstream::UpstreamKey;
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::session::ReplyMode;
@@ -145,18 +145,11 @@ impl Pipeline {
         let Some(upstream) = watch.upstream else {
             return reply.null_array();
         };
-        // The transaction cannot be held, because it needs this upstream.
-        let is_fenced = exec.writes
-            && !context
-                .worker
-                .hub
-                .may_forward_writes(context.worker.state.has_lease);
-        if watch.broken || has_local_watch || is_fenced {
+        if watch.broken || has_local_watch {
             return reply.null_array();
         }
         for part in &mut exec.parts {
             if exec.kind == RequestKind::Script {
-                upstream.set_purpose(Purpose::Scripts);
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
@@ -188,7 +181,6 @@ impl Pipeline {
         let Some(remote_block) = &mut self.remote_block else {
             return;
         };
-        let Some(slot) = part.slot() else { return };
         if let Some(denied) = remote_block.denied_state() {
             part.state = denied;
             return;
@@ -209,17 +201,8 @@ impl Pipeline {
         part.state = PartState::Sent(remote_block.send(
             &dedicated,
             &self.notifier,
-            slot,
             context.worker.state.unix_time(),
         ));
         self.dedicated = Some(dedicated);
-    }
-
-    pub(super) fn end_block(&mut self) {
-        if self.remote_block.take().is_some()
-            && let Some(dedicated) = &self.dedicated
-        {
-            dedicated.end_wait();
-        }
     }
 }

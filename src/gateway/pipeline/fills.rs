@@ -174,7 +174,7 @@ impl Pipeline {
             }
         }
         self.pending.push_front(request);
-        self.lease_expired |= !context.worker.may_send_replies();
+        context.worker.hold_replies_without_lease(context.session);
         // A part that has run on this node is done already.
         self.notifier.wake();
     }

@@ -14,6 +14,7 @@
 //! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing
 //!   starts before they are done.
 //! - So do transactions over several slots (see `waves`).
+//! - A request without a key waits for the pending writes, and so does one that publishes.
 //! - SELECT waits until nothing is pending, so no request overtakes one of another database.
 //! - A request whose upstream was lost is not repeated if it could see or undo a later write (see
 //!   `retry`).
@@ -67,6 +68,7 @@ use crate::upstream::Upstream;
 use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY};
 use larder_base::slot::Slot;
 use larder_cluster::routing::VersionedView;
+use larder_cluster::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{ReplyMode, Session};
@@ -131,7 +133,8 @@ pub struct Pipeline {
     dedicated: Option<Box<DedicatedUpstream>>,
     /// Upstreams of the pending scripts.
     script_upstreams: SmallVec<[Rc<Upstream>; 1]>,
-    /// The lease expired while a part ran on this node, so no reply may be sent.
+    /// A wave has run on this node, which has since lost its lease or its slots. No reply may be
+    /// sent.
     lease_expired: bool,
     /// The request after the pending ones can get no reply, so the connection ends with theirs.
     is_closing: bool,
@@ -176,6 +179,13 @@ impl Pipeline {
     /// Whether replies are pending.
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
+    }
+
+    /// The slots in which forwarded writes are pending.
+    pub fn written_slots(&self) -> SlotSet {
+        let writes = self.pending.iter().filter(|request| request.writes);
+        let parts = writes.flat_map(|request| &request.parts);
+        parts.filter_map(RequestPart::slot).collect()
     }
 
     /// Whether the client is blocked on another node.
@@ -462,6 +472,9 @@ impl Pipeline {
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         if request.writes {
             self.record_write(context.session, &request);
+            if let Some(gateway) = context.session.gateway_mut() {
+                gateway.has_pending_writes = true;
+            }
         }
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.deferred_output = Reply::new(reply.proto());
@@ -598,9 +611,9 @@ impl Pipeline {
             self.notifier.reset();
             self.script_upstreams.clear();
             if let Some(gateway) = context.session.gateway_mut() {
-                gateway.pending_remote_view = 0;
+                gateway.forget_pending();
             }
-            self.end_block();
+            self.remote_block = None;
             self.exec_upstream = None;
             // With a timer, the next request may be waiting for room in an upstream, and would only
             // fail again at once.

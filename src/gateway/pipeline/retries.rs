@@ -16,7 +16,7 @@ use crate::retry::{MustClose, RetryPolicy, classify, denial, refuse, skip_absent
 use larder_base::rng::Rng;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
-use larder_command::core::context::WorkerState;
+use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::Refusal;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
@@ -134,7 +134,7 @@ impl Pipeline {
                             // which it must not do on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
-                        self.record_failure(request.kind, part, &outcome, &context.worker.state);
+                        self.record_failure(request.kind, part, &outcome, context.worker);
                         let Ok(state) = policy.decide(context.worker, part, &outcome) else {
                             self.close_at(&context.worker.hub, &mut pending, at);
                             break 'requests;
@@ -167,7 +167,7 @@ impl Pipeline {
             self.resend(context, &view, proto, &mut pending);
         }
         self.pending = pending;
-        self.lease_expired |= !context.worker.may_send_replies();
+        context.worker.hold_replies_without_lease(context.session);
     }
 
     /// Updates the state of watched keys and blocking commands after a failure.
@@ -176,7 +176,7 @@ impl Pipeline {
         kind: RequestKind,
         part: &mut RequestPart,
         outcome: &CallOutcome,
-        worker: &WorkerState,
+        worker: &WorkerLocal,
     ) {
         match (kind, &mut self.watch, &self.remote_block) {
             (RequestKind::Watch, Some(watch), _) => {
@@ -186,7 +186,7 @@ impl Pipeline {
                 watch.broken |= watch.has_earlier_keys;
             }
             (RequestKind::Blocking, _, Some(remote_block)) => {
-                let now = worker.mono_time();
+                let now = worker.hub.run_time();
                 let has_waited = part
                     .tried_at
                     .is_some_and(|tried_at| now >= tried_at + BLOCKED_MIN);
@@ -195,7 +195,7 @@ impl Pipeline {
                     // must end, also if each attempt meets a silent node.
                     let overdue = remote_block
                         .deadline()
-                        .map(|end| worker.unix_time().since(end));
+                        .map(|end| worker.state.unix_time().since(end));
                     part.held_since = overdue.map(|overdue| now - overdue);
                     part.redirects = 0;
                 }

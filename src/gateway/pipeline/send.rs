@@ -82,7 +82,7 @@ impl Pipeline {
         writes: bool,
         part: &mut RequestPart,
     ) -> bool {
-        part.tried_at = Some(context.worker.state.mono_time());
+        part.tried_at = Some(context.worker.hub.run_time());
         let member = part
             .target
             .member(view)

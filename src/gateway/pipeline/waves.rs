@@ -7,6 +7,7 @@ use crate::pending::{PendingRequest, RequestKind, RequestPart};
 use crate::plan::{SplitTransaction, has_part_run};
 use larder_command::transaction;
 use larder_hub::cluster::counters::increment;
+use larder_hub::cluster::stalls::LeaseState;
 use larder_resp::reply::{Proto, Reply};
 
 impl Pipeline {
@@ -60,9 +61,8 @@ impl Pipeline {
             .iter_mut()
             .filter_map(|part| part.awaited.as_deref_mut())
         {
-            // The lease may be missing only for an election, which must not close the connection of
-            // a gateway client.
-            if context.worker.awaits_lease() {
+            let lease = context.worker.lease_state(context.session);
+            if lease == LeaseState::Awaited {
                 context
                     .worker
                     .hub
@@ -74,7 +74,7 @@ impl Pipeline {
             // The failovers are read after the progress. A failover leaves no replica to wait for,
             // so all writes would count as applied.
             self.lease_expired |=
-                awaited.failovers != replication.failovers() || !context.worker.is_leased();
+                awaited.failovers != replication.failovers() || lease == LeaseState::GivenUp;
             if !are_applied || self.lease_expired {
                 return true;
             }
@@ -117,7 +117,7 @@ impl Pipeline {
             self.record_write(context.session, &request);
         }
         self.pending.push_front(request);
-        self.lease_expired |= !context.worker.may_send_replies();
+        context.worker.hold_replies_without_lease(context.session);
         true
     }
 }

@@ -14,7 +14,7 @@ use std::mem::take;
 
 use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
 use super::{PlannedPart, part};
-use larder_base::clock::{MonoTime, UnixTime};
+use larder_base::clock::{RunTime, UnixTime};
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
@@ -43,7 +43,7 @@ pub(crate) struct Coverage {
     /// The reply of a node that has ended the command.
     failure: Option<Vec<u8>>,
     /// The end of the first round, or of the last one that has covered slots.
-    progressed_at: Option<MonoTime>,
+    progressed_at: Option<RunTime>,
     /// Time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
     pub began: Option<UnixTime>,
     /// A round has lacked the answer of an owner.
@@ -93,7 +93,7 @@ impl Coverage {
         &mut self,
         replies: impl Iterator<Item = &'a [u8]>,
         view: &RoutingView,
-        now: MonoTime,
+        now: RunTime,
         may_wait: impl FnOnce(Hold) -> Result<(), Error>,
     ) -> bool {
         let mut answered = SlotSet::default();
@@ -217,7 +217,7 @@ mod tests {
                 .map(|_| reply.as_bytes());
             let next = rounds.get(number + 1);
             let next_view = next.map_or(*view, |(view, _)| view);
-            let now = MonoTime::ZERO + Duration::from_secs(number as u64);
+            let now = RunTime::ZERO + Duration::from_secs(number as u64);
             let may_wait = |hold: Hold| {
                 if now < hold.since + Duration::from_secs(3) {
                     Ok(())

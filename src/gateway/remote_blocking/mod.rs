@@ -24,7 +24,6 @@ use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unbloc
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::clock::UnixTime;
-use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
 use larder_command::core::link::{LinkMessage, RESERVED};
@@ -54,7 +53,7 @@ impl DedicatedUpstream {
         notifier: &Rc<ReplyNotifier>,
         key: UpstreamKey,
     ) -> Self {
-        let upstream = pool.dedicated_upstream(key, Purpose::Blocking);
+        let upstream = pool.dedicated_upstream(key, Purpose::Waits);
         let id_request = upstream.send(notifier, &CLIENT_ID_REQUEST.into(), 1);
         Self {
             upstream,
@@ -90,11 +89,6 @@ impl DedicatedUpstream {
         LinkMessage::Take.encode_into(&mut message);
         part.state = PartState::Sent(self.upstream.send(notifier, &message.into(), 1));
         true
-    }
-
-    /// Ends the wait, so that the upstream's idle timeout applies again.
-    pub(crate) fn end_wait(&self) {
-        self.upstream.end_wait();
     }
 
     fn client_id(&mut self) -> Option<u64> {
@@ -192,7 +186,6 @@ impl RemoteBlock {
         &mut self,
         dedicated: &DedicatedUpstream,
         notifier: &Rc<ReplyNotifier>,
-        slot: Slot,
         now: UnixTime,
     ) -> Rc<UpstreamCall> {
         // `$` must keep the meaning that it had at the first attempt, or a retry would skip the
@@ -206,10 +199,6 @@ impl RemoteBlock {
         // sent again for this one.
         self.unblock_request = None;
         self.unblock_was_early = false;
-        dedicated.upstream.begin_wait(
-            slot,
-            self.command.deadline().map(|deadline| deadline.since(now)),
-        );
         for (at, request) in self.command.last_id_requests() {
             self.last_id_requests
                 .push((at, dedicated.upstream.send(notifier, &request.into(), 1)));

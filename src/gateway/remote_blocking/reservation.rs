@@ -154,7 +154,7 @@ async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
     while !reservation.fence.is_closed() {
         if let Ok(key) = upstream_key(pool, &reservation.fence, reservation.slot) {
             // A shared upstream has the permissions of some client.
-            let upstream = pool.dedicated_upstream(key, Purpose::Scripts);
+            let upstream = pool.dedicated_upstream(key, Purpose::Waits);
             let outcome = upstream.send(&notifier, &request, 1).outcome().await;
             upstream.close();
             match outcome {

@@ -15,13 +15,11 @@
 //! with pending requests then send nothing more until those are done, because they may have been
 //! refused, too.
 //!
-//! An upstream with a blocking command may be silent for as long as the command waits. It is closed
-//! in two cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT`], or the reply
-//! is that much later than the command's timeout. An upstream for scripts may be silent while its
-//! node is a member.
+//! No timer ends an upstream to a member, because a command may run or block there for any time. It
+//! ends with the lease of one of the two nodes (see `UpstreamPool::close_stale`).
 //!
-//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its
-//! client for a reply (see `account`), and [`GATEWAY_RESPONSE_TIMEOUT`] without input.
+//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, and the room of its
+//! client for a reply (see `account`).
 
 mod task;
 
@@ -36,7 +34,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -49,12 +46,10 @@ use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
 use larder_base::clock::MonoTime;
 use larder_base::limits::{
-    GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RESPONSE_TIMEOUT,
-    GATEWAY_RETRY, GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE,
-    GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES,
-    YIELD_AFTER_READS,
+    GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RETRY,
+    GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE, GATEWAY_SYNCED_SCRIPTS_MAX,
+    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
-use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::Member;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
@@ -104,28 +99,17 @@ struct InFlight {
     is_refusal_ack: bool,
 }
 
-/// Use of an upstream, which determines its timeouts.
+/// Use of an upstream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Requests that are answered at once.
     #[default]
     Requests,
-    /// Blocking commands of one client.
-    Blocking,
-    /// Scripts, which may run for any time, and requests that wait for their end.
-    Scripts,
+    /// Requests that may wait at the other node: blocking commands, scripts, and requests that wait
+    /// for a script.
+    Waits,
     /// Watched keys of one client. An idle connection is still in use.
     Watch,
-}
-
-/// Blocking command that is waiting on the other node.
-#[derive(Clone, Copy)]
-struct UpstreamWait {
-    slot: Slot,
-    /// End of its timeout.
-    deadline: Option<MonoTime>,
-    /// Start of the time since which the node does not own the slot; `None` if it does.
-    not_owner_since: Option<MonoTime>,
 }
 
 #[derive(Default)]
@@ -141,7 +125,8 @@ struct UpstreamState {
     /// Time of the last write or read. The end of the upstream counts as a use.
     last_used: MonoTime,
     last_heard: MonoTime,
-    wait: Option<UpstreamWait>,
+    /// The last check that has found its node to be a member.
+    last_member: MonoTime,
     /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
     /// The client that the other node knows.
@@ -302,7 +287,7 @@ impl Upstream {
         }
     }
 
-    /// Changes the timeouts for the requests that follow.
+    /// Changes its use.
     pub(crate) fn set_purpose(&self, purpose: Purpose) {
         self.state.borrow_mut().purpose = purpose;
     }
@@ -388,51 +373,10 @@ impl Upstream {
         }
     }
 
-    /// Records a blocking command on this slot with its remaining timeout. Call it before the
-    /// command is sent.
-    pub(crate) fn begin_wait(&self, slot: Slot, left: Option<Duration>) {
-        let now = self.hub.clock.mono_time();
-        self.state.borrow_mut().wait = Some(UpstreamWait {
-            slot,
-            deadline: left.map(|left| now + left),
-            not_owner_since: None,
-        });
-    }
-
-    /// Ends the wait of [`Self::begin_wait`].
-    pub(crate) fn end_wait(&self) {
-        self.state.borrow_mut().wait = None;
-    }
-
-    /// Slot of the waiting blocking command.
-    pub(crate) fn awaited_slot(&self) -> Option<Slot> {
-        self.state.borrow().wait.map(|wait| wait.slot)
-    }
-
-    /// Whether a blocking command has waited too long. `owned` says whether the other node owns the
-    /// slot, and `member` is as for [`Self::is_stale`].
-    pub(crate) fn is_wait_overdue(&self, now: MonoTime, owned: bool, member: bool) -> bool {
-        let mut state = self.state.borrow_mut();
-        let Some(wait) = &mut state.wait else {
-            return false;
-        };
-        wait.not_owner_since = (!owned).then(|| wait.not_owner_since.unwrap_or(now));
-        let redirect_time = if member {
-            GATEWAY_RESPONSE_TIMEOUT
-        } else {
-            GATEWAY_REMOVED_NODE_TIMEOUT
-        };
-        wait.not_owner_since
-            .is_some_and(|since| now > since + redirect_time)
-            || wait
-                .deadline
-                .is_some_and(|deadline| now > deadline + GATEWAY_RESPONSE_TIMEOUT)
-    }
-
-    /// Whether the upstream should be closed, because it is idle or its node is silent for too
-    /// long. A node that is no longer a `member` gets less time, but enough to redirect its slots.
+    /// Whether the upstream should be closed, because it is idle, or because its node is no longer
+    /// a `member` and has had the time to redirect its slots.
     pub(crate) fn is_stale(&self, now: MonoTime, member: bool) -> bool {
-        self.state.borrow().is_stale(now, member)
+        self.state.borrow_mut().is_stale(now, member)
     }
 
     /// Completes when the upstream is closed.
@@ -575,16 +519,16 @@ impl UpstreamState {
         !self.in_flight.is_empty() && now >= self.last_heard + GATEWAY_SILENCE
     }
 
-    fn is_stale(&self, now: MonoTime, member: bool) -> bool {
-        match (self.in_flight.is_empty(), member) {
-            // An idle upstream may still watch keys, and a script may run for any time.
-            (true, true) => self.purpose != Purpose::Watch && now > self.last_used + GATEWAY_IDLE,
-            (true, false) => true,
-            (false, true) => {
-                self.purpose != Purpose::Scripts && now > self.last_heard + GATEWAY_RESPONSE_TIMEOUT
-            }
-            (false, false) => now > self.last_heard + GATEWAY_REMOVED_NODE_TIMEOUT,
+    fn is_stale(&mut self, now: MonoTime, member: bool) -> bool {
+        let is_idle = self.in_flight.is_empty();
+        if !member {
+            let last_sign = self.last_heard.max(self.last_member);
+            return is_idle || now > last_sign + GATEWAY_REMOVED_NODE_TIMEOUT;
         }
+
+        self.last_member = now;
+        // An idle upstream may still watch keys.
+        is_idle && self.purpose != Purpose::Watch && now > self.last_used + GATEWAY_IDLE
     }
 
     fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
@@ -691,32 +635,23 @@ impl UpstreamState {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        Duration, GATEWAY_IDLE, GATEWAY_RESPONSE_TIMEOUT, MonoTime, Purpose, UpstreamState,
-    };
+    use super::{GATEWAY_IDLE, GATEWAY_REMOVED_NODE_TIMEOUT, MonoTime, Purpose, UpstreamState};
 
     #[test]
-    fn unused_and_silent_upstreams_are_stale() {
-        let idle = MonoTime::ZERO + GATEWAY_IDLE + Duration::from_millis(1);
-        let silent = MonoTime::ZERO + GATEWAY_RESPONSE_TIMEOUT + Duration::from_millis(1);
-        for (purpose, ends_idle, ends_silent) in [
-            (Purpose::Requests, true, true),
-            (Purpose::Scripts, true, false),
-            (Purpose::Watch, false, true),
-        ] {
+    fn an_upstream_ends_when_it_is_unused_or_its_node_has_left() {
+        let late = MonoTime::ZERO + 2 * GATEWAY_IDLE;
+        for (purpose, ends_idle) in [(Purpose::Requests, true), (Purpose::Watch, false)] {
             let mut state = UpstreamState {
                 purpose,
                 ..UpstreamState::default()
             };
             assert!(!state.is_stale(MonoTime::ZERO, true));
-            assert_eq!(state.is_stale(idle, true), ends_idle, "{purpose:?}, idle");
+            assert_eq!(state.is_stale(late, true), ends_idle, "{purpose:?}");
+
             state.push(None, &"x".into(), 1);
-            assert_eq!(
-                state.is_stale(silent, true),
-                ends_silent,
-                "{purpose:?}, silent"
-            );
-            assert!(state.is_stale(silent, false), "{purpose:?}, removed node");
+            assert!(!state.is_stale(late, true), "a member may be silent");
+            assert!(!state.is_stale(late + GATEWAY_REMOVED_NODE_TIMEOUT, false));
+            assert!(state.is_stale(late + 2 * GATEWAY_REMOVED_NODE_TIMEOUT, false));
         }
     }
 }

@@ -15,6 +15,7 @@
 //! - [`outbox`]: frames queued for one client
 //! - [`encoded_message`]: a message for many clients
 //! - [`wake_queue`]: wakes many clients in small steps
+//! - [`write_order`]: the order of writes after a stall
 
 pub mod blocked;
 pub(crate) mod encoded_message;
@@ -23,6 +24,7 @@ mod memory;
 pub(crate) mod outbox;
 mod registry;
 pub(crate) mod wake_queue;
+pub mod write_order;
 
 use std::sync::Arc;
 use std::sync::atomic::{

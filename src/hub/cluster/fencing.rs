@@ -3,7 +3,7 @@
 //! They have given up, and have gone on at another node. So the owners end the links of that node,
 //! with their blocked commands. When the node itself learns of its death, it ends the connections
 //! of its gateway, also those that it has not accepted yet, and all its links. The client port has
-//! no fence, because it neither forwards requests nor holds them until the node has a lease again.
+//! no fence, because it forwards nothing, and redirects the requests for lost slots.
 //!
 //! Each connection checks its [`Fence`] before it acts. All of one process share the fence, so
 //! the work of the control thread does not depend on their number.

@@ -11,6 +11,7 @@
 //! - `links`: the gateway's links, on their way to the workers
 //! - `fencing`: ends the links and the gateway's connections of a node that was declared dead
 //! - `outages`: the nodes for which the gateway has just waited without an answer
+//! - `stalls`: the time for which this node has stood still, and the wait for a lease
 
 pub mod counters;
 pub mod fencing;
@@ -19,6 +20,7 @@ pub mod links;
 pub(crate) mod outages;
 pub mod sentinel;
 pub mod settings;
+pub mod stalls;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -139,6 +141,10 @@ pub struct NodeStatus {
     pub reachable: Vec<NodeId>,
     /// The live nodes, this one included, that cannot write their state file.
     pub unable_to_vote: Vec<NodeId>,
+    /// The voters that the leader finds too far away for a quorum.
+    pub distant_voters: Vec<NodeId>,
+    /// Whether the policy of this node allows evictions.
+    pub evicts: bool,
     /// The name and the advice of the live node that needs the longest timeout.
     pub timeout_advice: Option<(String, TimeoutAdvice)>,
     /// Longest time for which a replica of this node has made no progress although there are
@@ -268,6 +274,7 @@ pub struct ClusterHandle {
     pub gateway_links: GatewayLinks,
     pub fences: Fences,
     pub gateway_outages: Outages,
+    pub stalls: stalls::Stalls,
     /// Durations of the final pauses of migrations.
     pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
@@ -296,6 +303,7 @@ impl ClusterHandle {
             gateway_links: GatewayLinks::default(),
             fences: Fences::default(),
             gateway_outages: Outages::default(),
+            stalls: stalls::Stalls::default(),
             pause_times: Mutex::default(),
             status: RwLock::default(),
             copy_progress: Mutex::default(),
@@ -339,7 +347,9 @@ impl ClusterHandle {
 
     /// The progress of the current or last copies in the whole cluster.
     pub fn copy_progress(&self) -> CopyProgress {
-        self.copy_progress.lock().clone()
+        let status = self.status();
+        let progress = self.copy_progress.lock().clone();
+        progress.with_room(&status.situation(&self.router.view().table), status.evicts)
     }
 
     /// Records the duration of a migration's final pause.
@@ -372,7 +382,7 @@ impl ClusterHandle {
         self.has_resumed.notified()
     }
 
-    /// Wakes all clients that wait for a paused slot or for a submission.
+    /// Wakes all clients that wait for a paused slot, a lease, a submission or their turn to write.
     pub fn wake_waiting_clients(&self) {
         self.has_resumed.notify_waiters();
         for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {

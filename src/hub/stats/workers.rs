@@ -79,6 +79,8 @@ macro_rules! counters {
         #[repr(align(128))]
         pub struct WorkerStats {
             $( $(#[doc = $doc])+ pub $field: Count, )+
+            /// Monotonic time since which the worker executes requests, or 0 while it does not.
+            pub turn_began_ns: Count,
             /// Error replies by code.
             pub errors: ErrorCounts,
             commands: Box<[CommandStats]>,
@@ -97,6 +99,7 @@ macro_rules! counters {
             pub fn new(commands: usize) -> Self {
                 Self {
                     $( $field: Count::default(), )+
+                    turn_began_ns: Count::default(),
                     errors: ErrorCounts::default(),
                     commands: std::iter::repeat_with(CommandStats::default).take(commands).collect(),
                 }

@@ -41,9 +41,18 @@ pub(crate) async fn run(node: Arc<Node>) {
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
-        absences.update(&node.ownership().newest(), node.is_leased(), node.now());
+        absences.update(
+            &node.ownership().newest(),
+            node.is_leased(),
+            node.run_time(),
+        );
         for (process, progress) in node.take_progress() {
-            absences.note_progress(&node.ownership().newest(), process, progress, node.now());
+            absences.note_progress(
+                &node.ownership().newest(),
+                process,
+                progress,
+                node.run_time(),
+            );
         }
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
@@ -159,7 +168,7 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
         absences.begin(
             member,
             configured_grace(node),
-            node.now(),
+            node.run_time(),
             node.clock().unix_time(),
         )
     };
@@ -196,16 +205,17 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
         );
         return Some(TableChange::RaiseLevel(table.common_level()));
     }
-    absences.ended_wait(&table, configured_grace(node), node.now())
+    absences.ended_wait(&table, configured_grace(node), node.run_time())
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able
 /// to write its Raft state.
-fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
+fn voter_candidates(node: &Node, voters: &[NodeId], table: &SlotTable) -> Vec<VoterCandidate> {
     let view = node.gossip().view().borrow().clone();
     let can_vote = |id: NodeId| match view.peers.get(&id) {
         _ if id == node.id() => node.consensus().status().borrow().failure.is_none(),
-        Some(peer) => peer.alive && !peer.metadata.cannot_vote,
+        // Only its lease decides whether a voter runs. Gossip misses all nodes after a stall.
+        Some(peer) => (peer.alive || voters.contains(&id)) && !peer.metadata.cannot_vote,
         None => false,
     };
     let candidate = |member: &Member| VoterCandidate {
@@ -219,7 +229,7 @@ fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
 /// Replaces voters in a separate task. It may take several node timeouts, during which leases must
 /// be granted.
 fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
-    let candidates = voter_candidates(node, table);
+    let candidates = voter_candidates(node, &status.voters, table);
     let mut wanted = voters::choose(
         &status.voters,
         &node.consensus().exclude_unreachable(candidates.clone()),

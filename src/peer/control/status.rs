@@ -18,8 +18,8 @@ use crate::tick;
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::frame::LinkClass;
 use crate::transport::peer_error::PeerError;
-use larder_base::clock::{BootTime, UnixTime};
-use larder_base::limits::GOSSIP_FULL_NODES;
+use larder_base::clock::{BootTime, RunTime, UnixTime};
+use larder_base::limits::{GOSSIP_FULL_NODES, GOSSIP_PERIOD};
 use larder_cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{MembershipState, TableVersion};
@@ -33,6 +33,8 @@ const PERIOD: Duration = tick::TICK;
 const STALL: Duration = Duration::from_secs(30);
 /// Minimum time between two announcements of this node's memory.
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
+/// Time after a stall of this node in which gossip may still take the others for dead.
+const GOSSIP_RECOVERY: Duration = GOSSIP_PERIOD.saturating_mul(5);
 
 /// Updates the status periodically. `queues` hold published messages that wait for their
 /// connection.
@@ -40,8 +42,15 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
     let mut memory_at = BootTime::ZERO;
     let mut readiness = Readiness::default();
+    let mut stalled_for = Duration::ZERO;
+    let mut gossip_recovers_at = RunTime::ZERO;
     loop {
-        let mut status = node_status(&node, &queues);
+        if node.stalled_for() > stalled_for {
+            stalled_for = node.stalled_for();
+            gossip_recovers_at = node.run_time() + GOSSIP_RECOVERY;
+        }
+
+        let mut status = node_status(&node, &queues, node.run_time() < gossip_recovers_at);
         status.awaited = readiness.awaited(&node, &status);
         if status.state == NodeState::Serving {
             // The reason is outdated, and must not explain a later state.
@@ -139,11 +148,13 @@ fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
         version,
     } = node.ownership().table().full_version();
     let timeout_advice = node.consensus().timeout_advice();
+    let distant_voters = node.consensus().distant_voters();
     node.gossip().update_metadata(|metadata| {
         metadata.cluster = status.cluster_id;
         metadata.table_generation = u64::from(generation.0);
         metadata.table_version = version;
         metadata.timeout_advice = timeout_advice;
+        metadata.distant_voters = distant_voters;
     });
 }
 
@@ -158,10 +169,17 @@ fn announce_memory(node: &Arc<Node>) {
     });
 }
 
-fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
+fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) -> NodeStatus {
     let table = node.ownership().table();
     let raft = node.consensus().status().borrow().clone();
-    let view = node.gossip().view().borrow().clone();
+    let mut view = node.gossip().view().borrow().clone();
+    if has_just_stalled {
+        // Gossip takes a stall of this node for the silence of all others, so the leases decide.
+        for peer in Arc::make_mut(&mut view).peers.values_mut() {
+            peer.alive |= table.current_member(peer.id, peer.incarnation).is_some();
+        }
+    }
+
     let state = match table.current_member(node.id(), node.incarnation()) {
         _ if node.hub().cluster.router.is_stopped() => NodeState::Stopped,
         _ if node.local().has_left() => NodeState::Left,
@@ -221,6 +239,11 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
             .filter(|peer| peer.metadata.cannot_vote)
             .map(|peer| peer.id)
             .collect(),
+        distant_voters: known_leader(node, &raft)
+            .and_then(|leader| view.peers.get(&leader))
+            .map(|leader| leader.metadata.distant_voters.clone())
+            .unwrap_or_default(),
+        evicts: node.hub().keyspace.evicts(),
         timeout_advice: view
             .alive()
             // All is slow on a sick node, and another timeout would not cure it.

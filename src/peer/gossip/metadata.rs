@@ -43,6 +43,8 @@ pub struct NodeMetadata {
     /// The node cannot write its Raft state. It may still serve slots.
     pub cannot_vote: bool,
     pub timeout_advice: Option<TimeoutAdvice>,
+    /// The voters that this node, as the leader, finds too far away for a quorum.
+    pub distant_voters: Vec<NodeId>,
     /// Other nodes forecast with it whether their keys will fit.
     pub memory: NodeMemory,
     /// Other nodes estimate with it the keys that are moved or lost.
@@ -76,6 +78,7 @@ impl NodeMetadata {
         let advice = self
             .timeout_advice
             .map(|advice| format!("{}:{}", advice.bottleneck.name(), advice.timeout_ms));
+        let distant = self.distant_voters.iter().map(|id| format!("{id};"));
         let mut values = vec![
             text(
                 "ip",
@@ -107,6 +110,7 @@ impl NodeMetadata {
             ),
             flag("voteless", self.cannot_vote),
             text("slow", advice.unwrap_or_default()),
+            text("distant", distant.collect()),
             text(
                 "memory",
                 format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes),
@@ -198,6 +202,11 @@ impl NodeMetadata {
                         .find(|part| part.name() == name)?,
                     timeout_ms: timeout_ms.parse().ok()?,
                 });
+            }
+            "distant" => {
+                for id in value.split_terminator(';') {
+                    self.distant_voters.push(NodeId::parse(id.as_bytes())?);
+                }
             }
             "step" => self.clock_step = Some(value.parse().ok()?),
             "keys" => {
@@ -292,6 +301,7 @@ mod tests {
                 bottleneck: Bottleneck::Disk,
                 timeout_ms: 1_500,
             }),
+            distant_voters: vec![id, NodeId::default()],
             memory: NodeMemory {
                 used_bytes: 3,
                 limit_bytes: 1 << 40,

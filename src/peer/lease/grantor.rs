@@ -14,8 +14,8 @@
 //! member can renew its lease. After a pause of all machines or voters, the leader would otherwise
 //! declare all healthy members dead.
 //!
-//! For the same reason the leader does not count its own pauses. Before it declares a member dead,
-//! it answers the requests that arrived during a pause (R12).
+//! For the same reason the leader counts the timeouts on the clock that stops with it. Before it
+//! declares a member dead, it answers the requests that arrived during a pause (R12).
 //!
 //! It also gets a [second opinion](second_opinion). If the voters hear a member that the leader
 //! misses, the leader is at fault, and resigns.
@@ -36,8 +36,7 @@ use tokio::time::sleep;
 use super::second_opinion::{self, Opinion};
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
-use crate::tick;
-use larder_base::clock::{BootTime, Clock};
+use larder_base::clock::{BootTime, Clock, RunTime};
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::generation::{Generation, Term};
@@ -55,10 +54,6 @@ const CONFIRMATIONS_PER_LEASE: u32 = 20;
 const CONFIRMATIONS_PER_LEASE_LARGE: u32 = 10;
 /// Number of members that makes a cluster large.
 const LARGE_CLUSTER_NODES: usize = 12;
-
-/// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not
-/// count as pauses, because the leader still answers in time.
-const PAUSE_CHECK: Duration = tick::TICK;
 
 /// Grants leases while this node leads; see the module.
 pub struct LeaseGrantor {
@@ -78,7 +73,8 @@ pub struct LeaderTerm {
     term: Term,
 }
 
-/// State of one leadership of this node.
+/// State of one leadership of this node. The confirmations are on the boot clock, because other
+/// nodes may act while this one stands still.
 struct Leadership {
     generation_and_term: LeaderTerm,
     leases: LeaseTable,
@@ -101,13 +97,15 @@ impl Leadership {
 
     /// Records that a quorum confirmed the leadership after `requested_at`. Returns false if the
     /// leadership is inactive. After a gap all members get a new timeout.
-    fn record_confirmation(&mut self, requested_at: BootTime, now: BootTime) -> bool {
+    fn record_confirmation(&mut self, requested_at: BootTime, hub: &Hub) -> bool {
         if !self.is_active(requested_at) {
             return false;
         }
         if !self.has_quorum(requested_at) {
-            self.leases.restart_timeouts(now);
+            self.leases.restart_timeouts(hub.run_time());
         }
+
+        let now = hub.clock.boot_time();
         self.confirmed_at = self.confirmed_at.max(requested_at);
         // A confirmation that took longer has spanned a pause, which must show as a gap.
         let answered_at = now.min(requested_at + self.leases.lease() / 2);
@@ -117,21 +115,19 @@ impl Leadership {
 }
 
 impl LeaseGrantor {
-    /// Creates the grantor, and starts the tasks that confirm leadership and measure pauses.
+    /// Creates the grantor, and starts the task that confirms the leadership.
     pub fn start(hub: Arc<Hub>, consensus: Consensus, lease: Duration) -> Arc<Self> {
         let (requests_sender, requests) = mpsc::channel(CLUSTER_NODES_MAX);
         tokio::spawn(run_confirmations(consensus.clone(), requests, lease));
         let clock = hub.clock.clone();
-        let grantor = Arc::new(Self {
+        Arc::new(Self {
             hub,
             clock,
             consensus,
             lease,
             leadership: Mutex::default(),
             confirmation_requests: requests_sender,
-        });
-        tokio::spawn(measure_pauses(Arc::clone(&grantor)));
-        grantor
+        })
     }
 
     /// Whether leases are granted under this leadership.
@@ -145,15 +141,18 @@ impl LeaseGrantor {
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
     pub(crate) fn begin_leadership(&self, leadership: LeaderTerm, table: &Arc<SlotTable>) {
         let now = self.clock.boot_time();
+        let run_time = self.hub.run_time();
         match &mut *self.leadership.lock() {
             Some(current) if current.generation_and_term == leadership => {
-                current.leases.restart_timeouts(now);
+                current.leases.restart_timeouts(run_time);
                 current.confirmed_at = now;
                 current.answered_at = now;
             }
             current => {
-                let mut leases = LeaseTable::begin(table, self.lease, now);
-                leases.inherit(self.consensus.earlier_leases(leadership.term), now);
+                // The earlier leases have run out during a stall of this node, too.
+                let age = now.since(self.consensus.earlier_leases(leadership.term));
+                let mut leases = LeaseTable::begin(table, self.lease, run_time);
+                leases.inherit(run_time - age, run_time);
                 *current = Some(Leadership {
                     generation_and_term: leadership,
                     leases,
@@ -192,16 +191,17 @@ impl LeaseGrantor {
             .as_mut()
             .filter(|current| current.generation_and_term == leadership)
         {
-            current.record_confirmation(requested_at, self.clock.boot_time());
+            current.record_confirmation(requested_at, &self.hub);
         }
     }
 
     /// Returns the members whose leases have certainly expired although they could have renewed
     /// them. They get no further lease.
     pub(crate) async fn expire(&self, rpc: &RpcClient, table: &Arc<SlotTable>) -> Vec<Member> {
-        let checked_at = self.clock.boot_time();
+        let checked_at = self.hub.run_time();
         let expired = self.expired_at(table, checked_at);
-        if expired.is_empty() {
+        let has_quorum = |current: &Leadership| current.has_quorum(self.clock.boot_time());
+        if expired.is_empty() || !self.leadership.lock().as_ref().is_some_and(has_quorum) {
             return Vec::new();
         }
 
@@ -240,7 +240,7 @@ impl LeaseGrantor {
         };
         // A grant in the meantime may have ended an inherited lease, about which nobody was asked.
         let is_agreed = |member: &Member| expired.contains(&member.process());
-        if current.record_confirmation(requested_at, self.clock.boot_time())
+        if current.record_confirmation(requested_at, &self.hub)
             && current.leases.expired(checked_at).all(is_agreed)
         {
             current.leases.expire(checked_at)
@@ -250,13 +250,13 @@ impl LeaseGrantor {
     }
 
     /// The members to declare dead, by the grants so far and the timeouts at `at`.
-    fn expired_at(&self, table: &Arc<SlotTable>, at: BootTime) -> Vec<NodeProcess> {
+    fn expired_at(&self, table: &Arc<SlotTable>, at: RunTime) -> Vec<NodeProcess> {
         let mut leadership = self.leadership.lock();
         let Some(current) = leadership.as_mut() else {
             return Vec::new();
         };
         current.leases.update_table(table, at);
-        if current.has_quorum(at) && current.leases.has_expired(at) {
+        if current.leases.has_expired(at) {
             current.leases.expired(at).map(Member::process).collect()
         } else {
             Vec::new()
@@ -265,7 +265,7 @@ impl LeaseGrantor {
 
     /// Time until the timeout of a further member ends, unless it renews its lease.
     pub(crate) fn until_next_expiry(&self) -> Option<Duration> {
-        let now = self.clock.boot_time();
+        let now = self.hub.run_time();
         let expiry = self.leadership.lock().as_ref()?.leases.next_expiry(now)?;
         Some(expiry.since(now))
     }
@@ -284,7 +284,7 @@ impl LeaseGrantor {
             );
         }
         let leadership = generation_and_term(&self.consensus);
-        let now = self.clock.boot_time();
+        let now = self.hub.run_time();
         let mut current = self.leadership.lock();
         // Read under the lock, so that no request is checked against an older table than the one
         // before.
@@ -296,7 +296,7 @@ impl LeaseGrantor {
             .as_mut()
             .filter(|current| current.generation_and_term == leadership);
         let active = current.and_then(|current| {
-            if current.record_confirmation(requested_at, now) {
+            if current.record_confirmation(requested_at, &self.hub) {
                 Some(current)
             } else {
                 None
@@ -343,21 +343,6 @@ pub(crate) fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
     LeaderTerm {
         generation: status.generation,
         term: status.term,
-    }
-}
-
-/// Measures how late a timer ends, and excludes that time from the timeouts of the members.
-async fn measure_pauses(grantor: Arc<LeaseGrantor>) {
-    let mut checked_at = grantor.clock.boot_time();
-    loop {
-        tick::within(PAUSE_CHECK).await;
-        let now = grantor.clock.boot_time();
-        let expected = checked_at + 2 * PAUSE_CHECK;
-        let pause = now.since(expected);
-        checked_at = now;
-        if let Some(current) = &mut *grantor.leadership.lock() {
-            current.leases.record_pause(pause);
-        }
     }
 }
 

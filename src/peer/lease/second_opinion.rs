@@ -11,18 +11,18 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
-use larder_base::clock::BootTime;
+use larder_base::clock::RunTime;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 
 /// The time of each process's last lease request at this node.
 #[derive(Default)]
-pub(crate) struct SignsOfLife(Mutex<BTreeMap<NodeProcess, BootTime>>);
+pub(crate) struct SignsOfLife(Mutex<BTreeMap<NodeProcess, RunTime>>);
 
 impl SignsOfLife {
     /// Records a request. If the table is full, it forgets the process that is silent the longest.
-    pub(crate) fn record(&self, sender: NodeProcess, now: BootTime) {
+    pub(crate) fn record(&self, sender: NodeProcess, now: RunTime) {
         let mut times = self.0.lock();
         times.insert(sender, now);
         if times.len() > CLUSTER_NODES_MAX
@@ -33,7 +33,7 @@ impl SignsOfLife {
     }
 
     /// The processes that have sent a request after `since`.
-    pub(crate) fn since(&self, since: BootTime) -> Vec<NodeProcess> {
+    pub(crate) fn since(&self, since: RunTime) -> Vec<NodeProcess> {
         self.0
             .lock()
             .iter()

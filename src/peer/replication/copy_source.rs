@@ -113,7 +113,7 @@ impl<'a> FirstCopy<'a> {
         // Some slots may have joined the stream during the wait for the turn.
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
-        let deadline = node.now() + BEGIN_TIMEOUT;
+        let deadline = node.run_time() + BEGIN_TIMEOUT;
         let export = loop {
             let is_open = streams.open_stream(to).is_some();
             // A slot that is not served yet may have stale keys.
@@ -124,7 +124,7 @@ impl<'a> FirstCopy<'a> {
             if !is_current(node, to, &slots, &table) {
                 return Err(TransferError::Outdated);
             }
-            if node.now() >= deadline {
+            if node.run_time() >= deadline {
                 return Err(if is_open {
                     TransferError::SlotsInUse
                 } else {

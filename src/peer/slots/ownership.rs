@@ -217,7 +217,7 @@ impl SlotOwnership {
             }
         }
 
-        cluster.router.extend_lease(end);
+        self.hub.extend_lease(end);
         true
     }
 

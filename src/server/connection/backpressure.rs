@@ -171,7 +171,7 @@ impl Connection {
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.
     #[inline]
-    fn is_unauthenticated(&self) -> bool {
+    pub(super) fn is_unauthenticated(&self) -> bool {
         !self.movable.session.authenticated && self.movable.blocked.is_none()
     }
 
@@ -191,23 +191,6 @@ impl Connection {
         let mut reply = Reply::new(proto);
         reply.set_limit(self.reply_limit_bytes(config));
         reply
-    }
-
-    /// Reads on while a request waits for its retry, to notice when the client leaves.
-    #[cold]
-    pub(super) fn read_while_paused(
-        &mut self,
-        cx: &mut Context<'_>,
-        scratch: &mut Scratch,
-        budget: &mut TurnBudget,
-    ) -> NextStep {
-        if self.is_leaving() && !self.movable.session.awaits_store {
-            NextStep::Close
-        } else if self.is_unauthenticated() {
-            NextStep::Wait
-        } else {
-            self.read_backlog(cx, scratch, budget)
-        }
     }
 
     /// Reads on without executing requests, because the client must read its replies first.

@@ -5,8 +5,8 @@
 //! the wait continues on the new owner.
 //!
 //! Session and request are parked in a `Waiter`, where the thread that changes a key runs the
-//! request. In that time the connection has a placeholder session without rights, which no request
-//! uses.
+//! request, or the script thread does. In that time the connection has a placeholder
+//! session without rights, which no request uses.
 
 use std::mem;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Scratch, reply_buffer};
 use larder_base::clock::UnixTime;
-use larder_base::limits::MIGRATION_PAUSE_RETRY;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_command::core::pending_wait::TimeoutReply;
 use larder_command::core::session::{Closing, ReplyMode, Session};
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
 use larder_gateway::{RemoteBlockingCommand, reserve};
-use larder_hub::clients::blocked::{UnblockReason, WaitState};
+use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -73,6 +73,41 @@ impl Connection {
         };
         blocked.timer = wait_timer(blocked.timer_end_ms(), worker.state.now_ms);
         self.movable.blocked = Some(blocked);
+    }
+
+    /// Hands the request that was just executed to the script thread, or replies with an error if
+    /// that thread has ended.
+    #[cold]
+    pub(super) fn offload(&mut self, worker: &mut WorkerLocal, reply: &mut Reply, args: OwnedArgs) {
+        let Some((entry, slot)) = worker.state.waiting_command.take() else {
+            return;
+        };
+        let waiter = Waiter::for_offload(&self.guard.client);
+        let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+        let own_reply = self.late_reply(worker.state.config(), reply.proto());
+        let parked = Box::new(ParkedCommand {
+            session: mem::replace(&mut self.movable.session, placeholder),
+            reply: own_reply,
+            args,
+            command: entry,
+            slot,
+            on_timeout: TimeoutReply::Null,
+        });
+        // No other thread knows the waiter yet, so it cannot have missed a wake-up.
+        if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter))
+        {
+            worker.hub.clients.set_blocked(&self.guard.client, true);
+            self.movable.blocked = Some(BlockedRequest::offloaded(waiter));
+            return;
+        }
+        if let WaitState::Waiting(parked) = waiter.take_state()
+            && let Ok(parked) = parked.downcast::<ParkedCommand>()
+        {
+            self.movable.session = parked.session;
+        }
+        reply.error(&Error::Fixed(
+            "ERR The script did not run, because the server is shutting down",
+        ));
     }
 
     /// Checks whether the wait has ended, and otherwise keeps reading.
@@ -137,16 +172,9 @@ impl Connection {
             blocked.deadline_ms = Some(0);
             return self.retry_request(cx, scratch, *parked);
         }
-        // Without a lease the reply could not leave, and the connection would close. A gateway
-        // holds the command instead.
-        let worker = &scratch.worker;
-        let is_held = parked.session.serves_gateway()
-            && parked.slot.is_some()
-            && !worker
-                .hub
-                .cluster
-                .router
-                .has_lasting_lease(worker.state.clock.boot_time());
+        // Without a lease the reply could not leave, and the connection might close. The command
+        // waits for the lease instead, and can still get an error.
+        let is_held = parked.slot.is_some() && !scratch.worker.is_leased();
         match reason {
             UnblockReason::Timeout if is_held => return self.retry_request(cx, scratch, *parked),
             UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
@@ -223,23 +251,13 @@ impl Connection {
                 let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);
                 // The pause reads the placeholder to learn whether it outlasts the end of the
                 // client's input.
-                placeholder.awaits_store = mem::take(&mut self.movable.session.awaits_store);
+                placeholder.outlasts_client = mem::take(&mut self.movable.session.outlasts_client);
                 let session = mem::replace(&mut self.movable.session, placeholder);
                 self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
                 });
-                self.pause = Some(Box::pin(sleep(MIGRATION_PAUSE_RETRY)));
-                scratch
-                    .worker
-                    .hub
-                    .clients
-                    .set_blocked(&self.guard.client, true);
-                scratch
-                    .worker
-                    .hub
-                    .cluster
-                    .wake_when_resumed(&self.guard.client);
+                self.pause_until_retry();
             }
             CommandOutcome::Remote(_) => {
                 self.movable.session.queue_ticket = None;
@@ -301,6 +319,9 @@ impl Connection {
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, touched_data: bool) {
         scratch.worker.refresh_now();
         scratch.worker.state.touched_data = touched_data;
+        scratch
+            .worker
+            .hold_replies_without_lease(&mut self.movable.session);
         let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
         hold(
             &mut self.movable.held,
@@ -317,7 +338,7 @@ impl Connection {
             });
         let limits = &scratch.worker.state.config().client_output_buffer_limit;
         let hard_bytes = self.guard.client.output_limit(limits).hard_bytes;
-        self.check_output(&mut scratch.worker, reply_bytes, hard_bytes);
+        self.check_output(&scratch.worker, reply_bytes, hard_bytes);
         match self.movable.session.closing {
             None => {}
             Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,

@@ -5,14 +5,14 @@ use std::mem;
 use std::sync::atomic::Ordering;
 use std::task::Context;
 
-use tokio::time::sleep;
 use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
+use crate::connection::pause::must_wait_for_turn;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{MIGRATION_PAUSE_RETRY, READ_BYTES, YIELD_AFTER_NS};
+use larder_base::limits::{READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, ReplyMemory};
@@ -120,6 +120,7 @@ impl Connection {
         }
 
         let started_ns = worker.state.last_end_ns;
+        let needs_ticket = worker.begin_turn() || self.waiting.is_some();
         let config = worker.state.config();
         let pause_bytes = self.high_watermark(config);
         let hard_bytes = self
@@ -177,7 +178,7 @@ impl Connection {
                 },
             };
 
-            if !self.execute_one(&rest[..length], args, worker, reply) {
+            if !self.execute_one(&rest[..length], args, needs_ticket, worker, reply) {
                 if mem::take(&mut self.movable.session.must_yield) {
                     budget.requests = 0;
                 }
@@ -195,11 +196,7 @@ impl Connection {
 
         self.end_execution(worker, reply, start, hard_bytes);
         self.movable.unsent = unsent;
-        worker
-            .state
-            .stats
-            .busy_ns
-            .add(worker.state.last_end_ns - started_ns);
+        worker.end_turn(started_ns);
         input.len() - rest.len()
     }
 
@@ -271,6 +268,7 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(worker, reply);
         }
+        worker.hold_replies_without_lease(&mut self.movable.session);
         hold(
             &mut self.movable.held,
             &mut self.movable.session,
@@ -280,23 +278,16 @@ impl Connection {
         self.check_output(worker, reply.pending_bytes(), hard_bytes);
     }
 
-    /// Checks whether replies may be sent. `reply_bytes` is the size of the unsent ones.
+    /// Enforces the client's output limit. `reply_bytes` is the size of the unsent replies.
     pub(super) fn check_output(
         &mut self,
-        worker: &mut WorkerLocal,
+        worker: &WorkerLocal,
         reply_bytes: usize,
         hard_bytes: u64,
     ) {
         // Like Redis, this closes the connection even if the socket could accept the replies.
         if hard_bytes != 0 && exceeds(reply_bytes + self.guard.client.outbox_bytes(), hard_bytes) {
             self.close_over_output_limit(worker);
-        }
-        if !worker.may_send_replies() {
-            info!(
-                "closing {}: the node's lease expired before the replies were sent",
-                self.guard.client.peer
-            );
-            self.movable.state = ConnectionState::Aborted;
         }
     }
 
@@ -307,6 +298,7 @@ impl Connection {
         &mut self,
         input: &[u8],
         args: Option<Args<'_>>,
+        needs_ticket: bool,
         worker: &mut WorkerLocal,
         reply: &mut Reply,
     ) -> bool {
@@ -323,9 +315,7 @@ impl Connection {
             && self.movable.session.authenticated
             && paused_by(worker, &self.movable.session, args).is_some()
         {
-            let wait = deadline.since(worker.state.unix_time());
-            self.pause = Some(Box::pin(sleep(wait)));
-            worker.hub.clients.set_blocked(&self.guard.client, true);
+            self.pause_for(deadline.since(worker.state.unix_time()));
             return false;
         }
 
@@ -335,6 +325,14 @@ impl Connection {
             .as_mut()
             .is_some_and(|pipeline| pipeline.must_wait())
         {
+            return false;
+        }
+        if needs_ticket
+            && self.movable.session.authenticated
+            && !self.is_leaving()
+            && must_wait_for_turn(&mut self.waiting, worker, &mut self.movable.session, args)
+        {
+            self.pause_until_retry();
             return false;
         }
 
@@ -405,9 +403,7 @@ impl Connection {
                 {
                     return false;
                 }
-                self.pause = Some(Box::pin(sleep(MIGRATION_PAUSE_RETRY)));
-                worker.hub.clients.set_blocked(&self.guard.client, true);
-                worker.hub.cluster.wake_when_resumed(&self.guard.client);
+                self.pause_until_retry();
                 return false;
             }
         }

@@ -5,11 +5,10 @@
 //! lags. The batch leaves when the replicas have its writes and all earlier ones of the connection.
 //! So no reply overtakes another.
 //!
-//! Before held replies leave, the lease is read again. If this node has lost its slots since, the
-//! new owner may lack the writes. The connection is then closed without a reply. It also closes if
-//! the lease expires during the wait, because a node that is cut off may not reach its replicas for
-//! long. The clients of gateways must survive an election, so their replies wait for the next
-//! lease, for up to `gateway-hold-timeout`.
+//! Held replies leave only with a lease, and a batch whose lease has expired is held, too. They
+//! wait for the next lease, which comes with the slot table. If this node has lost its slots, the
+//! new owner may lack the writes. The connection is then closed without a reply, as it is when the
+//! node gives up the wait.
 //!
 //! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches
 //! join the last.
@@ -24,6 +23,7 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::session::Session;
 use larder_hub::clients::Client;
+use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::mailboxes::replication::Replication;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::Reply;
@@ -79,17 +79,17 @@ pub(super) fn held_bytes(
     let Some(replies) = held else { return Ok(0) };
     let client = &session.client;
 
-    // The lease may be missing only for an election. All replies stay held then, because `release`
-    // would close the connection.
-    let start = if session.serves_gateway() && worker.awaits_lease() {
-        worker.hub.cluster.wake_when_resumed(client);
-        Ok(replies.0.front().map(|first| first.start))
-    } else {
-        replies.release(&worker.hub.replication, client, || worker.is_leased())
+    let start = match worker.lease_state(session) {
+        LeaseState::Valid => replies.release(&worker.hub.replication, client),
+        LeaseState::Awaited => {
+            worker.hub.cluster.wake_when_resumed(client);
+            Ok(replies.0.front().map(|first| first.start))
+        }
+        LeaseState::GivenUp => Err(UnknownOutcome),
     };
     let Ok(start) = start else {
         info!(
-            "closing {}: the node lost its slots or its lease before the replicas had a write",
+            "closing {}: the node lost its slots or its lease before it could reply",
             client.peer
         );
         return Err(UnknownOutcome);
@@ -124,7 +124,6 @@ impl HeldReplies {
         &mut self,
         replication: &Replication,
         client: &Arc<Client>,
-        is_leased: impl Fn() -> bool,
     ) -> Result<Option<OutputMark>, UnknownOutcome> {
         // The first batch is the oldest, so a failover during any wait shows in its count.
         let failovers = self.0.front().map(|first| first.awaited.failovers);
@@ -142,7 +141,7 @@ impl HeldReplies {
         // all writes would count as applied.
         let has_lost_slots =
             failovers.is_some_and(|failovers| failovers != replication.failovers());
-        if has_lost_slots || !is_leased() {
+        if has_lost_slots {
             Err(UnknownOutcome)
         } else {
             Ok(start)
@@ -175,7 +174,6 @@ mod tests {
         writes: ReplicatedWrites,
         held: HeldReplies,
         reply: Reply,
-        is_leased: bool,
     }
 
     impl Connection {
@@ -192,7 +190,6 @@ mod tests {
                 writes: ReplicatedWrites::default(),
                 held: HeldReplies::default(),
                 reply: Reply::new(Proto::Resp2),
-                is_leased: true,
             }
         }
 
@@ -214,10 +211,7 @@ mod tests {
 
         /// Sends what may leave, and returns the numbers in it.
         fn send(&mut self) -> Result<Vec<u64>, UnknownOutcome> {
-            let is_leased = self.is_leased;
-            let start = self
-                .held
-                .release(&self.replication, &self.client, || is_leased)?;
+            let start = self.held.release(&self.replication, &self.client)?;
             let held_bytes = start.map_or(0, |start| self.reply.bytes_since(start));
             let end = start.unwrap_or_else(|| self.reply.mark());
             let rest = self.reply.split_off(end);
@@ -274,24 +268,6 @@ mod tests {
         assert_eq!(connection.send(), Ok(vec![]));
         connection.replication.record_applied(NODES[0], 0, 3);
         assert_eq!(connection.send(), Ok(vec![2, 3]));
-    }
-
-    #[test]
-    fn a_held_reply_needs_a_lease() {
-        for is_applied in [false, true] {
-            let mut connection = Connection::new();
-            connection.write(0, 1, true);
-            assert_eq!(connection.send(), Ok(vec![]));
-            connection.is_leased = false;
-            if is_applied {
-                connection.replication.record_applied(NODES[0], 0, 1);
-            } else {
-                // The node may be cut off from its replicas, too.
-                connection.replication.wake_all();
-            }
-            assert_eq!(connection.client.take_signals(), signal::RESUME);
-            assert_eq!(connection.send(), Err(UnknownOutcome));
-        }
     }
 
     #[test]

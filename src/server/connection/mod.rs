@@ -21,7 +21,7 @@
 //! read_buffer      reads from the socket            execution    runs the complete requests
 //! batching         reads of several connections     scratch      the buffers of a worker
 //! backpressure     clients that do not read         held         replies that wait for replicas
-//! blocking         blocked clients                  offload      scripts on the script thread
+//! blocking         blocked clients, long scripts    pause        requests that are tried again
 //! blocked_request  the state of a wait              gateway      replies of other nodes
 //! transfer         the move to another thread       certificate  login by a TLS certificate
 //! movable          the state that moves             error_stats  counts error replies
@@ -37,7 +37,7 @@ mod execution;
 mod gateway;
 mod held;
 mod movable;
-mod offload;
+mod pause;
 mod read_buffer;
 pub(crate) mod scratch;
 pub(crate) mod transfer;
@@ -74,6 +74,7 @@ use crate::connection::batching::BatchedInput;
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::held_bytes;
 use crate::connection::movable::MovableState;
+use crate::connection::pause::WaitingWrites;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
@@ -87,8 +88,9 @@ pub(crate) struct Connection {
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
-    /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
+    /// Set while the next request waits for its retry.
     pause: Option<Pin<Box<Sleep>>>,
+    waiting: Option<Box<WaitingWrites>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
@@ -173,6 +175,7 @@ impl Connection {
             backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
+            waiting: None,
             waker: None,
             pipeline: None,
             guard,
@@ -189,10 +192,17 @@ impl Connection {
 
         loop {
             let next = self.advance(cx, scratch, &mut budget);
+            if matches!(next, NextStep::Continue) {
+                continue;
+            }
+
             // The memory of a client is counted only when its turn ends. Most requests have freed
             // their buffers by then, and so never touch the sum that all workers share.
-            if !matches!(next, NextStep::Continue) && self.has_report() {
+            if self.has_report() {
                 self.report(&mut scratch.worker);
+            }
+            if self.waiting.is_some() || self.movable.input_ended {
+                self.update_waiting_writes(&next);
             }
             match next {
                 NextStep::Continue => {}
@@ -248,7 +258,7 @@ impl Connection {
             self.movable.input_ended |= self.stream.has_ended();
             if self.pause.is_some()
                 && self.movable.input_ended
-                && !self.movable.session.awaits_store
+                && !self.movable.session.outlasts_client
             {
                 return NextStep::Close;
             }
@@ -399,30 +409,6 @@ impl Connection {
         }
     }
 
-    /// Whether a pause still delays the next request.
-    fn is_paused(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(timer) = &mut self.pause else {
-            return false;
-        };
-        if timer.as_mut().poll(cx).is_pending() {
-            return true;
-        }
-        // CLIENT PAUSE may have been extended. That is checked before the request is executed.
-        self.end_pause();
-        false
-    }
-
-    fn end_pause(&mut self) {
-        if self.pause.take().is_some() {
-            self.movable.session.awaits_store = false;
-            self.guard
-                .context
-                .hub
-                .clients
-                .set_blocked(&self.guard.client, false);
-        }
-    }
-
     /// Decides whether to close or to wait when the socket has no input.
     fn on_no_input(&mut self) -> NextStep {
         // Unsent or reserved replies and offloaded scripts must finish before a shutdown closes the
@@ -468,27 +454,26 @@ impl Connection {
     /// Handles the end of the input, or a broken connection.
     #[cold]
     fn on_read_end(&mut self, end: io::Result<usize>) -> NextStep {
-        match end {
-            Ok(_) => {
-                self.movable.input_ended = true;
-                NextStep::Continue
-            }
-            Err(error) => {
-                let ClientGuard {
-                    context, client, ..
-                } = &self.guard;
-                debug!("cannot read from {}: {error}", client.peer);
-                if error.kind() == io::ErrorKind::InvalidData {
-                    context.hub.audit(
-                        client,
-                        AuditEvent::Denial,
-                        format_args!("TLS failed: {error}"),
-                    );
-                    certificate::explain_failure(&client.peer, &error);
-                }
-                NextStep::Close
-            }
+        // Writes that have arrived before a reset still run, and keep their place in the order.
+        let has_writes = self.waiting.is_some() || self.movable.session.has_pending_writes();
+        let Some(error) = end.err().filter(|_| !has_writes) else {
+            self.movable.input_ended = true;
+            return NextStep::Continue;
+        };
+
+        let ClientGuard {
+            context, client, ..
+        } = &self.guard;
+        debug!("cannot read from {}: {error}", client.peer);
+        if error.kind() == io::ErrorKind::InvalidData {
+            context.hub.audit(
+                client,
+                AuditEvent::Denial,
+                format_args!("TLS failed: {error}"),
+            );
+            certificate::explain_failure(&client.peer, &error);
         }
+        NextStep::Close
     }
 
     /// Ends a batch: updates CLIENT LIST and writes the replies.

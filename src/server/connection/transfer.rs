@@ -210,7 +210,7 @@ impl Connection {
                 self.movable.state = ConnectionState::Closing;
             }
             if let Some(gateway) = self.movable.session.gateway_mut() {
-                gateway.pending_remote_view = 0;
+                gateway.forget_pending();
             }
             self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }

@@ -121,3 +121,38 @@ fn a_slow_command_costs_its_node_no_replica() {
         writer.receive();
     }
 }
+
+/// The replica keeps its lease, but applies nothing while its command runs. So its primary must
+/// remove it, although that has slow commands of its own all the time.
+#[test]
+#[ignore = "nightly"]
+fn recurring_slow_commands_keep_no_stalled_replica() {
+    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
+    let cluster = Cluster::start(2, &flags);
+    cluster.wait_ok();
+    let mut writer = cluster.connect(0);
+    let key = own_key(&mut writer);
+    writer.check(&format!("SET {key} old"), "OK");
+    let begin_sleep = |client: &mut Client, seconds: &str| {
+        client.check("MULTI", "OK");
+        client.check("DBSIZE", "QUEUED");
+        client.check(&format!("DEBUG SLEEP {seconds}"), "QUEUED");
+        client.send_line("EXEC");
+    };
+
+    let mut at_replica = cluster.connect(1);
+    // This outlasts the test, so only the removal of the replica can release the overwrite.
+    begin_sleep(&mut at_replica, "3600");
+    thread::sleep(10 * READ_PERIOD);
+    writer.send_line(&format!("SET {key} new"));
+    let overwrite = thread::spawn(move || writer.try_receive());
+
+    let mut at_primary = cluster.connect(0);
+    while !overwrite.is_finished() {
+        begin_sleep(&mut at_primary, "0.3");
+        at_primary.receive();
+        thread::sleep(READ_PERIOD);
+    }
+    let reply = overwrite.join().expect("the client does not panic");
+    assert!(reply.is_ok_and(|reply| !reply.is_error()));
+}

@@ -102,7 +102,7 @@ fn a_flush_in_a_script_that_has_written_fails_during_a_migration() {
 }
 
 #[test]
-fn scripts_fail_without_a_lease() {
+fn scripts_do_not_begin_without_a_lease() {
     let (nodes, table) = cluster(1);
     let mut client = nodes[0].connect(false);
     client.check("SET k v", "OK");
@@ -118,10 +118,7 @@ fn scripts_fail_without_a_lease() {
         let reply = client
             .cmd(&["EVAL", &format!("return redis.call({call})"), "0"])
             .to_string();
-        assert!(
-            reply.contains("while the cluster is down"),
-            "{call}: {reply}"
-        );
+        assert!(reply.starts_with("-CLUSTERDOWN "), "{call}: {reply}");
     }
     client.check("EVAL \"return 1\" 0", "1");
     nodes[0].follow(&table);

@@ -206,11 +206,11 @@ fn data_commands_fail_without_a_lease() {
         &["FLUSHALL"],
         &["SSUBSCRIBE", &mine],
         &["SPUBLISH", &mine, "m"],
+        &["PUBLISH", &mine, "m"],
     ] {
         node.assert_reply(words, refused);
     }
     node.assert_reply(&["PING"], "+PONG\r\n");
-    node.assert_reply(&["PUBLISH", &mine, "m"], ":0\r\n");
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn a_migration_waits_for_the_end_of_a_script() {
 }
 
 /// A process may be suspended in the middle of a script. Afterwards its slots can belong to another
-/// node.
+/// node. If it has only lost its lease, the script runs to its end.
 #[test]
 fn a_running_script_cannot_access_slots_that_its_node_lost() {
     let (nodes, table) = cluster(2);
@@ -126,14 +126,15 @@ fn a_running_script_cannot_access_slots_that_its_node_lost() {
             nodes[0].hub.keyspace.has_reservations()
         });
         lose();
-        // A node with an expired lease closes the connection instead of replying.
+        // A node that has given up its lease closes the connection instead of replying.
         assert!(
             client.try_receive().is_ok_and(|reply| reply.is_error())
                 || client.is_closed_by_server()
         );
         nodes[0].follow(&table);
+        // The first script has made both of its writes, and each later one only the first.
         nodes[0]
             .connect(false)
-            .check(&format!("GET {key}"), &format!("\"{}\"", done + 1));
+            .check(&format!("GET {key}"), &format!("\"{}\"", done + 2));
     }
 }

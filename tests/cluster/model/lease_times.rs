@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder_base::clock::BootTime;
+use larder_base::clock::{BootTime, RunTime};
 use larder_cluster::lease::{Lease, LeaseTable};
 use larder_cluster::slot_table::SlotTable;
 use larder_cluster::slot_table::examples::new_cluster;
@@ -37,6 +37,8 @@ struct Holder {
 pub struct State {
     steps: u8,
     now: BootTime,
+    /// The leader's time, without its pauses.
+    run_time: RunTime,
     last_grant_at: BootTime,
     leader: LeaseTable,
     holders: [Holder; 2],
@@ -44,7 +46,7 @@ pub struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    WaitUntil(BootTime),
+    Wait(Duration),
     Pause,
     Interrupt,
     NewLeader,
@@ -73,10 +75,11 @@ impl Model for LeaseTimes {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let leader = LeaseTable::begin(&self.table, LEASE, BootTime::ZERO);
+        let leader = LeaseTable::begin(&self.table, LEASE, RunTime::ZERO);
         vec![State {
             steps: 0,
             now: BootTime::ZERO,
+            run_time: RunTime::ZERO,
             last_grant_at: BootTime::ZERO,
             leader,
             holders: Default::default(),
@@ -87,8 +90,9 @@ impl Model for LeaseTimes {
         if state.steps == STEPS_MAX {
             return;
         }
-        actions.extend(state.leader.next_expiry(state.now).map(Action::WaitUntil));
-        actions.push(Action::WaitUntil(state.now + LEASE / 2));
+        let expiry = state.leader.next_expiry(state.run_time);
+        actions.extend(expiry.map(|at| Action::Wait(at.since(state.run_time))));
+        actions.push(Action::Wait(LEASE / 2));
         actions.extend([Action::Pause, Action::Interrupt, Action::Expire]);
         // Raft commits a death before the next leader grants a lease, or never.
         if state.holders.iter().all(|holder| !holder.is_dead) {
@@ -99,22 +103,23 @@ impl Model for LeaseTimes {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
-        let now = state.now;
+        let now = state.run_time;
         state.steps += 1;
         match action {
-            Action::WaitUntil(end) => state.now = end,
-            Action::Pause => {
-                state.now += LEASE;
-                state.leader.record_pause(LEASE);
+            Action::Wait(time) => {
+                state.now += time;
+                state.run_time += time;
             }
+            Action::Pause => state.now += LEASE,
             Action::Interrupt => state.leader.restart_timeouts(now),
             Action::NewLeader => {
                 state.leader = LeaseTable::begin(&self.table, LEASE, now);
-                state.leader.inherit(state.last_grant_at, now);
+                let age = state.now.since(state.last_grant_at);
+                state.leader.inherit(now - age, now);
             }
             Action::Grant(node) => {
                 if state.leader.grant(&self.table.members[node], now) {
-                    state.last_grant_at = now;
+                    state.last_grant_at = state.now;
                     state.holders[node].requested_at = Some(self.holder_time(last));
                 }
             }

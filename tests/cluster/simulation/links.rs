@@ -1,8 +1,11 @@
 //! The link between two nodes stays cut, in a cluster of three or four. Clients read and write at
 //! every node.
 
+use larder::cluster::slot_table::Member;
+
+use crate::ailments::Ailment;
 use crate::faults::heal;
-use crate::{SETTLE_MS, World, case_of};
+use crate::{GRACE_S, SETTLE_MS, World, case_of};
 
 /// Longest time from a cut until a node has given its slots away. The simulated TCP notices a cut
 /// only by its probes.
@@ -95,4 +98,38 @@ pub fn a_crash_is_no_broken_link(seed: u64) {
     world.watch(STEADY_MS, "no link is reported", |world| {
         world.seen.newest().broken_links().is_empty()
     });
+}
+
+/// No stream is slow in a cluster without replicas, so only the leader's heartbeats show it.
+pub fn all_nodes_know_of_a_distant_voter(seed: u64) {
+    let mut world = World::before_fault(seed, 3, 0);
+    let distant = world.roles().followers[0];
+    let warnings = |world: &World| {
+        let nodes = world.hosts.iter().filter_map(|host| host.node());
+        let reasons = nodes.map(|node| node.hub().health().reason);
+        reasons.filter(|reason| reason.contains("distance")).count()
+    };
+
+    world.sicken(&[distant], Ailment::Delay { round_trip_ms: 220 });
+    world.wait(STEADY_MS, "all nodes warn", |world| warnings(world) == 3);
+
+    world.cure();
+    world.wait(STEADY_MS, "no node warns", |world| warnings(world) == 0);
+}
+
+/// The freezes last longer than the wait for the crashed node, but the others run for less.
+pub fn freezes_do_not_use_up_the_wait_for_a_node(seed: u64) {
+    let mut world = World::before_fault(seed, 3, 0);
+    let victim = world.roles().followers[0];
+    let is_awaited = |world: &World| world.seen.newest().members.iter().any(Member::is_awaited);
+    world.hosts[victim].crash(&mut world.sim);
+    world.wait(SETTLE_MS, "the node is declared dead", is_awaited);
+
+    for _ in 0..GRACE_S {
+        for number in world.all_except(&[victim]) {
+            world.freeze(number, 1_000);
+        }
+        world.watch(1_500, "the node is awaited", is_awaited);
+    }
+    assert_eq!(world.seen.newest().present().count(), 2);
 }

@@ -189,6 +189,7 @@ fn the_metadata_of_a_node_is_frozen() {
             bottleneck: Bottleneck::Disk,
             timeout_ms: 1_500,
         }),
+        distant_voters: vec![NodeId([17; 20])],
         memory: NodeMemory {
             used_bytes: 9,
             limit_bytes: 10,

@@ -1,14 +1,13 @@
 //! Decides how long the gateway holds a request that no node can execute now, and words the error
 //! after that time.
 //!
-//! A request is held for `gateway-hold-timeout`. If one has waited that long for a node, the outage
-//! is no failover. The other requests for that node then fail at once, or else each request of a
-//! pipeline or a page would wait for the whole time.
+//! A request is held for `gateway-hold-timeout`, in which stalls of this node do not count. If one
+//! has waited that long for a node, the outage is no failover. The other requests for that node
+//! then fail at once, or else each request of a pipeline or a page would wait for the whole time.
 
 use super::PartTarget;
-use crate::core::context::WorkerState;
 use crate::core::session::Session;
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_cluster::routing::{RoutingView, SlotLocation};
 use larder_hub::Hub;
@@ -21,7 +20,7 @@ use larder_resp::error::Error;
 pub struct Hold {
     pub target: PartTarget,
     /// Time at which its wait began.
-    pub since: MonoTime,
+    pub since: RunTime,
 }
 
 impl Hold {
@@ -30,13 +29,13 @@ impl Hold {
     /// # Errors
     /// CLUSTERDOWN, with the slot and the node that it waits for.
     #[cold]
-    pub fn check(self, hub: &Hub, now: MonoTime) -> Result<(), Error> {
+    pub fn check(self, hub: &Hub, now: RunTime) -> Result<(), Error> {
         let router = &hub.cluster.router;
         let view = router.view();
         let timeout = hub.config.load().gateway_hold();
         let waited = now.since(self.since);
         let location = self.target.slot().map(|slot| router.locate(&view, slot));
-        let is_serving = router.has_lasting_lease(hub.clock.boot_time());
+        let is_serving = router.is_leased(hub.clock.boot_time());
         let error = match location {
             Some(SlotLocation::Unplaced) => Error::DatabaseNotPlaced,
             Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => {
@@ -84,7 +83,7 @@ impl Hold {
                     "is down"
                 } else if member.id != view.node_id {
                     "is unreachable or has no lease"
-                } else if !hub.cluster.router.has_lasting_lease(hub.clock.boot_time()) {
+                } else if !has_lease {
                     "has no lease"
                 } else if self
                     .target
@@ -111,28 +110,22 @@ impl Hold {
 #[cold]
 pub(crate) fn hold_request(
     hub: &Hub,
-    worker: &WorkerState,
     session: &mut Session,
     target: PartTarget,
 ) -> Result<(), Error> {
     if session.retrying_since.is_none() {
         increment(&hub.cluster.counters.commands_paused);
     }
-    let now = worker.mono_time();
+    let now = hub.run_time();
     let since = *session.retrying_since.get_or_insert(now);
     Hold { target, since }.check(hub, now)
 }
 
 /// As [`hold_request`], for a request that waits until this node serves.
 #[cold]
-pub(crate) fn hold_for_this_node(
-    hub: &Hub,
-    worker: &WorkerState,
-    session: &mut Session,
-) -> Result<(), Error> {
+pub(crate) fn hold_for_this_node(hub: &Hub, session: &mut Session) -> Result<(), Error> {
     hold_request(
         hub,
-        worker,
         session,
         PartTarget::Node(hub.cluster.router.view().node_id),
     )

@@ -15,8 +15,9 @@
 //! Every gateway node receives all published messages. PUBSUB combines the subscriptions of all
 //! nodes, and a pattern counts once per node.
 //!
-//! A blocking command first waits until all forwarded commands have replied. If its keys are
-//! elsewhere, it uses a connection of its own.
+//! A request without a key, and one that publishes, first waits for the forwarded writes of its
+//! connection. A blocking command first waits until all forwarded commands have replied. If its
+//! keys are elsewhere, it uses a connection of its own.
 
 mod hold;
 mod messages;
@@ -26,15 +27,16 @@ pub use crate::cluster::gateway::hold::Hold;
 pub(crate) use crate::cluster::gateway::hold::hold_for_this_node;
 pub use crate::cluster::gateway::messages::handle_message;
 pub use crate::cluster::gateway::parts::{PartTarget, SplitArgs};
+pub use crate::dispatch::route::may_have_effects;
 
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
-use crate::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
 use crate::data::keyspace::{existing_database, parse_database_number};
 use crate::dispatch::route::{
-    AdmitError, DataScope, admit_without_data, data_scope, needs_one_node,
+    AdmitError, DataScope, admit_without_data, data_scope, needs_lease, needs_one_node, publishes,
+    runs_any,
 };
 use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_in};
@@ -43,13 +45,6 @@ use larder_config::Config;
 use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-
-/// Returns whether a command may write or publish. Scripts count, because their specs do not say
-/// whether they write.
-pub fn may_have_effects(command: &Command) -> bool {
-    let spec = command.spec;
-    !spec.has(READONLY) && (spec.has_keys() || spec.flags & (WRITE | MAY_REPLICATE) != 0)
-}
 
 /// Returns the slot of the session's watched keys.
 fn watched_slot(session: &Session) -> Option<Slot> {
@@ -86,6 +81,13 @@ pub(crate) fn admit(
     } else if rule == MultiRule::Exec {
         return Ok(None);
     }
+    if session.has_pending_writes() && follows_writes(worker, session, command, args) {
+        return Err(AdmitError::Retry);
+    }
+    // The pipeline cannot hold this transaction, because it needs the link that watches its keys.
+    if rule == MultiRule::Exec && session.remote_watched_slot().is_some() {
+        hold_without_lease(worker, session)?;
+    }
     // A later check rejects commands that a subscriber may not send.
     if command.spec.changes_subscriptions() || session.subscriber_only() {
         return Ok(None);
@@ -100,8 +102,12 @@ pub(crate) fn admit(
         {
             return Err(AdmitError::Remote(None));
         }
-        Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
-        Ok(DataScope::Node) => return Ok(None),
+        Ok(DataScope::Nothing | DataScope::Node) => {
+            if needs_lease(session, command) {
+                hold_without_lease(worker, session)?;
+            }
+            return admit_without_data(worker, session, command, args);
+        }
         Err(_)
             if matches!(
                 command.spec.gateway,
@@ -134,6 +140,34 @@ pub(crate) fn admit(
         }
         _ => admit_here(worker, session, slot),
     }
+}
+
+/// Holds a request in its session's input while this node has no lease.
+fn hold_without_lease(worker: &WorkerLocal, session: &mut Session) -> Result<(), AdmitError> {
+    if worker.hub.may_forward_writes(worker.state.has_lease) {
+        return Ok(());
+    }
+    hold_for_this_node(&worker.hub, session)?;
+    Err(AdmitError::Retry)
+}
+
+/// Returns whether a request must wait for all earlier writes of its connection. Those with keys
+/// keep their order only within a slot. But a message may announce a write of any slot, and a
+/// request without a key may depend on any.
+fn follows_writes(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> bool {
+    // MULTI and CLIENT CACHING only prepare the next requests, and pipelines are full of them.
+    if command.spec.multi == MultiRule::Begin || command.spec.keeps_caching {
+        return false;
+    }
+    let has_keys = |scope| !matches!(scope, Ok(DataScope::Nothing | DataScope::Node));
+    runs_any(session, command, publishes)
+        || command.spec.changes_subscriptions()
+        || !has_keys(data_scope(worker, session, command, args))
 }
 
 /// The reason why the gateway rejects a command on all keys of its node.
@@ -278,7 +312,7 @@ fn admit_here(
             // must finish first.
             return Err(AdmitError::Retry);
         }
-        if worker.state.has_lasting_lease {
+        if worker.state.has_lease {
             worker.state.touched_data = true;
             return Ok(Some(slot));
         }
@@ -301,6 +335,6 @@ pub(crate) fn hold_for_slot(worker: &WorkerLocal, session: &mut Session, slot: S
         return AdmitError::Remote(Some(slot));
     }
     worker.hub.cluster.request_placement(slot);
-    let held = hold::hold_request(&worker.hub, &worker.state, session, PartTarget::Slot(slot));
+    let held = hold::hold_request(&worker.hub, session, PartTarget::Slot(slot));
     held.map_or_else(AdmitError::Rejected, |()| AdmitError::Retry)
 }

@@ -380,6 +380,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
         return link.record_busy(cx.slot);
     }
 
+    route::keep_write(cx.session, cx.command);
     cx.must_retry = true;
     Error::BusyScript
 }

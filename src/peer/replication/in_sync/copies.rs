@@ -44,7 +44,7 @@ impl InSyncSets {
 
         let at_risk = self.table.under_replicated_slots();
         for (&process, replica) in &mut self.replicas {
-            if self.copies.len() >= COPIES_MAX || replica.is_stalled {
+            if self.copies.len() >= COPIES_MAX || replica.is_stalled() {
                 continue;
             }
             let missing = replica

@@ -178,7 +178,7 @@ impl InSyncSets {
             replica.apply(streams, &replica.ending_slots(), CopyEvent::Suspend);
             if !replica.is_comparing
                 && replica.states.any(CopyState::is_resumed)
-                && !replica.is_stalled
+                && !replica.is_stalled()
             {
                 let slots = replica
                     .states
@@ -210,7 +210,7 @@ impl InSyncSets {
         if unrepaired.is_none() {
             // Only failures with a working stream count. A member that is down may have a valid
             // snapshot, and its absence may not be recorded yet.
-            if !replica.is_stalled && streams.open_stream(process).is_some() {
+            if !replica.is_stalled() && streams.open_stream(process).is_some() {
                 replica.failed_comparisons += 1;
             }
             if replica.failed_comparisons < FAILED_COMPARISONS_MAX {

@@ -26,7 +26,7 @@ use crate::replication::copy_batches::{CopyBatches, EndedBatch};
 use crate::replication::sender;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
-use larder_base::clock::{BootTime, MonoTime};
+use larder_base::clock::{MonoTime, RunTime};
 use larder_base::invariant;
 use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
@@ -101,9 +101,6 @@ struct InSyncSets {
     proposed_on: u64,
     /// Time of the last proposal.
     proposed_at: MonoTime,
-    /// The last check for a long command, and the last one that found any.
-    checked_at: BootTime,
-    blocked_at: BootTime,
 }
 
 /// A node that replicates own slots, or should.
@@ -124,11 +121,8 @@ struct Replica {
     /// The task of a comparison runs, although that may be void by now.
     is_comparing: bool,
     failed_comparisons: u32,
-    is_stalled: bool,
-    /// It is stalled or silent, or has just responded slowly.
-    is_slow: bool,
-    /// Last time at which it was not stalled.
-    responsive_at: BootTime,
+    /// The first of the latest steps that have found its stream stalled.
+    stalled_since: Option<RunTime>,
     batches: CopyBatches,
 }
 
@@ -145,11 +139,13 @@ impl Replica {
             missed_slots: 0,
             is_comparing: false,
             failed_comparisons: 0,
-            is_stalled: false,
-            is_slow: false,
-            responsive_at: BootTime::ZERO,
+            stalled_since: None,
             batches: CopyBatches::default(),
         }
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.stalled_since.is_some()
     }
 
     /// Slots that its stream should have.
@@ -200,8 +196,6 @@ impl InSyncSets {
             proposal: JoinSet::new(),
             proposed_on: 0,
             proposed_at: MonoTime::ZERO,
-            checked_at: BootTime::ZERO,
-            blocked_at: BootTime::ZERO,
         }
     }
 
@@ -217,7 +211,7 @@ impl InSyncSets {
                 Some(_) => {
                     replica.states.any(CopyState::is_in_sync)
                         && !replica.states.any(CopyState::is_detached)
-                        && !replica.is_stalled
+                        && !replica.is_stalled()
                 }
                 None => replica.ending_slots().is_empty(),
             };
@@ -405,7 +399,7 @@ impl InSyncSets {
             is_member
                 && (!replica.used().is_empty()
                     || replica.states.any(CopyState::is_detached)
-                    || !replica.is_stalled && !node.streams().is_idle(*process))
+                    || !replica.is_stalled() && !node.streams().is_idle(*process))
         };
         let processes: Vec<NodeProcess> = self
             .replicas
@@ -455,14 +449,13 @@ impl InSyncSets {
         let mut changed = SlotSet::default();
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
-            replica.is_stalled = streams.is_stalled(*process, limits.stall);
-            replica.is_slow = streams.has_been_slow(*process, limits.slow) || replica.is_stalled;
-            if replica.is_slow {
+            let is_stalled = streams.is_stalled(*process, limits.stall);
+            let since = replica.stalled_since.unwrap_or(self.node.run_time());
+            replica.stalled_since = is_stalled.then_some(since);
+            if streams.has_been_slow(*process, limits.slow) || is_stalled {
                 self.node.suspicions().add_own(process.id);
             }
-            if !replica.is_stalled {
-                replica.responsive_at = self.node.now();
-            }
+
             let attached = streams.slots(*process);
             // Replies wait for this replica although it has lost a copy (R6). A new copy at once
             // would probably be lost in the same way.
@@ -473,7 +466,6 @@ impl InSyncSets {
             {
                 replica.batches.note_loss(self.node.clock().mono_time());
             }
-            let is_stalled = replica.is_stalled;
             replica.apply_by(
                 streams,
                 [&replica.joins.clone(), &attached],

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{InSyncSets, PERIOD, Replica};
 use crate::replication::streams::ReplicaStreams;
 use crate::table_client::SubmitError;
+use larder_base::clock::RunTime;
 use larder_cluster::copies::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -16,14 +17,17 @@ use larder_cluster::slot_table::{Sickness, TableChange};
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
 /// second.
 const PERIOD_PER_MEMBER: Duration = Duration::from_millis(50);
-/// A shard that stays locked for this long has a long command.
-const LONG_COMMAND: Duration = Duration::from_millis(50);
+/// A stalled replica leaves after this many of the leader's observations, whatever that has found.
+/// It finds nobody well or sick if it has no link to compare with, as with two nodes.
+const STALL_DEADLINE: u32 = 2;
+/// The same at a sick primary, which would be left with the only copy. It needs the time to hand
+/// its slots over.
+const SICK_STALL_DEADLINE: u32 = 8;
 
 impl InSyncSets {
     /// Proposes the replicas that should leave the in-sync members of some slots, and those that
     /// can join.
     pub(super) fn propose(&mut self) {
-        self.check_for_long_command();
         let now = self.node.clock().mono_time();
         let missed = self.node.hub().replication.missed();
         // The replicas of a withheld slot have its only keys, so they stay in sync even without a
@@ -35,10 +39,12 @@ impl InSyncSets {
         // wait for that end, and so does the proposal of another compared copy.
         let to_compare = self.slots_to_compare();
         for (process, replica) in &self.replicas {
-            if replica.is_stalled && !self.may_remove(replica) {
+            if let Some(since) = replica.stalled_since
+                && !self.may_remove(*process, since)
+            {
                 continue;
             }
-            let healthy = if replica.is_stalled {
+            let healthy = if replica.is_stalled() {
                 SlotSet::default()
             } else {
                 self.node.streams().slots(*process)
@@ -129,54 +135,33 @@ impl InSyncSets {
 
     /// Whether a stalled replica may leave the in-sync members. If this node is the sick end of the
     /// stream, its replicas must stay to take over. Only the leader can tell.
-    fn may_remove(&self, replica: &Replica) -> bool {
+    fn may_remove(&self, replica: NodeProcess, stalled_since: RunTime) -> bool {
         let node = &self.node;
-        let id = replica.process.id;
+        let limits = node.limits();
         let sickness = |id| self.table.member(id)?.sickness;
-        if node.streams().is_gone(replica.process) || sickness(id).is_some() {
+        let is_cut = self.table.is_link_broken(node.id(), replica.id);
+
+        // No slot can be handed over across a broken link, so the longer wait would be in vain.
+        let deadline = match sickness(node.id()) {
+            Some(_) if !is_cut => SICK_STALL_DEADLINE,
+            _ => STALL_DEADLINE,
+        };
+        if node.run_time() > stalled_since + limits.observation * deadline {
             return true;
         }
 
-        let limits = node.limits();
-        let now = node.now();
-        // The leader's probes do not show a long command, which stalls the streams of its node.
-        if now < self.blocked_at + limits.stall {
-            return false;
-        }
-
-        let is_cut = self.table.is_link_broken(node.id(), id);
-        let is_overdue = now > replica.responsive_at + limits.observation.saturating_mul(2);
-        let stall_began = replica.responsive_at - limits.stall;
-        match sickness(node.id()) {
-            // Its slots can go around a broken link only without that replica.
-            Some(Sickness::CutOff) => is_cut,
-            // A link that loses many packets may pass as broken for a moment.
-            Some(Sickness::Slow) => is_cut && is_overdue,
-            // The leader finds nobody well or sick if it has no link to compare with, as with two
-            // nodes. Replies must not wait for ever then.
-            None => node.suspicions().well_since() >= Some(stall_began) || is_overdue,
-        }
-    }
-
-    /// Records whether a long command may have kept this node from serving its streams: it holds a
-    /// shard now, or has delayed this step.
-    fn check_for_long_command(&mut self) {
-        let keyspace = &self.node.hub().keyspace;
-        let is_held = |shard| keyspace.try_lock_for(shard, LONG_COMMAND).is_none();
-        let is_blocked = self.replicas.values().any(|replica| replica.is_slow)
-            && (0..keyspace.shards()).any(is_held);
-
-        let now = self.node.now();
-        if is_blocked || now > self.checked_at + self.node.limits().stall / 2 {
-            self.blocked_at = now;
-        }
-        self.checked_at = now;
+        let is_cleared = match sickness(node.id()) {
+            // A link that loses many packets may pass as broken for a moment, so a slow node waits.
+            Some(own) => is_cut && own == Sickness::CutOff,
+            None => node.suspicions().well_since() >= Some(stalled_since - limits.stall),
+        };
+        is_cleared || node.streams().is_gone(replica) || sickness(replica.id).is_some()
     }
 
     fn log_lost_replicas(&self) {
         for (process, replica) in &self.replicas {
             let in_sync = replica.states.slots(CopyState::is_in_sync);
-            let (lost, reason) = match replica.is_stalled {
+            let (lost, reason) = match replica.is_stalled() {
                 true => (in_sync.len(), "it does not keep up or does not respond"),
                 false => (
                     in_sync.without(&self.node.streams().slots(*process)).len(),

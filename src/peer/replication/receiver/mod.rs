@@ -499,7 +499,8 @@ impl ReplicaReceiver {
             let wait = if pressure_bytes > 0 || is_full {
                 PRESSURE_PERIOD
             } else {
-                STREAM_IDLE
+                // A stall of this node ends one wait, which must not end the stream.
+                STREAM_IDLE / 2
             };
 
             let mut messages = Vec::new();

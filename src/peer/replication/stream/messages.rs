@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::slot::Slot;
 use larder_store::keyspace::Keyspace;
 use larder_store::transfer::changeset::ChangesetReader;
@@ -22,7 +22,7 @@ impl Stream {
         &mut self,
         keyspace: &Keyspace,
         sealed: &[u64],
-        now: MonoTime,
+        now: RunTime,
         payload: &mut Vec<u8>,
     ) -> bool {
         if !self.is_open || self.in_flight_bytes >= self.credit {
@@ -200,7 +200,7 @@ impl Stream {
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.
-    pub fn record_applied(&mut self, messages: u64, credit: usize, now: MonoTime) {
+    pub fn record_applied(&mut self, messages: u64, credit: usize, now: RunTime) {
         let first = self.next_sequence - self.in_flight.len() as u64;
         // A response counts all messages of the stream, so it makes up for a lost one, and a
         // repeated one changes nothing.
@@ -214,7 +214,6 @@ impl Stream {
             self.count_applied(&message.changesets);
             self.progress_at = now;
             self.is_caught_up = self.in_flight.is_empty();
-            self.is_excused = false;
         }
 
         debug_assert!(

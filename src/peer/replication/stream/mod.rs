@@ -16,7 +16,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::keyspace::Keyspace;
@@ -75,16 +75,14 @@ pub struct Stream {
     /// The shard with which the next message begins.
     first_shard: usize,
     /// Last time at which the replica had everything or made progress.
-    pub progress_at: MonoTime,
-    /// Whether a pause of this node was left out since then.
-    is_excused: bool,
+    pub progress_at: RunTime,
     /// Changesets that the replica has not applied, one for each shard, and a time at which they
     /// were sealed already.
-    checkpoint: (Vec<u64>, MonoTime),
-    /// Whether the replica had everything when the last message was built or acknowledged.
+    checkpoint: (Vec<u64>, RunTime),
+    /// Whether the replica has acknowledged all that this node has been able to send.
     is_caught_up: bool,
     /// Time of the last message.
-    sent_at: MonoTime,
+    sent_at: RunTime,
     /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
     applied: Vec<(u8, u64)>,
 }
@@ -106,7 +104,7 @@ struct ShardPosition {
 
 #[derive(Debug)]
 struct SentMessage {
-    sent_at: MonoTime,
+    sent_at: RunTime,
     bytes: usize,
     /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges
     /// this message.
@@ -115,7 +113,7 @@ struct SentMessage {
 
 impl Stream {
     /// A stream without slots, which is not open.
-    pub fn new(incarnation: u64, shards: usize, now: MonoTime) -> Self {
+    pub fn new(incarnation: u64, shards: usize, now: RunTime) -> Self {
         Self {
             incarnation,
             number: 0,
@@ -136,7 +134,6 @@ impl Stream {
             split_changeset: None,
             first_shard: 0,
             progress_at: now,
-            is_excused: false,
             checkpoint: (Vec::new(), now),
             is_caught_up: true,
             sent_at: now,
@@ -276,7 +273,7 @@ impl Stream {
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
     /// calls are frequent.
-    pub(crate) fn lag(&mut self, sealed: &[u64], now: MonoTime) -> Duration {
+    pub(crate) fn lag(&mut self, sealed: &[u64], now: RunTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
         if self.has_applied(&self.checkpoint.0) {
@@ -314,13 +311,10 @@ impl Stream {
         self.shards.iter().zip(changesets).all(is_applied)
     }
 
-    /// Whether there are changes that the replica has not applied. `sealed` has the next changeset
-    /// of each shard.
-    pub(crate) fn is_behind(&self, sealed: &[u64]) -> bool {
-        let is_unsent = |(position, end): (&ShardPosition, &u64)| {
-            position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
-        };
-        !self.in_flight.is_empty() || self.shards.iter().zip(sealed).any(is_unsent)
+    /// Whether it is the replica's turn: to open the stream, or to respond. Changesets that this
+    /// node cannot send yet, because a long command holds their shard, are not its fault.
+    pub(crate) fn awaits_replica(&self) -> bool {
+        !self.is_open || !self.is_caught_up
     }
 
     /// Whether the stream is open, and has all slots for which replies wait.
@@ -333,23 +327,8 @@ impl Stream {
         self.in_flight_bytes > 0
     }
 
-    /// Leaves out a pause of this node that has just ended, because it could not read the replica's
-    /// responses. Without progress in between, a second pause counts: the replica may be dead, and
-    /// this node slow.
-    pub(crate) fn excuse(&mut self, paused_for: Duration, now: MonoTime) {
-        if !std::mem::replace(&mut self.is_excused, true) {
-            let times = self
-                .in_flight
-                .iter_mut()
-                .map(|message| &mut message.sent_at);
-            for time in times.chain([&mut self.progress_at, &mut self.checkpoint.1]) {
-                *time = now.min(*time + paused_for);
-            }
-        }
-    }
-
     /// The time at which the oldest message without a response was sent.
-    pub(crate) fn awaits_response_since(&self) -> Option<MonoTime> {
+    pub(crate) fn awaits_response_since(&self) -> Option<RunTime> {
         self.in_flight.front().map(|message| message.sent_at)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{KEEPALIVE, MESSAGE_BYTES, Stream};
 use crate::replication::changesets::{changes, parts};
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::db::{ExpiryUpdate, NewString};
@@ -22,7 +22,7 @@ struct Scene {
     keyspace: Keyspace,
     stream: Stream,
     slots: [Slot; 2],
-    now: MonoTime,
+    now: RunTime,
     /// Number of applied messages of the present stream.
     messages: u64,
     /// Changes that the replica has received, by slot.
@@ -37,7 +37,7 @@ impl Scene {
         let slots = ["a", "b"].map(|key| slot_of(key.as_bytes()));
         let numbers = slots.map(|slot| keyspace.shard_map().slot_in_shard(slot));
         let first = keyspace.lock(0).log_slots(&numbers);
-        let mut stream = Stream::new(1, 1, MonoTime::ZERO);
+        let mut stream = Stream::new(1, 1, RunTime::ZERO);
         stream.hold(0, first);
         assert!(
             stream.join(&SlotSet::from_iter([slots[0]])),
@@ -52,7 +52,7 @@ impl Scene {
             keyspace,
             stream,
             slots,
-            now: MonoTime::ZERO,
+            now: RunTime::ZERO,
             messages: 0,
             received,
             applied: None,
@@ -147,7 +147,7 @@ fn a_replica_receives_only_changes_of_its_slots() {
     assert!(scene.stream.awaits_response_since().is_some());
     assert_eq!(scene.acknowledge(), Some(last));
     assert_eq!(scene.received, BTreeMap::from([(scene.slots[0], 1)]));
-    assert!(!scene.stream.is_behind(&[scene.sealed()]));
+    assert!(!scene.stream.awaits_replica());
 }
 
 #[test]
@@ -247,33 +247,33 @@ fn long_changesets_are_split_and_wait_for_credit() {
 fn an_idle_stream_sends_signs_of_life() {
     let mut scene = Scene::new();
     assert_eq!(scene.send(false), None);
-    scene.now = MonoTime::ZERO + KEEPALIVE;
+    scene.now = RunTime::ZERO + KEEPALIVE;
     assert_eq!(scene.send(false), Some(0));
     scene.now += SECOND;
     assert_eq!(scene.send(false), None, "there is no response yet");
     assert_eq!(
         scene.stream.awaits_response_since(),
-        Some(MonoTime::ZERO + KEEPALIVE)
+        Some(RunTime::ZERO + KEEPALIVE)
     );
 }
 
 #[test]
-fn one_pause_of_the_primary_does_not_count() {
+fn a_replica_is_awaited_only_for_what_was_sent_to_it() {
     let mut scene = Scene::new();
-    for progresses in [true, false] {
-        scene.write("a", 1);
-        assert!(scene.send(false).is_some());
-        scene.now += 5 * SECOND;
-        scene.stream.excuse(5 * SECOND, scene.now);
-        assert_eq!(scene.stream.awaits_response_since(), Some(scene.now));
-        assert_eq!(scene.stream.progress_at, scene.now);
-        if progresses {
-            assert!(scene.acknowledge().is_some());
-        }
-    }
-    let before = scene.stream.progress_at;
-    scene.stream.excuse(5 * SECOND, before + 5 * SECOND);
-    assert_eq!(scene.stream.progress_at, before);
+    let changeset = scene.write("a", 1);
+    let command = scene.keyspace.lock(0);
+    let sealed = [changeset + 1];
+    let stream = &mut scene.stream;
+    assert!(!stream.next_message(&scene.keyspace, &sealed, scene.now, &mut Vec::new()));
+    assert!(!stream.awaits_replica(), "the shard is locked");
+
+    drop(command);
+    assert!(scene.send(false).is_some());
+    assert!(scene.stream.awaits_replica());
+
+    let slots = scene.stream.slots.clone();
+    scene.stream.open(2, &slots, &[], CREDIT);
+    assert!(scene.stream.awaits_replica(), "a new stream is no progress");
 }
 
 #[test]

@@ -76,7 +76,6 @@ impl ReplicaStreams {
     pub fn seal(&self, shards: ShardSet) -> UnsealedShards {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
-        self.note_time(&mut state);
         let StreamsState {
             streams,
             sealed,

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::{ReplicaStreams, StreamsState};
 use crate::replication::stream::Stream;
 use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
-use larder_base::clock::MonoTime;
+use larder_base::clock::RunTime;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -105,11 +105,9 @@ impl ReplicaStreams {
     /// without responses is closed instead.
     pub(crate) fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
-        let mut state = self.state.lock();
-        let now = self.note_time(&mut state);
-
-        self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
-            let is_overdue = |since: MonoTime| now > since + RESPONSE_TIMEOUT;
+        self.with_stream(to, |(stream, sealed, _)| {
+            let now = self.hub.run_time();
+            let is_overdue = |since: RunTime| now > since + RESPONSE_TIMEOUT;
             // A message or its response may have been lost. The next stream finds out where to
             // continue.
             if stream.awaits_response_since().is_some_and(is_overdue) {
@@ -195,7 +193,7 @@ impl ReplicaStreams {
             return;
         };
 
-        let now = self.hub.clock.mono_time();
+        let now = self.hub.run_time();
         self.with_locked_stream(state, from, |(stream, _, wake)| {
             // A later stream numbers its messages from 0 again, so this response would acknowledge
             // messages that have not arrived.

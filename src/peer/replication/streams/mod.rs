@@ -26,7 +26,6 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 pub use self::logs::UnsealedShards;
 use crate::replication::lag::SealHistory;
 use crate::replication::stream::{Reach, Stream};
-use larder_base::clock::MonoTime;
 use larder_base::lock::OuterMutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -37,9 +36,6 @@ use larder_store::shard_set::ShardSet;
 const LAG_PER_STALL: u32 = 4;
 /// A replica without progress counts as silent after this part of the time until it is stalled.
 const SILENCES_PER_STALL: u32 = 4;
-/// Time between two steps from which this node counts as suspended. Unless the streams rest, it
-/// seals several times in it.
-const SUSPENDED: Duration = Duration::from_millis(100);
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -81,8 +77,6 @@ struct StreamsState {
     awaited: SlotSet,
     /// Number of the latest stream or first copy.
     last_number: u64,
-    /// Time of the last step.
-    seen_at: MonoTime,
 }
 
 impl StreamsState {
@@ -108,7 +102,6 @@ impl ReplicaStreams {
             logged: SlotSet::default(),
             awaited: SlotSet::default(),
             last_number: 0,
-            seen_at: MonoTime::ZERO,
         };
         Self {
             hub,
@@ -144,36 +137,21 @@ impl ReplicaStreams {
         if is_active == *self.is_active.borrow() {
             return;
         }
-        // The time of a rest is neither a suspension of this node nor a stall of a replica.
+        // The time of a rest is no stall of a replica.
         if is_active {
-            state.seen_at = self.hub.clock.mono_time();
+            let now = self.hub.run_time();
             for (stream, _) in state.streams.values_mut() {
-                stream.progress_at = state.seen_at;
+                stream.progress_at = now;
             }
         }
         self.is_active.send_replace(is_active);
-    }
-
-    /// Returns the time. Leaves out the time in which this node was suspended, or all replicas
-    /// would seem to be lost.
-    fn note_time(&self, state: &mut StreamsState) -> MonoTime {
-        let now = self.hub.clock.mono_time();
-        let paused_for = now.since(std::mem::replace(&mut state.seen_at, now));
-        // Streams at rest take no steps, so a long time since the last one is no sign of a
-        // suspension.
-        if paused_for > SUSPENDED && *self.is_active.borrow() {
-            for (stream, _) in state.streams.values_mut() {
-                stream.excuse(paused_for, now);
-            }
-        }
-        now
     }
 
     /// Ends the streams to all other processes than these, and returns those that have no stream
     /// yet.
     pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
-        let now = self.hub.clock.mono_time();
+        let now = self.hub.run_time();
         let before = state.streams.len();
         state.streams.retain(|id, (stream, wake)| {
             let is_current = replicas.contains(&NodeProcess {
@@ -333,19 +311,19 @@ impl ReplicaStreams {
     /// Whether a replica has made no progress for this long although there are changes, cannot be
     /// reached, or lags by `LAG_PER_STALL` times as long.
     pub(crate) fn is_stalled(&self, to: NodeProcess, limit: Duration) -> bool {
-        let mut state = self.state.lock();
-        let now = self.note_time(&mut state);
-        let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
+        let is_stalled = self.with_stream(to, |(stream, sealed, _)| {
+            let now = self.hub.run_time();
+            let is_awaited = *self.is_active.borrow() && stream.awaits_replica();
             // A replica that has everything cannot make progress, and must not count as stalled for
             // that.
-            if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
+            if !is_awaited {
                 stream.progress_at = now;
             }
+
             let idle = now.since(stream.progress_at);
             stream.is_silent = idle > limit / SILENCES_PER_STALL;
-            stream.lag(sealed, now) > LAG_PER_STALL * limit
-                || idle > limit
-                || stream.reach == Reach::Gone
+            let lags = stream.lag(sealed, now) > LAG_PER_STALL * limit;
+            is_awaited && lags || idle > limit || stream.reach == Reach::Gone
         });
         is_stalled.unwrap_or(true)
     }
@@ -389,7 +367,7 @@ impl ReplicaStreams {
         let StreamsState {
             streams, sealed, ..
         } = &mut *self.state.lock();
-        let now = self.hub.clock.mono_time();
+        let now = self.hub.run_time();
         streams
             .values_mut()
             .map(|(stream, _)| stream.lag(sealed, now))
