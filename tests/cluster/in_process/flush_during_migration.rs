@@ -120,7 +120,8 @@ fn scripts_do_not_begin_without_a_lease() {
             .to_string();
         assert!(reply.starts_with("-CLUSTERDOWN "), "{call}: {reply}");
     }
-    client.check("EVAL \"return 1\" 0", "1");
+    // Nobody knows beforehand whether a script will use a key, and it is never stopped halfway.
+    client.check("EVAL \"return 1\" 0", "-CLUSTERDOWN The cluster is down");
     nodes[0].follow(&table);
     client.check("GET k", "\"v\"");
 }
