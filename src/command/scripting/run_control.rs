@@ -38,7 +38,7 @@ use std::time::Duration;
 use crate::core::context::Cx;
 use crate::core::session::RunMode;
 use crate::dispatch::{locks, run};
-use larder_base::clock::MonoTime;
+use larder_base::clock::{MonoTime, RunTime};
 use larder_base::slot::Slot;
 use larder_cluster::routing::SlotRouter;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
@@ -93,6 +93,9 @@ pub(crate) struct ScriptRun<'a> {
     /// Number of the routing view, and version of its slot table, when the script first released
     /// its locks.
     released_at: Option<(u64, u64)>,
+    /// Since when the script counts as a long one. On this clock, a stall of the node does not
+    /// bring it closer to `busy-reply-threshold`.
+    long_since: Option<RunTime>,
     /// Elapsed time at which other threads next get the clients that wait for this one.
     next_release_ns: u64,
     /// The script may stop and start again on the thread for long scripts.
@@ -142,6 +145,7 @@ impl<'a> ScriptRun<'a> {
             has_written: false,
             is_in_transaction,
             released_at: None,
+            long_since: None,
             next_release_ns: 0,
             is_restartable,
             script_lock,
@@ -189,13 +193,14 @@ impl<'a> ScriptRun<'a> {
         if self.has_script_lock() {
             cx.hub.scripting.script_lock.mark_long();
         }
+
+        let now = cx.hub.run_time();
+        let long_for_ms = now.since(*self.long_since.get_or_insert(now)).as_millis() as u64;
         let threshold_ms = cx.worker.config().busy_reply_threshold;
-        if threshold_ms != 0 && elapsed_ns / 1_000_000 >= threshold_ms {
+        if threshold_ms != 0 && long_for_ms >= threshold_ms {
             cx.hub.scripting.running.mark_over_threshold(&run);
         }
-        if elapsed_ns >= self.next_release_ns
-            && elapsed_ns / 1_000_000 >= cx.worker.client_hold_max_ms()
-        {
+        if elapsed_ns >= self.next_release_ns && long_for_ms >= cx.worker.client_hold_max_ms() {
             self.next_release_ns = elapsed_ns + RELEASE_INTERVAL_NS;
             cx.worker.release_clients();
         }

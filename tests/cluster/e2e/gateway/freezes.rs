@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 use support::client::{Client, encode};
-use support::cluster::{Cluster, SHORT_TIMEOUT, short_timeout_ms};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::frame::Frame;
 use support::nightly::is_nightly;
 use support::server::SetOnDrop;
 
-/// The time by which a freeze exceeds the node timeout.
-const EXCESS: Duration = Duration::from_millis(300);
+/// Longer than the node timeout, and than the default of `busy-reply-threshold`.
+const FREEZE: Duration = Duration::from_millis(5300);
 const NIGHTLY_FREEZES: usize = 10;
 /// Calls that each client completes before and after a freeze.
 const CALLS: usize = 3;
@@ -125,11 +125,9 @@ fn callers(cluster: &Cluster) -> [Caller; 6] {
 
 #[test]
 fn a_freeze_of_all_nodes_causes_no_error_and_ends_no_script_halfway() {
-    // The freeze makes each script that it meets a long one.
-    let cluster = start(&[SHORT_TIMEOUT, &["--busy-reply-threshold", "0"]].concat());
+    let cluster = start(SHORT_TIMEOUT);
     move_database(&cluster, 1, 2);
     cluster.wait_ok();
-    let timeout = Duration::from_millis(short_timeout_ms().parse().expect("a number"));
     let freezes = if is_nightly() { NIGHTLY_FREEZES } else { 1 };
 
     let mut callers = callers(&cluster);
@@ -154,7 +152,7 @@ fn a_freeze_of_all_nodes_causes_no_error_and_ends_no_script_halfway() {
         await_progress();
         for _ in 0..freezes {
             signal_all(&cluster, "STOP");
-            thread::sleep(timeout + EXCESS);
+            thread::sleep(FREEZE);
             signal_all(&cluster, "CONT");
             await_progress();
         }
