@@ -89,8 +89,10 @@ async function queue(caller) {
   const runs = new Map();
   const count = async (job) => void runs.set(job.data.number, (runs.get(job.data.number) ?? 0) + 1);
   const report = (error) => {
-    // ioredis gives up its own refresh of the slots after a second, on any server. No call has failed then.
-    if (error.name !== "ClusterAllFailedError") caller.errors.push(describe(error).replace(/\d+/g, "N"));
+    // While all servers stand still, ioredis gives up each refresh of the slots and each new connection after a second, also
+    // with Redis. No call has failed then. Whether the idle worker hears of the connections is a race within the library.
+    const isFromReconnect = error.name === "ClusterAllFailedError" || error.message === "None of startup nodes is available";
+    if (!isFromReconnect) caller.errors.push(describe(error).replace(/\d+/g, "N"));
   };
   const producer = new Queue(caller.key, options()).on("error", report);
   const worker = new Worker(caller.key, count, options()).on("error", report);
