@@ -32,7 +32,7 @@ const MERGE_MAX: usize = 64;
 const SPARSE_SHARE: usize = 24;
 const SPARSE_MIN_BYTES: usize = 16 * 1024;
 /// Dependent cache lines on the way through a directory.
-const PATH_STEPS: usize = 3;
+pub(super) const PATH_STEPS: usize = 3;
 /// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the
 /// largest arena cell.
 pub(super) const DEPTH_MAX: u8 = 24;
@@ -416,9 +416,28 @@ impl Index {
     /// Prefetches the bucket that [`Index::find`] reads, and returns it.
     #[inline(always)]
     pub(crate) fn prefetch(&self, key: KeyHash) -> BucketView<'_> {
-        let view = self.bucket_of(key).1.view(&self.arena);
+        let view = self.bucket_view(key);
         view.prefetch();
         view
+    }
+
+    /// The bucket that [`Index::find`] reads, without a read of it.
+    #[inline(always)]
+    pub(super) fn bucket_view(&self, key: KeyHash) -> BucketView<'_> {
+        self.bucket_of(key).1.view(&self.arena)
+    }
+
+    /// Prefetches the next cache line on the way to a key's bucket, and at last the bucket. Returns
+    /// whether another step follows, which is never so after step [`PATH_STEPS`].
+    #[inline(always)]
+    pub(super) fn prefetch_step(&self, key: KeyHash, step: usize) -> bool {
+        let has_more = step < PATH_STEPS && self.table(key.slot).directory().is_some();
+        if has_more {
+            self.prefetch_path(key, step);
+        } else {
+            self.prefetch(key);
+        }
+        has_more
     }
 
     /// Prefetches what [`Index::remove`] reads for these keys. Each step runs for all keys before
@@ -457,7 +476,7 @@ impl Index {
             return;
         };
         match step {
-            0 => cpu::prefetch_start(directory),
+            0 => cpu::prefetch_value(directory),
             1 => cpu::prefetch_start(&directory.map[directory.at(key.hash)]),
             _ => cpu::prefetch_start(&directory.branches[directory.branch(key.hash) as usize]),
         }

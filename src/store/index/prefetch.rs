@@ -7,13 +7,18 @@
 //! pipeline of 16, this cuts the CPU time of an RPOP from 1.53 to 1.26 µs, and of a SISMEMBER from
 //! 1.79 to 1.30 µs.
 //!
-//! Prefetching never waits. It takes one shared lock for all steps of a key, and skips a shard that
-//! a writer holds.
+//! Prefetching holds one lock at a time, and only for one step of one key. A step reads what the
+//! one before has asked for, and asks for the next cache line. That line loads while the shard is
+//! free again, because a prefetch does not delay the release of a lock. Prefetching never waits for
+//! a lock: it skips a shard that is taken.
+
+use std::ops::RangeInclusive;
 
 use crate::db::{Db, Found};
 use crate::entry::{self, EntryKind};
 use crate::index::KeyHash;
 use crate::index::bucket::BucketView;
+use crate::index::hash_index::PATH_STEPS;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
@@ -55,6 +60,8 @@ pub struct PrefetchTarget {
     pub member_hash: u64,
     /// The key's probable entry, once the index was read.
     entry: Handle,
+    /// The last step of the prefetch has asked for another one.
+    has_more: bool,
 }
 
 impl PrefetchTarget {
@@ -72,6 +79,7 @@ impl PrefetchTarget {
         },
         member_hash: 0,
         entry: Handle::NONE,
+        has_more: false,
     };
 
     /// A key of a database.
@@ -151,75 +159,121 @@ pub type BatchParts<'a> = [Option<&'a Db>; PREFETCHED_KEYS_MAX];
 impl Keyspace {
     /// Prefetches the cache lines that up to [`PREFETCHED_KEYS_MAX`] commands will read.
     pub fn prefetch_batch(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        let mut guards = [const { None }; PREFETCHED_KEYS_MAX];
-        let mut parts: BatchParts<'_> = [None; PREFETCHED_KEYS_MAX];
-        for ((target, guard), part) in targets.iter().zip(&mut guards).zip(&mut parts) {
-            if !target.is_hot
-                && let Some(shard) = self.shards[target.shard].shard.try_read()
-            {
-                *part = guard.insert(shard).existing_db(target.db);
-            }
+        let len = targets.len().min(PREFETCHED_KEYS_MAX);
+        let targets = &mut targets[..len];
+        let is_cold = |target: &PrefetchTarget| !target.is_hot;
+
+        let has_directories = self.prefetch_step(targets, is_cold, |db, target| {
+            prefetch_log(db, target);
+            db.table.index.prefetch_step(target.hashed, 0)
+        });
+        if has_directories {
+            self.prefetch_rest(targets, 1..=PATH_STEPS, |db, target, step| {
+                db.table.index.prefetch_step(target.hashed, step)
+            });
         }
-        prefetch_entries(targets, &parts);
+
+        self.prefetch_step(targets, is_cold, |db, target| {
+            prefetch_entry(db, target, db.table.index.bucket_view(target.hashed))
+        });
         if depth != PrefetchDepth::Entry {
-            prefetch_values(targets, &parts, depth);
+            self.prefetch_rest(targets, 0..=VALUE_STEPS_MAX, |db, target, step| {
+                prefetch_value(db, target, depth, step)
+            });
+        }
+    }
+
+    /// Runs one step for each selected target, under the lock of its shard. The step returns
+    /// whether its target needs another one, and this function whether any does.
+    #[inline(always)]
+    fn prefetch_step(
+        &self,
+        targets: &mut [PrefetchTarget],
+        is_selected: impl Fn(&PrefetchTarget) -> bool,
+        step: impl Fn(&Db, &mut PrefetchTarget) -> bool,
+    ) -> bool {
+        let mut has_more = false;
+        for target in targets.iter_mut().filter(|target| is_selected(target)) {
+            // The exclusive lock takes fewer instructions than the shared one.
+            let shard = self.shards[target.shard].shard.try_write();
+            let db = shard.as_ref().and_then(|own| own.existing_db(target.db));
+            target.has_more = db.is_some_and(|db| step(db, target));
+            has_more |= target.has_more;
+        }
+        has_more
+    }
+
+    /// Runs the steps with these numbers, for each target as long as it asks for more.
+    #[inline(never)]
+    fn prefetch_rest(
+        &self,
+        targets: &mut [PrefetchTarget],
+        numbers: RangeInclusive<usize>,
+        step: impl Fn(&Db, &PrefetchTarget, usize) -> bool,
+    ) {
+        let has_more = |target: &PrefetchTarget| target.has_more;
+        for number in numbers {
+            if !self.prefetch_step(targets, has_more, |db, target| step(db, target, number)) {
+                break;
+            }
         }
     }
 }
 
 /// Prefetches the index buckets of a batch, and then the probable entries, which it notes in the
-/// targets.
+/// targets. It is for a command that holds the locks of all these keys anyway.
 pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) {
     let mut buckets = [BucketView::default(); PREFETCHED_KEYS_MAX];
     for ((target, part), bucket) in targets.iter().zip(parts).zip(&mut buckets) {
         if let Some(db) = part {
             *bucket = db.table.index.prefetch(target.hashed);
-            if let Some(log) = db.observers.log() {
-                log.prefetch(target.hashed.slot);
-            }
+            prefetch_log(db, target);
         }
     }
-    for ((target, part), bucket) in targets.iter_mut().zip(parts).zip(&buckets) {
-        // The first entry with the key's tag is most likely the key's own.
-        if let Some(db) = part
-            && let Some((_, handle)) = bucket.find(target.hashed.tag(), |_| true)
-        {
-            db.table.prefetch_entry(handle);
-            target.entry = handle;
+    for ((target, part), &bucket) in targets.iter_mut().zip(parts).zip(&buckets) {
+        if let Some(db) = part {
+            prefetch_entry(db, target, bucket);
         }
     }
 }
 
-#[inline(never)]
-fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: PrefetchDepth) {
-    let held = || {
-        targets
-            .iter()
-            .zip(parts)
-            .filter_map(|(target, part)| Some((target, (*part)?)))
-    };
-    let mut has_more = false;
-    for (target, db) in held() {
-        if let Some(number) = probable_object(db, target) {
-            db.table.objects.prefetch(number);
-            has_more = true;
-        }
+/// Prefetches what a write changes in the replication log.
+#[inline(always)]
+fn prefetch_log(db: &Db, target: &PrefetchTarget) {
+    if let Some(log) = db.observers.log() {
+        log.prefetch(target.hashed.slot);
     }
-    for step in 0..VALUE_STEPS_MAX {
-        if !std::mem::take(&mut has_more) {
-            break;
-        }
-        for (target, db) in held() {
-            let object =
-                probable_object(db, target).and_then(|number| db.table.objects.get(number));
-            has_more |= match (object.map(|object| &object.value), depth) {
-                (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
-                (Some(Value::Set(set)), PrefetchDepth::Member) => {
-                    set.prefetch(target.member_hash, step)
-                }
-                _ => false,
-            };
-        }
+}
+
+/// Prefetches the probable entry of a target, and notes it there. Returns whether there is one.
+#[inline(always)]
+fn prefetch_entry(db: &Db, target: &mut PrefetchTarget, bucket: BucketView<'_>) -> bool {
+    // The first entry with the key's tag is most likely the key's own.
+    let Some((_, handle)) = bucket.find(target.hashed.tag(), |_| true) else {
+        return false;
+    };
+    db.table.prefetch_entry(handle);
+    target.entry = handle;
+    true
+}
+
+/// Prefetches a target's object in step 0, and its contents in the later ones. Returns whether
+/// another step follows.
+#[inline]
+fn prefetch_value(db: &Db, target: &PrefetchTarget, depth: PrefetchDepth, step: usize) -> bool {
+    let Some(number) = probable_object(db, target) else {
+        return false;
+    };
+    let Some(step) = step.checked_sub(1) else {
+        db.table.objects.prefetch(number);
+        return true;
+    };
+
+    let value = db.table.objects.get(number).map(|object| &object.value);
+    match (value, depth) {
+        (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
+        (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
+        _ => false,
     }
 }
 
@@ -233,4 +287,61 @@ fn probable_object(db: &Db, target: &PrefetchTarget) -> Option<u32> {
         .peek(target.entry)
         .filter(|cell| entry::kind(cell) == EntryKind::Object)?;
     Some(entry::object_number(cell))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
+    use crate::db::ExpiryUpdate;
+    use crate::eviction::policy::Policy;
+    use crate::keyspace::Keyspace;
+    use crate::transfer::tests::{START_MS, keyspace, set};
+
+    /// Writes keys, and returns the targets of some. Half of them are in a slot with a directory.
+    fn targets_in(keyspace: &Keyspace) -> Vec<PrefetchTarget> {
+        let mut targets = Vec::new();
+        for number in 0..1000 {
+            let name = format!("{}{number}", ["key", "{tag}"][number % 2]);
+            let name = name.as_bytes();
+            set(keyspace, name, b"value", ExpiryUpdate::Clear, START_MS);
+            let key = keyspace.shard_map().key(name);
+            targets.push(PrefetchTarget::new(0, &key, false));
+        }
+        targets.truncate(PREFETCHED_KEYS_MAX);
+        targets
+    }
+
+    #[test]
+    fn a_step_holds_only_the_lock_of_its_own_shard() {
+        let keyspace = keyspace(3, Policy::AllkeysLru, 1);
+        let mut targets = targets_in(&keyspace);
+        let has_run = keyspace.prefetch_step(
+            &mut targets,
+            |_| true,
+            |_, target| {
+                for shard in 0..keyspace.shards() {
+                    assert_eq!(keyspace.try_lock(shard).is_none(), shard == target.shard);
+                }
+                true
+            },
+        );
+        assert!(has_run);
+    }
+
+    #[test]
+    fn a_batch_finds_the_entries_of_all_shards_that_are_free() {
+        let keyspace = keyspace(3, Policy::AllkeysLru, 1);
+        let mut targets = targets_in(&keyspace);
+        let taken = (targets[1].shard + 1) % keyspace.shards();
+
+        let guard = keyspace.lock(taken);
+        keyspace.prefetch_batch(&mut targets, PrefetchDepth::Member);
+        drop(guard);
+
+        for target in &targets {
+            let mut shard = keyspace.lock(target.shard);
+            let entry = shard.db(0).table.index.find(target.hashed, |_| true);
+            assert_eq!(entry == Some(target.entry), target.shard != taken);
+        }
+    }
 }
